@@ -1,9 +1,11 @@
-//! Counts the instructions that one shard executes per message of the `pairs` workload, using valgrind.
+//! Counts the instructions that one shard executes per message, using valgrind. The workload is `pairs`: one-to-one
+//! messages between pairs of users.
 //!
 //! Run it with `cargo bench -p wukong-benches --bench instructions`. The count depends on the compiler, but not on the
 //! host or its load. For wall-clock times, see `micro.rs`. This benchmark has no assertions on the results.
 //!
-//! Set `CALLGRIND_OUT=FILE` to save the profile of the last measurement for `callgrind_annotate`.
+//! Set `CALLGRIND_OUT=FILE` to save the profile of the last measurement for `callgrind_annotate`. Set `CALLGRIND_ARGS`
+//! to pass extra arguments to valgrind and to print its report.
 
 use std::process::{Command, Stdio};
 
@@ -15,7 +17,8 @@ const MESSAGES: usize = 20_000;
 /// The function pattern for callgrind's `--toggle-collect`. Only instructions inside this function are counted.
 const COUNTED_FUNCTION: &str = "*run_in_shard*";
 
-/// Warms up, then sends `messages` counted messages of 256 bytes, `per_round` per round, cycling through all pairs.
+/// Warms up, then sends `messages` messages of 256 bytes while instructions are counted. The shard receives `per_round`
+/// messages per turn, and the senders cycle through all pairs.
 fn run_workload(per_round: usize, messages: usize) {
     let mut world = World::new();
     let pairs = connect_pairs(&mut world, PAIRS);

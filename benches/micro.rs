@@ -78,7 +78,8 @@ fn bench_link() {
     from.flush(Default::default(), &mut out);
     let Some(link::Output::Frame { frame, .. }) = out.pop() else { panic!("expected a frame") };
     measure("queue and encode", || {
-        // Use a fresh copy each time, because the receiver never returns credit in this benchmark.
+        // Use a fresh copy of the sending end each time. The receiving end never returns flow control credit in this
+        // benchmark, so a reused sender would eventually stop sending.
         let mut from = from.clone();
         from.send(NodeId(2), SlotId(0), item.clone());
         from.flush(Default::default(), &mut out);

@@ -1,8 +1,9 @@
 //! Measures the CPU time that the storage thread and RocksDB use per stored message.
 //!
 //! Run it with `cargo bench -p wukong-benches --bench storage`. A shard generates the write batches of the `pairs`
-//! workload, and the real storage thread writes them to a RocksDB database in the temporary directory. CPU time is read
-//! per thread from the kernel, so other load on the host has little effect. The results are printed, not asserted.
+//! workload (one-to-one messages between pairs of users). The real storage thread writes them to a RocksDB database in
+//! the temporary directory. CPU time is read per thread from the kernel, so other load on the host has little effect.
+//! The results are printed, not asserted.
 //!
 //! Environment variables:
 //!
@@ -36,6 +37,7 @@ fn generate_batches(per_round: usize) -> Receiver<Vec<WriteBatch>> {
     let (sender, batches) = sync_channel(1024);
     thread::spawn(move || {
         let mut world = World::new();
+        // The first call only enables the capturing of write batches.
         world.take_batches();
         let pairs = connect_pairs(&mut world, PAIRS);
         let payload: Vec<u8> = (0..256_u32).map(|i| (i.wrapping_mul(0x9E37_79B9) >> 24) as u8).collect();

@@ -1,7 +1,8 @@
 //! A benchmark harness that runs one shard with an in-memory store and scripted clients.
 //!
-//! It drives the shard like the real runtime: it delivers all inputs of a turn, drains the outputs, and then completes
-//! all pending writes with a single sync.
+//! The harness drives the shard as the real runtime does: it delivers all inputs of a turn (one iteration of the event
+//! loop), executes the outputs, and then completes all pending writes with a single sync. A *round* is one call of
+//! [`World::run_round`].
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -33,7 +34,7 @@ pub struct ShardStats {
     pub delivered: u64,
     /// Simulated syncs. Each one completes all writes that were waiting for a sync.
     pub syncs: u64,
-    /// The number of syncs between the start of a round and a SENDACK, summed over all SENDACKs.
+    /// The number of syncs between the start of a round and a SENDACK in that round, summed over all SENDACKs.
     pub syncs_before_acks: u64,
     /// Write batches submitted to storage.
     pub batches: u64,
@@ -50,7 +51,7 @@ pub struct ShardStats {
 }
 
 impl ShardStats {
-    /// Returns `count` divided by the number of acknowledged messages (at least 1).
+    /// Returns `count` divided by the number of acknowledged messages, or `count` itself if there are none.
     #[must_use]
     pub fn per_message(&self, count: u64) -> f64 {
         count as f64 / self.acked.max(1) as f64
@@ -67,6 +68,7 @@ pub struct World {
     clients: Vec<Session>,
     /// Writes that the next sync completes.
     awaiting_sync: Vec<OpId>,
+    /// Completed storage operations that have not been passed to the shard yet.
     completions: VecDeque<(OpId, Completion)>,
     next_msg_no: u64,
     /// Syncs since the start of the current round.
@@ -94,7 +96,8 @@ impl World {
         let boot = BootInfo { store: StoreId(7), incarnation: Incarnation(1) };
         let seed = Seed { keys: [1; 32], jitter: [2; 32] };
         let shard = Shard::new(ShardConfig::default(), boot, seed, now).expect("the default config is valid");
-        // Use a small timeline, so that the measurements include the cost of overwriting old steps.
+        // Use a small timeline (the ring buffer of diagnostic events), so that the measurements include the cost of
+        // overwriting old events.
         let shard = shard.with_timeline(2 * wukong_core::limits::TIMELINE_BLOCK_BYTES);
         let mut world = World {
             shard,
@@ -257,7 +260,8 @@ impl World {
         }
     }
 
-    /// Executes the shard's next output and delivers the resulting client replies. Returns `false` if there is none.
+    /// Executes the shard's next output and passes the clients' replies (RECVACKs) back to the shard. Returns `false`
+    /// if the shard has no output.
     fn execute_next_output(&mut self, replies: &mut Vec<(usize, Bytes)>) -> bool {
         let Some(output) = self.poll() else {
             return false;
@@ -300,6 +304,7 @@ impl World {
             }
             Output::Close { conn, reason } => panic!("connection {conn} was closed: {reason:?}"),
             Output::ShardMsg { .. } => panic!("unexpected shard message: there is only one shard"),
+            // These outputs do not affect the measurements.
             Output::ApiResponse { .. }
             | Output::PeerFrame { .. }
             | Output::PeerReset { .. }

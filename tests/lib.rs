@@ -14,7 +14,8 @@ use std::path::{Path, PathBuf};
 /// Panics if the test was not started by cargo.
 #[must_use]
 pub fn workspace_root() -> PathBuf {
-    // Read at run time, so that a cached build works in any clone.
+    // Read the variable at run time instead of compile time, so that a cached build works in any clone of the
+    // repository.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("CARGO_MANIFEST_DIR is not set: use `cargo test`");
     let root = Path::new(&package).ancestors().find(|dir| dir.join("rust-toolchain.toml").is_file());
     root.expect("the package must be inside the source tree").to_path_buf()
@@ -28,7 +29,7 @@ pub fn workspace_root() -> PathBuf {
 pub fn server_binary() -> PathBuf {
     let path = std::env::var_os("WUKONGIM_BIN").or_else(|| std::env::var_os("CARGO_BIN_EXE_wukongim"));
     let path = path.expect("no server binary: use `cargo test` (cargo 1.94 or newer), or set WUKONGIM_BIN");
-    // Tests run in their package's directory, but a relative `WUKONGIM_BIN` is relative to the root.
+    // Tests run in their package's directory, but a relative `WUKONGIM_BIN` is relative to the root of the source tree.
     let path = workspace_root().join(path);
     assert!(path.is_file(), "no server binary at {}: correct or unset WUKONGIM_BIN", path.display());
     path

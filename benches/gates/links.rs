@@ -52,7 +52,8 @@ impl NodePair {
         self.ends[usize::from(from.node.0) - 1].send(to.node, SlotId(slot), item);
     }
 
-    /// Delivers the queued frames of node `from` to the other node. Returns the number of items received.
+    /// Delivers the queued frames of node `from` to the other node. Returns the number of items (Raft messages) that
+    /// the other node received.
     fn exchange(&mut self, from: u16) -> usize {
         let index = usize::from(from) - 1;
         self.ends[index].flush(Instant(0), &mut self.out);
@@ -68,7 +69,8 @@ impl NodePair {
         self.items.len()
     }
 
-    /// Sends a heartbeat in each group that node `leader` leads (half of all groups), and delivers the responses.
+    /// Sends a heartbeat in each group that node `leader` leads (half of all groups). The other node responds to each
+    /// heartbeat with a fetch.
     fn exchange_heartbeats(&mut self, leader: u16, seq: u64) {
         let led_slots = || (0..GROUPS).filter(move |slot| slot % 2 == leader % 2);
         led_slots()
@@ -119,8 +121,8 @@ fn idle_link_uses_little_bandwidth() {
     assert!(per_frame < 0.03, "{per_frame} allocations per frame");
 }
 
-/// Transferring 64 entries of 300 bytes allocates once for the frame and once for each list that holds the entries. The
-/// receiver does not copy the entry bodies.
+/// Transferring 64 entries of 300 bytes needs only a few allocations: for the frame and for the `Vec`s that hold the
+/// entries. The receiving node does not copy the entry bodies.
 #[test]
 fn received_entries_are_not_copied() {
     let mut pair = NodePair::new();

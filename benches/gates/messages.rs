@@ -1,6 +1,10 @@
 //! Upper bounds on the syncs, allocations, socket writes and bytes per message, and on idle memory use.
 //!
-//! Each bound was set about 25% above the value measured at the time. If you raise a bound, document the reason.
+//! A *pair* is two users, one of whom sends messages to the other. In a *round*, the shard receives a set of messages
+//! in one turn of its event loop, and then runs until it is idle.
+//!
+//! The bounds on allocations and bytes were set about 25% above the values measured at the time. If you raise a bound,
+//! document the reason.
 
 use std::time::Duration;
 
@@ -65,6 +69,7 @@ fn single_message_costs_one_sync() {
 #[test]
 fn messages_in_one_turn_share_one_sync() {
     let stats = run_workload(100, 50, 100);
+    // 50 messages share one sync, which is 0.02 per message. The extra 1% covers the sync that reserves message IDs.
     assert_per_message_max(&stats, "syncs", stats.syncs, 0.0202);
     assert_per_message_max(&stats, "batches", stats.batches, 0.0202);
     assert_per_message_max(&stats, "loads", stats.loads, 0.0);
@@ -73,7 +78,7 @@ fn messages_in_one_turn_share_one_sync() {
     // One write for the SENDACK and one for the RECV. Nothing is retransmitted.
     assert_per_message_max(&stats, "socket writes", stats.writes, 2.0);
     assert_per_message_max(&stats, "written bytes", stats.written_bytes, 520.0);
-    // This includes the 256-byte payload, the 36-byte `client_msg_no`, and all index rows with their keys.
+    // The batch bytes include the 256-byte payload, the 36-byte `client_msg_no`, and all index rows with their keys.
     assert_per_message_max(&stats, "batch bytes", stats.batch_bytes, 560.0);
 }
 
@@ -133,7 +138,8 @@ fn idle_channel_is_evicted_from_memory() {
     let burst =
         |world: &mut World| targets.iter().for_each(|target| world.run_round(std::slice::from_ref(target), &PAYLOAD));
     let idle = |world: &mut World| world.idle_for(Duration::from_secs(100));
-    // Create the channels before measuring. The data that slots cache for new channels has its own limit.
+    // Create the channels before measuring. Creating a channel also adds rows to its slot's cache, which has a separate
+    // size limit and should not be counted here.
     burst(&mut world);
     idle(&mut world);
 

@@ -1,5 +1,5 @@
-//! Checks that parsing an HTTP API request allocates about as much memory as the size of its body, regardless of the
-//! JSON structure.
+//! Checks that the memory allocated to parse an HTTP API request is bounded by a small multiple of the body size,
+//! regardless of the JSON structure.
 
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
@@ -17,9 +17,9 @@ use wukong_net::shards::ShardApi;
 const MIB: usize = 1 << 20;
 
 /// A stub of the shards that completes every call immediately.
-struct StubCore;
+struct StubShards;
 
-impl ShardApi for StubCore {
+impl ShardApi for StubShards {
     fn call(&self, _: ApiRequest) -> Result<oneshot::Receiver<ApiResponse>, Refusal> {
         let (sender, receiver) = oneshot::channel();
         let _ = sender.send(ApiResponse::Done);
@@ -43,7 +43,7 @@ impl ShardApi for StubCore {
 /// the request itself.
 fn post(path: &str, body: &str) -> (StatusCode, AllocStats) {
     let settings = Settings { bench: Some(BenchSettings { token: None }), ..Settings::default() };
-    let api = Api::new(Arc::new(StubCore), None, 1, Addresses::default(), Box::new(Vec::new)).with_settings(settings);
+    let api = Api::new(Arc::new(StubShards), None, 1, Addresses::default(), Box::new(Vec::new)).with_settings(settings);
     let router = router(Arc::new(api));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime should build");
     let request = Request::post(path)
@@ -112,7 +112,7 @@ fn request_parsing_allocates_about_body_size() {
             *max_bytes as f64 / body.len() as f64
         );
         // Allow one copy to buffer the body and one for the values that the route extracts. The extra 4 MiB covers a
-        // list of 100,000 names.
+        // list of 100,000 uids (`LIST_CHANGE_MAX`).
         assert!(
             *max_bytes < 2 * body.len() as u64 + 4 * MIB as u64,
             "{name}: allocated {max_bytes} bytes for a body of {} bytes (route {path})",

@@ -20,7 +20,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     // The client reconnects automatically. The loop ends if the bot is kicked or its login is rejected.
     while let Some(message) = inbox.next_message().await {
-        // Skip the bot's own messages, which are also delivered to its other devices.
+        // Skip the bot's own messages. The bot receives those if the same uid also sends from another device.
         let Some(text) = message.text().filter(|_| message.from != name) else { continue };
         // The reply's `client_msg_no` is derived from the message ID. If the bot crashes here and receives the message
         // again, the server discards the duplicate reply.

@@ -47,13 +47,13 @@ impl Connection {
         &mut self.connection
     }
 
-    /// Sends a message to a user (channel type 1) or a group (channel type 2). Returns its `client_seq` without waiting
-    /// for the SENDACK.
+    /// Sends a message to a user (channel type 1) or a group (channel type 2), without waiting for the SENDACK. Returns
+    /// the `client_seq` that the SENDACK will echo.
     ///
     /// # Errors
     ///
     /// Fails with `InvalidInput` if a field exceeds a protocol limit. Any other error means that the connection is lost
-    /// and the message may or may not be stored. In that case, resend it with the same `client_msg_no`.
+    /// and the message may or may not be stored. In that case, resend the message with the same `client_msg_no`.
     pub fn send(&mut self, to: &str, channel_type: u8, client_msg_no: &str, payload: &[u8]) -> io::Result<u32> {
         let seq = self.connection.send(to, channel_type, client_msg_no, payload).map_err(invalid_input)?;
         self.flush()?;
@@ -149,8 +149,8 @@ impl Api {
     /// Returns the error of `call`.
     pub fn block_on<T>(&self, call: impl AsyncFnOnce(&crate::Api) -> Result<T, ApiError>) -> Result<T, ApiError> {
         self.runtime.block_on(async {
-            // The runtime has been idle since the last call. The first yield detects sockets that were closed in the
-            // meantime, and the second removes them from the connection pool.
+            // The runtime has been idle since the last call. The first yield lets it detect sockets that were closed in
+            // the meantime. The second lets it remove them from the connection pool, so that `call` does not use one.
             yield_now().await;
             yield_now().await;
             call(&self.api).await

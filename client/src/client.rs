@@ -1,7 +1,7 @@
 //! The high-level chat client: [`Client`] sends messages and [`Inbox`] receives them.
 //!
-//! A background task (see `worker`) reconnects automatically, resends unacknowledged messages, and acknowledges the
-//! messages that the application has processed.
+//! A background task, the *worker* (see `worker.rs`), owns the connection. It reconnects automatically, resends
+//! unacknowledged messages, and acknowledges the received messages that the application has processed.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,7 +33,7 @@ pub enum SendError {
 }
 
 impl SendError {
-    /// Returns `true` if a later retry with the same [`Draft`] may succeed. Retries never create a duplicate.
+    /// Returns `true` if a later retry with the same [`Draft`] may succeed. A retry never stores the message twice.
     #[must_use]
     pub fn is_transient(&self) -> bool {
         matches!(self, SendError::Unknown(_) | SendError::Refused(ReasonCode::RATE_LIMIT))
@@ -92,13 +92,13 @@ impl std::error::Error for EndReason {}
 pub enum Notification {
     /// A message was received.
     Message(Message),
-    /// A streamed text, such as a bot's reply, has ended.
+    /// A text that was streamed in parts, such as a bot's reply, has ended.
     Streamed(StreamedText),
-    /// The connection was lost for this reason. The client reconnects automatically.
+    /// The connection was lost. The string describes the reason. The client reconnects automatically.
     Disconnected(String),
-    /// The client has reconnected and resends its unacknowledged messages.
+    /// The client has reconnected and is resending its unacknowledged messages.
     ///
-    /// Messages that arrived while it was disconnected are not delivered. Fetch them with
+    /// Messages that were sent to the user while the client was disconnected are not delivered. Fetch them with
     /// [`Api::history`](crate::Api::history), starting after the last known message of each conversation.
     Connected,
     /// The inbox was full, so some notifications were dropped. Fetch the dropped messages from the history.
@@ -128,20 +128,20 @@ impl SharedState {
 #[derive(Clone, Debug)]
 pub struct Client {
     commands: mpsc::UnboundedSender<Command>,
-    /// Limits the number of unacknowledged messages to `UNACKED_SENDS_MAX`.
+    /// Limits the number of sent messages that wait for a SENDACK to `UNACKED_SENDS_MAX`.
     permits: Arc<Semaphore>,
-    /// Held while a sender waits for a permit and queues its message, which keeps the messages in order.
+    /// Keeps the messages in order. `send` holds this lock while it waits for a permit and queues its message.
     send_lock: Arc<Mutex<()>>,
     shared: Arc<SharedState>,
     encrypted: bool,
 }
 
 impl Client {
-    /// Connects to `addr` and logs in. `addr` is `host:port` for TCP, or `ws://host:port` for WebSocket. After that,
-    /// the client reconnects automatically. Must be called within a tokio runtime.
+    /// Connects to `addr` and logs in. `addr` is `host:port` for TCP, or `ws://host:port` for WebSocket. Once logged
+    /// in, the client reconnects automatically. Must be called within a tokio runtime.
     ///
-    /// If `login.device_id` is empty, the client generates a unique one, so that it is not replaced by another login
-    /// with the same device ID.
+    /// If `login.device_id` is empty, the client generates a unique one. Without this, two clients of the same user
+    /// would share the empty ID, and the second login would close the first connection.
     ///
     /// # Errors
     ///
@@ -153,11 +153,11 @@ impl Client {
         let connection = Connection::open(addr, &login).await?;
         let encrypted = connection.is_encrypted();
         let (commands, command_rx) = mpsc::unbounded_channel();
-        let (item_tx, inbox) = mpsc::channel(INBOX_MAX);
+        let (item_tx, item_rx) = mpsc::channel(INBOX_MAX);
         let shared = Arc::new(SharedState::default());
         tokio::spawn(Worker::new(addr, login, command_rx, item_tx, shared.clone()).run(connection));
         let inbox = Inbox {
-            items: inbox,
+            items: item_rx,
             commands: commands.clone(),
             unacked: None,
             end_reported: false,
@@ -214,7 +214,7 @@ impl Client {
 pub struct Inbox {
     items: mpsc::Receiver<InboxItem>,
     commands: mpsc::UnboundedSender<Command>,
-    /// The message that was returned last. The next call to `next` acknowledges it.
+    /// The most recently returned message. The next call to `next` acknowledges it.
     unacked: Option<wukong_proto::Recv>,
     /// Whether `Notification::Ended` was already returned.
     end_reported: bool,

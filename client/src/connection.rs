@@ -27,7 +27,8 @@ pub enum ConnectError {
     Unreachable(io::Error),
     /// The server rejected the login with this reason code.
     Refused(ReasonCode),
-    /// The server closed the connection before it responded. It has a temporary failure or is shutting down.
+    /// The server closed the connection before it responded. The server may have a temporary failure or be shutting
+    /// down.
     ClosedWithoutResponse,
     /// The login did not complete within [`CONNECT_TIMEOUT`].
     TimedOut,
@@ -111,8 +112,8 @@ pub struct Connection {
     stream: TcpStream,
     wire: Wire,
     read_buffer: Box<[u8]>,
-    /// The `client_seq` that `send` used last.
-    last_seq: u32,
+    /// The `client_seq` of the last message that `send` queued.
+    last_client_seq: u32,
     node: u64,
     encrypted: bool,
 }
@@ -134,7 +135,7 @@ impl Connection {
         stream.set_nodelay(true).map_err(ConnectError::Unreachable)?;
         let wire = Wire::start(address.transport, &address.host, login, random(), wall_ms())?;
         let read_buffer = vec![0; READ_BUFFER_BYTES].into_boxed_slice();
-        let mut connection = Connection { stream, wire, read_buffer, last_seq: 0, node: 0, encrypted: false };
+        let mut connection = Connection { stream, wire, read_buffer, last_client_seq: 0, node: 0, encrypted: false };
         match connection.next().await {
             Ok(Event::Open { encrypted, node, .. }) => {
                 (connection.encrypted, connection.node) = (encrypted, node);
@@ -180,7 +181,7 @@ impl Connection {
         client_msg_no: &str,
         payload: &[u8],
     ) -> Result<u32, EncodeError> {
-        let client_seq = self.last_seq.wrapping_add(1);
+        let client_seq = self.last_client_seq.wrapping_add(1);
         self.queue(&OutgoingMessage {
             client_seq,
             client_msg_no: &Text::from(client_msg_no),
@@ -189,7 +190,7 @@ impl Connection {
             flags: Flags::RED_DOT,
             payload,
         })?;
-        self.last_seq = client_seq;
+        self.last_client_seq = client_seq;
         Ok(client_seq)
     }
 

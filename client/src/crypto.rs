@@ -108,6 +108,7 @@ impl Keys {
     /// payload.
     #[must_use]
     pub fn encrypt(&self, plain: &[u8]) -> String {
+        // The 16 extra bytes are space for the padding, which is at most one AES block.
         let mut blocks = Vec::with_capacity(plain.len() + 16);
         blocks.extend_from_slice(plain);
         STANDARD.encode(self.encrypt_in_place(&mut blocks))
@@ -151,7 +152,7 @@ impl Keys {
         ])
     }
 
-    /// Returns the signature of a RECV as 32 hex digits (wire-protocol 7.3). The payload must be the encrypted one.
+    /// Returns the signature of a RECV as 32 hex digits (wire-protocol 7.3). The payload must still be encrypted.
     #[must_use]
     pub fn recv_signature(&self, recv: &Recv) -> [u8; 32] {
         let (id, seq) = (recv.message_id.to_string(), recv.message_seq.to_string());
@@ -177,6 +178,7 @@ impl Keys {
     /// Concatenates and encrypts `parts`, and returns the hex MD5 digest of the base64 ciphertext.
     fn sign(&self, parts: &[&[u8]]) -> [u8; 32] {
         let len: usize = parts.iter().map(|p| p.len()).sum();
+        // The 16 extra bytes are space for the padding, which is at most one AES block.
         let mut blocks = Vec::with_capacity(len + 16);
         for part in parts {
             blocks.extend_from_slice(part);

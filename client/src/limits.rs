@@ -6,19 +6,20 @@ use std::time::Duration;
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between keepalive pings. Servers close connections that are idle for a few minutes.
 pub const PING_INTERVAL: Duration = Duration::from_secs(60);
-/// The time to wait for any frame after a ping before the connection is considered lost. It allows for a large message
-/// that is queued ahead of the ping on a slow uplink.
+/// The time to wait for any frame after a ping before the connection is considered lost. The timeout is long because,
+/// on a slow uplink, the ping may be queued behind a large message.
 pub const PONG_TIMEOUT: Duration = Duration::from_secs(30);
-/// The delay before the second reconnect attempt. The first attempt is immediate, and the delay doubles after each
-/// later one.
+/// The delay before the second reconnect attempt. The first attempt is immediate. The delay doubles with each further
+/// attempt, up to [`BACKOFF_MAX`].
 pub const BACKOFF_MIN: Duration = Duration::from_millis(500);
 /// The maximum delay between reconnect attempts, before up to 25% of random jitter is added.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(8);
 
-/// The maximum number of unacknowledged messages per [`Client`](crate::Client). Further sends wait.
+/// The maximum number of messages that a [`Client`](crate::Client) has sent and the server has not acknowledged yet.
+/// Further sends wait.
 pub const UNACKED_SENDS_MAX: usize = 256;
-/// The maximum number of notifications that wait in an [`Inbox`](crate::Inbox). Further ones are dropped, which
-/// [`Notification::Missed`](crate::Notification::Missed) reports.
+/// The maximum number of notifications that wait in an [`Inbox`](crate::Inbox). Further notifications are dropped, and
+/// the application receives [`Notification::Missed`](crate::Notification::Missed) instead.
 pub const INBOX_MAX: usize = 4096;
 /// The number of recent message IDs that a client caches to detect duplicate deliveries.
 pub const DEDUP_IDS_MAX: usize = 4096;

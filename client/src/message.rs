@@ -31,8 +31,8 @@ impl Channel {
 
 /// A message to send.
 ///
-/// The server deduplicates messages by `client_msg_no`, without a time limit, so it is safe to resend a draft after any
-/// failure. An application that must not lose a message keeps the draft until it has the [`Receipt`].
+/// The server deduplicates stored messages by `client_msg_no`, without a time limit, so it is safe to resend a draft
+/// after any failure. An application that must not lose a message should keep the draft until it has the [`Receipt`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Draft {
     /// The destination channel.
@@ -119,21 +119,24 @@ impl From<&Recv> for Message {
     }
 }
 
-/// The complete text of a stream that has ended. Only clients that are connected at that moment receive it.
+/// The complete text of a stream that has ended. A stream is a text that is added to a message in parts, such as a
+/// bot's reply. Only clients that are connected when the stream ends receive this text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamedText {
     /// The sender's uid.
     pub from: String,
     /// The `client_msg_no` of the message that the stream belongs to.
     pub client_msg_no: String,
-    /// The name of the lane, which is one of the message's independent streams. Usually `main`.
+    /// The name of the *lane* that ended, usually `main`. A message can have several independent streams, which are
+    /// called lanes.
     pub event_key: String,
     /// The final text of the lane.
     pub text: String,
 }
 
 impl StreamedText {
-    /// Parses the data of an EVENT frame. Returns `None` unless the event ends a lane and has a text snapshot.
+    /// Parses the data of an EVENT frame. Returns `None` unless the event ends a lane and contains the lane's complete
+    /// text.
     pub(crate) fn from_event(data: &[u8]) -> Option<StreamedText> {
         let data: Value = serde_json::from_slice(data).ok()?;
         data["stream_status"].as_str().filter(|status| matches!(*status, "closed" | "error" | "cancelled"))?;

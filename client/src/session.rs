@@ -258,7 +258,8 @@ impl Session {
     }
 
     fn on_recv(&mut self, mut recv: Recv) -> Result<Event, ProtocolError> {
-        // A server that supports NoEncrypt in RECV sets that bit and leaves the signature empty.
+        // A server may send a RECV unencrypted by setting the NoEncrypt bit and leaving the signature empty. The bit
+        // alone is not enough, because upstream v2 also sets it on encrypted payloads (wire-protocol 7.4).
         let is_plaintext = recv.setting.no_encrypt() && recv.msg_key.is_empty();
         if let (Some(keys), false) = (&self.keys, is_plaintext) {
             if !keys.has_valid_signature(&recv) {
@@ -316,7 +317,8 @@ impl Session {
         encode_send(&frame, self.version(), out)
     }
 
-    /// Appends the RECVACK for `recv` to `out`. Like the WuKongIM SDK, it copies all flags of the RECV except DUP.
+    /// Appends the RECVACK for `recv` to `out`. As in the WuKongIM SDK, the RECVACK has all flags of the RECV except
+    /// DUP.
     ///
     /// # Errors
     ///

@@ -1,5 +1,5 @@
-//! Tests of `Session` against the spec's test vectors, and against a server side that is built from the same codec and
-//! keys.
+//! Tests of `Session`. They use the spec's test vectors, and play the server's role with the same codec and crypto code
+//! that the client uses.
 
 use serde_json::Value;
 use wukong_proto::{decode_one, encode, encode_conn_ack, encode_recv};
@@ -68,7 +68,8 @@ fn session_matches_all_encrypted_vectors() {
         match decode_one(&wire, version).unwrap().unwrap().0 {
             Frame::Send(send) => {
                 assert_eq!(keys.send_signature(&send), send.msg_key.as_bytes(), "{name}");
-                // `OutgoingMessage` has no setting or expire field, so other vectors cannot be reproduced.
+                // `OutgoingMessage` has no `setting` or `expire` field, so it cannot reproduce a vector that sets
+                // either.
                 if send.setting == Setting::default() && send.expire == 0 {
                     let outgoing = OutgoingMessage {
                         client_seq: send.client_seq,
@@ -125,6 +126,7 @@ fn rejected_login_and_invalid_frames_are_reported() {
     assert!(!refused.is_open());
 
     let mut early = start();
+    // 0x80 is a PONG frame, which is not allowed before CONNACK.
     early.feed(Bytes::from_static(&[0x80]));
     assert_eq!(early.poll(), Err(ProtocolError::Unexpected(FrameKind::Pong)));
 
@@ -135,6 +137,7 @@ fn rejected_login_and_invalid_frames_are_reported() {
     let mut unencrypted = start();
     unencrypted.feed(conn_ack(6, ReasonCode::SUCCESS, ""));
     assert_eq!(unencrypted.poll(), Ok(Some(Event::Open { version: 6, node: 7, encrypted: false })));
+    // 0x00 is a frame of the invalid type 0.
     unencrypted.feed(Bytes::from_static(&[0x00]));
     assert!(matches!(unencrypted.poll(), Err(ProtocolError::Malformed(_))));
 }

@@ -77,8 +77,8 @@ impl std::error::Error for StartError {}
 pub struct Wire {
     session: Session,
     /// The WebSocket layer, or `None` for plain TCP.
-    socket: Option<WebSocket>,
-    /// The encoded frames. With TCP this is the output buffer. With WebSocket, frames are moved to `socket`
+    websocket: Option<WebSocket>,
+    /// The encoded frames. With TCP, this is the output buffer. With WebSocket, each frame is moved to `websocket`
     /// immediately.
     out: BytesMut,
 }
@@ -101,15 +101,15 @@ impl Wire {
     ) -> Result<Wire, StartError> {
         let mut out = BytesMut::new();
         let session = Session::start(login, secret, now_ms, &mut out).map_err(StartError::Login)?;
-        let socket = match transport {
+        let websocket = match transport {
             Transport::Tcp => None,
             Transport::WebSocket => {
-                let mut socket = WebSocket::open(host).map_err(StartError::Address)?;
-                socket.write(out.split().freeze());
-                Some(socket)
+                let mut websocket = WebSocket::open(host).map_err(StartError::Address)?;
+                websocket.write(out.split().freeze());
+                Some(websocket)
             }
         };
-        Ok(Wire { session, socket, out })
+        Ok(Wire { session, websocket, out })
     }
 
     /// Returns the session, to query its state and protocol version.
@@ -120,14 +120,14 @@ impl Wire {
 
     /// Returns the bytes to write to the socket. The caller must remove the bytes that it has written.
     pub fn output_buffer(&mut self) -> &mut BytesMut {
-        self.socket.as_mut().map_or(&mut self.out, WebSocket::output_buffer)
+        self.websocket.as_mut().map_or(&mut self.out, WebSocket::output_buffer)
     }
 
     /// Buffers received bytes. Call [`poll`](Wire::poll) to get the resulting events.
     pub fn feed(&mut self, bytes: &[u8]) {
-        match &mut self.socket {
+        match &mut self.websocket {
             None => self.session.feed(Bytes::copy_from_slice(bytes)),
-            Some(socket) => socket.feed(bytes),
+            Some(websocket) => websocket.feed(bytes),
         }
     }
 
@@ -141,7 +141,7 @@ impl Wire {
             if let Some(event) = self.session.poll()? {
                 return Ok(Some(event));
             }
-            match self.socket.as_mut().map(WebSocket::poll).transpose()?.flatten() {
+            match self.websocket.as_mut().map(WebSocket::poll).transpose()?.flatten() {
                 Some(payload) => self.session.feed(payload),
                 None => return Ok(None),
             }
@@ -186,8 +186,8 @@ impl Wire {
     /// Calls `write` to encode a frame, and wraps the result in a WebSocket message if the transport requires it.
     fn queue<E>(&mut self, write: impl FnOnce(&Session, &mut BytesMut) -> Result<(), E>) -> Result<(), E> {
         write(&self.session, &mut self.out)?;
-        if let Some(socket) = &mut self.socket {
-            socket.write(self.out.split().freeze());
+        if let Some(websocket) = &mut self.websocket {
+            websocket.write(self.out.split().freeze());
         }
         Ok(())
     }

@@ -19,7 +19,8 @@ use crate::message::{Draft, Receipt, StreamedText};
 use crate::session::{Event, Login, OutgoingMessage};
 use crate::sys::random;
 
-/// A caller that waits for the result of a send, and the permit that counts the message toward `UNACKED_SENDS_MAX`.
+/// The result channel of a caller that waits in `Client::send`, and the permit that counts its message toward
+/// `UNACKED_SENDS_MAX`.
 #[derive(Debug)]
 pub(crate) struct SendWaiter {
     pub result_tx: oneshot::Sender<Result<Receipt, SendError>>,
@@ -52,6 +53,7 @@ enum CloseReason {
     Dropped,
 }
 
+/// The state of the background task.
 pub(crate) struct Worker {
     addr: String,
     login: Login,
@@ -61,9 +63,10 @@ pub(crate) struct Worker {
     /// The messages that wait for a SENDACK, keyed by `client_seq` and therefore in send order.
     unacked: BTreeMap<u32, (Draft, SendWaiter)>,
     /// The `client_seq` of the most recent message.
-    last_seq: u32,
+    last_client_seq: u32,
     dedup: DedupCache,
-    /// The delay before the next reconnect attempt. It is reset after a connection lasts longer than `BACKOFF_MAX`.
+    /// The delay before the next reconnect attempt. It is reset to zero when a connection that lasted longer than
+    /// `BACKOFF_MAX` ends.
     backoff: Duration,
 }
 
@@ -82,7 +85,7 @@ impl Worker {
             inbox,
             shared,
             unacked: BTreeMap::new(),
-            last_seq: 0,
+            last_client_seq: 0,
             dedup: DedupCache::default(),
             backoff: Duration::ZERO,
         }
@@ -127,12 +130,14 @@ impl Worker {
                     // Any frame shows that the server is alive. The pong may be queued behind many other frames.
                     pong_deadline = None;
                     match event {
-                        Ok(Event::SendAck(ack)) => self.on_ack(ack),
+                        Ok(Event::SendAck(ack)) => self.on_send_ack(ack),
                         Ok(Event::Other(Frame::Event(event))) => self.on_event(&event.data),
                         Ok(Event::Recv(recv)) => self.on_recv(&recv, connection),
                         Ok(Event::Disconnect { reason, text }) => {
                             return CloseReason::Ended(EndReason::Kicked { reason, text: text.as_str().to_owned() });
                         }
+                        // A pong only has to clear the deadline. The other events are of no interest to the
+                        // application.
                         Ok(_) => {}
                         Err(error) => return CloseReason::Lost(error.to_string()),
                     }
@@ -162,8 +167,8 @@ impl Worker {
         }
     }
 
-    /// Reconnects with exponential backoff until it succeeds or fails permanently. Commands are accepted while it waits
-    /// between attempts.
+    /// Reconnects with exponential backoff until an attempt succeeds or fails permanently. The worker keeps accepting
+    /// commands while it waits between attempts.
     async fn reconnect(&mut self) -> Result<Connection, CloseReason> {
         loop {
             let wait = sleep(self.backoff);
@@ -180,20 +185,22 @@ impl Worker {
             match Connection::open(&self.addr, &self.login).await {
                 Ok(connection) => return Ok(connection),
                 Err(error) if error.is_transient() => {}
-                // This address worked before, so a proxy is probably responding while the server is down.
+                // This address worked before, so the invalid response probably comes from a proxy while the server is
+                // down. Keep retrying.
                 Err(ConnectError::Protocol(_)) => {}
                 Err(error) => return Err(CloseReason::Ended(EndReason::Refused(Arc::new(error)))),
             }
         }
     }
 
+    /// Handles a command. `connection` is `None` while the worker is reconnecting.
     fn on_command(&mut self, command: Command, connection: Option<&mut Connection>) {
         match command {
             Command::Send(draft, waiter) => {
-                self.last_seq = self.last_seq.wrapping_add(1);
-                self.unacked.insert(self.last_seq, (draft, waiter));
+                self.last_client_seq = self.last_client_seq.wrapping_add(1);
+                self.unacked.insert(self.last_client_seq, (draft, waiter));
                 if let Some(connection) = connection {
-                    self.send_unacked(self.last_seq, connection);
+                    self.send_unacked(self.last_client_seq, connection);
                 }
             }
             Command::Ack(recv) => {
@@ -205,17 +212,18 @@ impl Worker {
         }
     }
 
-    /// Queues an unacknowledged message on `connection`. If the message cannot be encoded, this fails its send instead.
+    /// Queues an unacknowledged message on `connection`. If the message cannot be encoded, it is removed, and its
+    /// sender gets `SendError::TooLong`.
     fn send_unacked(&mut self, client_seq: u32, connection: &mut Connection) {
         let Some((draft, _)) = self.unacked.get(&client_seq) else { return };
-        if let Err(error) = queue(draft, client_seq, connection)
+        if let Err(error) = queue_draft(draft, client_seq, connection)
             && let Some((_, waiter)) = self.unacked.remove(&client_seq)
         {
             let _ = waiter.result_tx.send(Err(SendError::TooLong(error)));
         }
     }
 
-    fn on_ack(&mut self, ack: SendAck) {
+    fn on_send_ack(&mut self, ack: SendAck) {
         let Some((draft, waiter)) = self.unacked.remove(&ack.client_seq) else { return };
         let result = match ack.reason {
             ReasonCode::SUCCESS => Ok(Receipt {
@@ -238,11 +246,13 @@ impl Worker {
 
     fn on_recv(&mut self, recv: &Recv, connection: &mut Connection) {
         match self.dedup.status(recv.message_id) {
+            // Ignore the redelivery. The message is acknowledged once the application has processed it.
             DedupStatus::Pending => {}
             DedupStatus::Processed => acknowledge(recv, connection),
             // The application dropped the inbox, so the message is discarded.
             DedupStatus::New if self.inbox.is_closed() => acknowledge(recv, connection),
             DedupStatus::New => {
+                // Keep only the fields that the RECVACK needs.
                 let ack = Recv {
                     flags: recv.flags,
                     message_id: recv.message_id,
@@ -267,7 +277,7 @@ impl Worker {
     }
 }
 
-fn queue(draft: &Draft, client_seq: u32, connection: &mut Connection) -> Result<(), EncodeError> {
+fn queue_draft(draft: &Draft, client_seq: u32, connection: &mut Connection) -> Result<(), EncodeError> {
     connection.queue(&OutgoingMessage {
         client_seq,
         client_msg_no: &Text::from(draft.client_msg_no.as_str()),
@@ -287,7 +297,7 @@ fn acknowledge(recv: &Recv, connection: &mut Connection) {
 /// The IDs of the most recently received messages, used to detect redeliveries.
 #[derive(Default)]
 struct DedupCache {
-    /// Whether the application has processed each message.
+    /// Maps each message ID to whether the application has processed the message.
     processed: HashMap<i64, bool>,
     /// The IDs in arrival order, for evicting the oldest.
     order: VecDeque<i64>,

@@ -80,7 +80,7 @@ impl Write for Pipe {
 }
 
 enum State {
-    /// The upgrade handshake is in progress. The messages are sent when it completes.
+    /// The upgrade handshake is in progress. The `Vec` holds the messages to send when the handshake completes.
     Opening(Box<MidHandshake<ClientHandshake<Pipe>>>, Vec<Message>),
     Open(Box<tungstenite::WebSocket<Pipe>>),
     /// The WebSocket has failed or was closed. The buffer holds output that is still to be written.
@@ -97,7 +97,7 @@ impl fmt::Debug for WebSocket {
         f.write_str(match self.state {
             State::Opening(..) => "WebSocket(opening)",
             State::Open(_) => "WebSocket(open)",
-            State::Failed(..) => "WebSocket(broken)",
+            State::Failed(..) => "WebSocket(failed)",
         })
     }
 }
@@ -178,7 +178,7 @@ impl WebSocket {
             };
             match read {
                 Ok(message @ (Message::Binary(_) | Message::Text(_))) => return Ok(Some(message.into_data())),
-                // tungstenite responds to a ping during the next read.
+                // tungstenite itself responds to a ping, during the next read.
                 Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_)) => {}
                 Ok(Message::Close(frame)) => self.close(frame.map_or(1005, |frame| frame.code.into())),
                 Err(Error::Io(e)) if e.kind() == io::ErrorKind::WouldBlock => return Ok(None),
@@ -204,6 +204,7 @@ impl WebSocket {
         }
     }
 
+    /// Handles the server's close frame, which has the close code `code`.
     fn close(&mut self, code: u16) {
         // Flush the response to the server's close frame.
         if let State::Open(socket) = &mut self.state {
@@ -245,11 +246,12 @@ mod tests {
             let mut socket = WebSocket::open("h:1").unwrap();
             socket.write(Bytes::from_static(b"early"));
             let head = upgrade_response(&mut socket);
+            // The frames are: the binary message "hi", a ping, a pong, and the header of a 256-byte binary message.
             let mut wire = vec![0x82, 2, b'h', b'i', 0x89, 1, b'p', 0x8A, 0, 0x82, 126, 1, 0];
             wire.extend_from_slice(&[7; 256]);
             let mut payloads = Vec::new();
-            // The HTTP response uses larger chunks, because tungstenite rejects a handshake in many tiny packets as an
-            // attack.
+            // Feed the HTTP response in larger chunks, because tungstenite treats a handshake that arrives in many tiny
+            // packets as an attack.
             for chunk in head.chunks(100).chain(wire.chunks(size)) {
                 socket.feed(chunk);
                 while let Some(payload) = socket.poll().unwrap() {
@@ -275,7 +277,9 @@ mod tests {
         };
         assert_eq!(poll(&[0x88, 2, 3, 0xE8]), Err(WsError::Closed(1000)));
         assert_eq!(poll(&[0x88, 0]), Err(WsError::Closed(1005)));
+        // A server must not mask its frames.
         assert!(matches!(poll(&[0x82, 0x80, 0, 0, 0, 0]), Err(WsError::Protocol(_))));
+        // The frame length exceeds the size limit.
         assert!(matches!(poll(&[0x82, 127, 1, 0, 0, 0, 0, 0, 0, 0]), Err(WsError::Protocol(_))));
         assert_eq!(poll(&[]), Ok(None));
         let mut socket = WebSocket::open("h:1").unwrap();

@@ -1,9 +1,15 @@
 //! The state machines of the server: connections, users, channels, slots, pushers and hooks, combined in a [`Shard`].
-//! They use no I/O, clock, entropy, threads or async. The modules of `wukong-api` are re-exported.
+//! They use no I/O, clock, entropy, threads or async. This crate also re-exports the modules of `wukong-api`, which
+//! define the inputs and outputs.
 //!
-//! A driver owns a [`Shard`] and runs a loop: it passes inputs while the shard accepts them, drains the outputs in
-//! order for each destination, and sleeps until the shard's next timeout or the next input. The production runtime and
-//! the simulator are both drivers. The following minimal driver logs Alice in:
+//! A *driver* owns a [`Shard`] and performs its I/O. The production runtime and the simulator are both drivers. A
+//! driver repeats three steps:
+//!
+//! 1. Pass inputs while the shard accepts them.
+//! 2. Execute all outputs. Outputs for the same destination, such as one socket, must be executed in order.
+//! 3. Sleep until the shard's next timeout or the next input.
+//!
+//! The following minimal driver logs in the user `alice`:
 //!
 //! ```
 //! use bytes::BytesMut;
@@ -52,7 +58,7 @@
 //! shard.handle(now, Input::ConnReceived { conn, bytes: hello.freeze() });
 //!
 //! let written = drain(&mut shard);
-//! assert_eq!(written[0][0] >> 4, 2, "a CONNACK");
+//! assert_eq!(written[0][0] >> 4, 2, "the first frame should be a CONNACK (packet type 2)");
 //! # Ok::<(), Box<dyn core::error::Error>>(())
 //! ```
 #![no_std]

@@ -1,11 +1,12 @@
 //! Deletes obsolete rows in the background, one page at a time, so that large deletions do not delay other work.
 //!
-//! Each pending deletion is recorded as a row in a *job list* of its slot. A restarted process or a new leader
-//! therefore continues where the previous one stopped.
+//! A *job* is one pending deletion, such as the log of a deleted channel. Each job is stored as a row in a *job list*,
+//! which is a table in the job's slot. A restarted process or a new leader reads the job list and continues the
+//! unfinished jobs.
 //!
-//! A module that needs deletions implements [`Job`] to define the rows and the job list, and deletes each page that it
-//! receives, together with any related rows. [`Reclaimer`] provides the queue, the scheduling and the retries of failed
-//! reads.
+//! A module that needs deletions implements [`Job`], which defines how to read the obsolete rows and the job list. That
+//! module also deletes each page that has been read, together with any related rows. [`Reclaimer`] provides the queue,
+//! the scheduling and the retries of failed reads.
 
 use crate::ctx::{Ctx, Timer};
 use crate::error::StoreFault;
@@ -44,7 +45,7 @@ pub trait Job: Sized {
 /// starts.
 ///
 /// # Errors
-/// Returns the fault if the read failed, which includes `results` being `None`. The page must then be read again.
+/// Returns the fault if the read failed or `results` is `None`. The caller must then read the page again.
 pub fn parse_list_page<J: Job>(
     slot: SlotId,
     results: Option<Vec<QueryResult>>,
@@ -55,9 +56,10 @@ pub fn parse_list_page<J: Job>(
     Ok((jobs.collect(), last.map(|number| number + 1)))
 }
 
-/// Records that a table of `slot` still has to be read, starting at `from`.
+/// Records in `unread` that the scan of a numbered table of `slot`, such as its outbox, must continue at row `from`.
 ///
-/// The lowest position wins, because a page requested under an earlier leadership can arrive at any time.
+/// If `unread` already has a lower row number, that number is kept. A page that was requested during an earlier
+/// leadership can arrive late, and must not make the new scan skip rows.
 pub fn mark_unscanned(unread: &mut BTreeMap<SlotId, u64>, slot: SlotId, from: u64) {
     unread.entry(slot).and_modify(|lowest| *lowest = from.min(*lowest)).or_insert(from);
 }
@@ -67,7 +69,7 @@ pub fn mark_unscanned(unread: &mut BTreeMap<SlotId, u64>, slot: SlotId, from: u6
 enum InFlight {
     /// A page of the first job is being read or deleted.
     Page,
-    /// A page of a job list is being read: (slot, first job number).
+    /// A page of a job list is being read. The value holds the slot and the job number at which the page starts.
     List(JobId),
 }
 
@@ -76,9 +78,11 @@ enum InFlight {
 pub struct Reclaimer<J> {
     /// The jobs, oldest first.
     jobs: VecDeque<J>,
-    /// Job lists to read when no job is left, as (slot, first job number).
+    /// The job list pages to read once `jobs` is empty. Each value holds the slot and the job number at which the page
+    /// starts.
     lists: VecDeque<JobId>,
     in_flight: Option<InFlight>,
+    /// When to retry a failed read. `Instant::NEVER` if no retry is scheduled.
     timer_at: Instant,
 }
 
@@ -114,8 +118,8 @@ impl<J: Job> Reclaimer<J> {
         self.start_next(ctx);
     }
 
-    /// Removes the jobs of a slot that this shard no longer leads. A page in flight for such a job is discarded on
-    /// arrival, and the next job starts.
+    /// Removes the jobs of a slot that this shard no longer leads. If a page of such a job is being read,
+    /// [`Self::on_page`] discards the page and starts the next job.
     pub fn remove_slot_jobs(&mut self, slot: SlotId) {
         self.jobs.retain(|j| j.id().0 != slot);
     }
@@ -159,8 +163,9 @@ impl<J: Job> Reclaimer<J> {
 
     /// Handles a loaded page of job `id`. `results` is `None` if the read failed.
     ///
-    /// Returns the job, the page to delete, and the results of the job's other queries. The caller deletes the page and
-    /// then calls [`Self::finish_page`]. Returns `None` if the job was removed or the read has to be retried.
+    /// Returns the job, the page to delete, and the results of any further queries that [`Job::read`] made. The caller
+    /// must delete the page and then call [`Self::finish_page`]. Returns `None` if the job was removed, or if the read
+    /// failed and will be retried.
     pub fn on_page(
         &mut self,
         ctx: &mut Ctx,
@@ -194,7 +199,8 @@ impl<J: Job> Reclaimer<J> {
         self.start_next(ctx);
     }
 
-    /// Schedules another read of the current page, because it could not be deleted now.
+    /// Schedules another read of the current page. Call this if the page cannot be deleted yet, for example because the
+    /// write queue is full.
     pub fn retry_page(&mut self, ctx: &mut Ctx) {
         self.in_flight = None;
         self.schedule_retry(ctx);

@@ -1,5 +1,11 @@
-//! [`Shard`], the entry point of the core. It routes inputs, storage completions and timers to the state machines, and
-//! collects their outputs. The protocol decisions are made in the state machines.
+//! [`Shard`], the entry point of the core. A shard is the part of a node that runs on one thread.
+//!
+//! A shard consists of *state machines* for connections, users, channels, slots, pushes, API calls and hooks. They make
+//! all protocol decisions. This module only routes inputs, storage completions and timers to them, and collects their
+//! outputs.
+//!
+//! The *driver* is the code that owns the shard and performs its I/O: the production runtime or the simulator. A *turn*
+//! is one round of running the state machines that have work, up to a limit on the number of events.
 
 mod dispatch;
 mod in_flight;
@@ -57,10 +63,11 @@ pub struct Shard {
     conns: Conns,
     users: Users,
     channels: Channels,
+    /// Delivers messages to connections on a standalone node. A cluster uses `cluster_pusher`.
     pusher: Pusher,
     cluster_pusher: ClusterPusher,
     slots: Slots,
-    /// The cluster slot, if this shard hosts it.
+    /// The slot that stores the cluster's identity and shared settings, if this shard hosts it.
     cluster: Option<ClusterSlot>,
     calls: Calls,
     anti_entropy: AntiEntropy,
@@ -68,7 +75,9 @@ pub struct Shard {
     list_sweeper: ListSweeper,
     contact_checks: ContactChecks,
     system_accounts: SystemAccounts,
+    /// The cache leases that this shard has granted to other nodes.
     grants: LeaseGrants,
+    /// The pending events for webhooks and other hook receivers.
     feeds: Feeds,
     interceptors: Interceptors,
     /// Whether an input has been handled since the last flush in `poll_output`.
@@ -91,12 +100,15 @@ impl Shard {
     /// # Panics
     /// Panics if `config.shard_msg_credit` is less than `limits::CONNS_PER_UID`.
     pub fn new(config: ShardConfig, boot: BootInfo, seed: Seed, now: Now) -> Result<Self, BootError> {
+        // A message ID has 10 bits for the node ID.
         if config.node.0 == 0 || config.node.0 > 1023 {
             return Err(BootError::NodeOutOfRange);
         }
+        // A message ID has 4 bits for the shard ID.
         if config.shards == 0 || config.shards > 16 || config.shard.0 >= config.shards {
             return Err(BootError::ShardOutOfRange);
         }
+        // The cluster slot needs one more ID after those of the other slots.
         if config.slots == 0 || config.slots == u16::MAX {
             return Err(BootError::SlotsOutOfRange);
         }
@@ -139,16 +151,16 @@ impl Shard {
         })
     }
 
-    /// Enables a [`Timeline`] with a buffer of `bytes` bytes. No output depends on the timeline, so it is not part of
-    /// the configuration.
+    /// Enables the [`Timeline`], a ring buffer of recent events for diagnostics, with a size of `bytes`. The timeline
+    /// affects no output, so it is not part of the configuration.
     #[must_use]
     pub fn with_timeline(mut self, bytes: usize) -> Self {
         self.ctx.timeline = Timeline::new(bytes);
         self
     }
 
-    /// Handles one input at time `now`. Never fails, and never panics on untrusted bytes. A halted shard ignores all
-    /// inputs.
+    /// Handles one input at time `now`. Never fails, and never panics on untrusted bytes. A shard that has halted after
+    /// a fatal storage error ignores all inputs.
     pub fn handle(&mut self, now: Now, input: Input) {
         self.ctx.now = now;
         self.ctx.counters.inputs += 1;
@@ -156,8 +168,9 @@ impl Shard {
             return;
         }
         self.needs_flush = true;
-        // If there is a backlog, only accept the input. The run queue is processed when the outputs are drained.
-        // Otherwise each of thousands of RECVACKs would wait for a full turn of the fan-out that it acknowledges.
+        // If work is already queued, handle the input but do not run a turn. `poll_output` runs the next turn.
+        // Otherwise, during the delivery to a large group, each of thousands of RECVACKs would wait for a full turn of
+        // that delivery.
         let has_backlog = !(self.ctx.run_queue.is_empty() && self.ctx.loopback.is_empty());
         match input {
             Input::ConnOpened { conn, transport, peer } => self.conns.open(&mut self.ctx, conn, transport, peer.ip()),
@@ -197,13 +210,13 @@ impl Shard {
 
     /// Returns the next output, or `None` if there is none.
     ///
-    /// The driver may handle many inputs before it drains the outputs. The writes and frames that these inputs cause
-    /// are batched.
+    /// The driver may pass many inputs before it drains the outputs. The shard then batches the writes and network
+    /// frames that these inputs cause.
     #[must_use]
     pub fn poll_output(&mut self) -> Option<Output> {
         if self.needs_flush && !self.ctx.halted {
             self.needs_flush = false;
-            self.drain_slots();
+            self.handle_slot_events();
             self.run_turn();
             self.cluster_pusher.flush(&mut self.ctx, &self.slots, &self.users);
             self.channels.flush(&mut self.ctx, &mut self.slots);
@@ -212,13 +225,13 @@ impl Shard {
             }
             self.slots.start_confirm_rounds(&mut self.ctx);
             self.conns.flush(&mut self.ctx);
-            self.ctx.flush_credit_out();
+            self.ctx.return_credit_to_others();
             self.ctx.flush_links();
             if self.ctx.links.take_drained() {
                 let Self { ctx, channels, slots, .. } = self;
                 slots.resume(ctx);
                 channels.resume_paused(ctx, slots);
-                self.drain_slots();
+                self.handle_slot_events();
                 self.ctx.flush_links();
             }
             self.ctx.flush_store();
@@ -236,14 +249,14 @@ impl Shard {
         if !self.ctx.run_queue.is_empty()
             || !self.ctx.loopback.is_empty()
             || self.ctx.routes.has_changed()
-            || self.slots.wants_drain()
+            || self.slots.needs_another_turn()
         {
             return Some((self.ctx.now.mono, TimerKind::Run));
         }
         self.ctx.next_timeout()
     }
 
-    /// Returns whether the shard accepts new work: connection bytes, new connections and API calls. The driver must
+    /// Returns whether the shard accepts new work: bytes from clients, new connections and API calls. The driver must
     /// pass all other inputs even if this is `false`.
     #[must_use]
     pub fn wants_input(&self) -> bool {
@@ -266,7 +279,8 @@ impl Shard {
         self.conns.read_capacity(conn)
     }
 
-    /// Returns the oldest unauthenticated connection. The driver closes it when there is no capacity for a new socket.
+    /// Returns the oldest unauthenticated connection. At a connection limit, the driver closes this connection in order
+    /// to accept a new one.
     #[must_use]
     pub fn oldest_unauthenticated(&self) -> Option<ConnId> {
         self.conns.oldest_unauthenticated()
@@ -278,7 +292,8 @@ impl Shard {
         ShardView { shard: self }
     }
 
-    /// Runs state machines until they are all idle or the turn's event budget is used up.
+    /// Runs one turn: runs the state machines that have work, until none has any or `TURN_EVENTS_MAX` events have been
+    /// processed.
     fn run_turn(&mut self) {
         let mut budget = limits::TURN_EVENTS_MAX;
         while budget > 0 {
@@ -290,7 +305,7 @@ impl Shard {
                 budget -= 1;
             } else if let Some(key) = self.ctx.run_queue.pop_front() {
                 budget = budget.saturating_sub(self.run(key).max(1));
-            } else if !self.ctx.flush_credit_self() {
+            } else if !self.ctx.return_credit_to_self() {
                 break;
             }
         }
@@ -312,7 +327,7 @@ impl Shard {
             RunKey::Channel(index) => channels.run(ctx, index),
             RunKey::ChannelCredit(index) => channels.on_local_credit(ctx, index),
             RunKey::PushQueue(index) => pusher.run(ctx, users, index),
-            RunKey::OwnerQueue(owner) => self.cluster_pusher.run_owner(ctx, owner),
+            RunKey::OwnerQueue(owner) => self.cluster_pusher.run_owner_queue(ctx, owner),
             RunKey::Relay => self.cluster_pusher.relay.run(ctx),
             RunKey::ParkedPushes => self.cluster_pusher.run_parked(ctx, slots, users),
             RunKey::RetryMessageIds(window_id) => {
@@ -321,13 +336,13 @@ impl Shard {
             RunKey::PushesWithoutChannel => channels.dispatch_without_channel(ctx),
             RunKey::Feeds => {
                 self.feeds.run(ctx, slots);
-                self.drain_slots();
+                self.handle_slot_events();
                 1
             }
             RunKey::RecvRetry => conns.on_retry_timer(ctx),
             RunKey::SlotPresence => {
                 users.run_slot_presence(ctx, slots);
-                self.drain_slots();
+                self.handle_slot_events();
                 1
             }
         }
@@ -344,11 +359,11 @@ impl Shard {
             OpResult::PersistFailed(fault) => self.halt(fault),
             OpResult::Unmatched => {}
         }
-        self.drain_slots();
+        self.handle_slot_events();
     }
 
-    /// Halts the shard after a fatal storage error. Durability can no longer be guaranteed, so only observations are
-    /// emitted from now on (cluster-and-raft P9).
+    /// Halts the shard after a fatal storage error. Durability can no longer be guaranteed, so from now on the only
+    /// outputs are [`Observation`]s, which are used for monitoring (cluster-and-raft P9).
     fn halt(&mut self, fault: StoreFault) {
         self.ctx.halted = true;
         self.ctx.observe(Observation::Halted { fault });
@@ -369,7 +384,8 @@ impl Shard {
         }
     }
 
-    /// Passes the results of a load to its waiter. `results` is `None` if the read failed.
+    /// Passes the results of a storage read to the state machine that `waiter` identifies. `results` is `None` if the
+    /// read failed.
     fn on_loaded(&mut self, waiter: LoadWaiter, results: Option<Vec<QueryResult>>) {
         let Self { ctx, conns, users, channels, slots, .. } = self;
         match waiter {
@@ -441,7 +457,8 @@ impl Shard {
             LoadWaiter::DirtyForLeader(leader, slot) => dirty::on_request_loaded(ctx, leader, slot, results),
             LoadWaiter::IdBlock => {
                 if let Err(fault) = conns.ids.on_blocks_loaded(ctx, results) {
-                    // Without the stored ID block, new message IDs could duplicate earlier ones.
+                    // The stored row records which message IDs may have been used. Without it, new IDs could duplicate
+                    // earlier ones.
                     self.halt(fault);
                 }
             }
@@ -455,7 +472,7 @@ impl Shard {
 
     /// Dispatches leadership changes and the outcomes of slot commands to the state machines that wait for them.
     #[inline]
-    fn drain_slots(&mut self) {
+    fn handle_slot_events(&mut self) {
         // Fast path: this runs several times per message, and there is almost never anything to do.
         let slots = &self.slots;
         let slot_changes = slots.leadership_lost.len()
@@ -528,7 +545,7 @@ impl Shard {
                 SlotWaiter::SweepMemberships { slot, generation } => {
                     self.list_sweeper.on_memberships_updated(ctx, slot, generation, &outcome)
                 }
-                SlotWaiter::OutboxPart(reply_to) => outbox::on_recorded(ctx, reply_to, &outcome),
+                SlotWaiter::OutboxPart(reply_to) => outbox::respond_to_outbox(ctx, reply_to, &outcome),
                 SlotWaiter::Channel { index, activation } => {
                     channels.on_assigned(ctx, slots, index, activation, outcome)
                 }
@@ -569,19 +586,21 @@ impl Shard {
         )
     }
 
-    /// Updates or invalidates cached state after a slot command was applied. This happens before the change is
-    /// acknowledged.
+    /// Updates or invalidates cached state after a slot has applied a command. This runs before the proposer of the
+    /// command receives its outcome.
     fn on_applied_change(&mut self, slot: SlotId, index: u64, change: AppliedChange) {
         let Self { ctx, users, channels, slots, outbox, .. } = self;
-        // In a cluster, changes applied before the leader serves need no broadcast, because the announcement of its new
-        // epoch invalidates the caches. A standalone node makes no such announcement.
+        // In a cluster, only a leader that is ready to serve broadcasts invalidations. Changes applied before then need
+        // none, because other shards invalidate their caches when the leader announces its new epoch. A standalone node
+        // makes no such announcement, so it always broadcasts.
         let should_broadcast = slots.leads(slot) || ctx.config.is_standalone();
         match change {
             AppliedChange::Channel { channel, record, outbox_entry, obsolete_lists } => {
                 channels.on_record_changed(ctx, &channel, &record);
                 if channel.kind == channel_type::PERSON {
                     users.on_record_changed(ctx, &channel.id, record.flags);
-                    // The API call also broadcasts this, but the call may no longer exist.
+                    // The API call that made the change also broadcasts this invalidation, but that call may already
+                    // have ended.
                     if should_broadcast {
                         system::broadcast_invalidation(ctx, 0, &Invalidation::User(channel.id));
                     }
@@ -595,7 +614,7 @@ impl Shard {
             }
             AppliedChange::Deletions { channel, generation, client_msg_nos } => {
                 self.feeds.on_deletions(&channel);
-                channels.end_streams(ctx, &channel, client_msg_nos);
+                channels.remove_message_streams(ctx, &channel, client_msg_nos);
                 channels.on_messages_deleted(ctx, &channel, (slot, generation));
             }
             AppliedChange::HookTasks(changed) => self.feeds.on_tasks_changed(ctx, slot, changed),
@@ -644,11 +663,12 @@ impl Shard {
                 Timer::Transfers => self.on_transfers_timer(),
                 Timer::Shutdown => self.on_shutdown_timer(),
             }
-            self.drain_slots();
+            self.handle_slot_events();
         }
     }
 
-    /// Returns whether the cluster slot has admitted this node. Always `true` on a shard without the cluster slot.
+    /// Returns whether this node may serve requests, which requires its configuration to match the state in the cluster
+    /// slot. Always `true` on a shard that does not host the cluster slot.
     fn is_admitted(&self) -> bool {
         if self.ctx.has_mutant(Mutant::ServesWithoutAdmission) {
             return true;
@@ -656,12 +676,14 @@ impl Shard {
         self.cluster.as_ref().is_none_or(|cluster| cluster.is_admitted(&self.slots))
     }
 
-    /// Marks the shard as ready once the slots, message IDs, system accounts and cluster admission are all available.
+    /// Marks the shard as ready once its slots have started, it can allocate message IDs, it knows the system accounts
+    /// and `is_admitted` returns `true`.
     fn check_ready(&mut self) {
         let needs_system_uids = !self.ready && self.slots.is_ready() && self.ctx.system_uids.is_none();
         if needs_system_uids && self.ctx.config.is_standalone() && self.slots.hosts(SlotId(0)) {
-            // A stopped slot never becomes leader, so it would never load the system accounts. In a cluster, another
-            // node leads the slot and sends them.
+            // Slot 0 normally loads the system accounts when it becomes leader. If the slot has stopped, for example
+            // because of corruption, that never happens, so load them here. In a cluster, another node leads the slot
+            // and sends them.
             self.system_accounts.read_if_idle(&mut self.ctx);
         }
         if !self.ready

@@ -1,7 +1,10 @@
-//! Loads the system accounts from slot 0 and replicates them to a cache on every shard (semantics 1.11, 4.6.2).
+//! Loads the system accounts from slot 0 and copies them to a cache on every shard (semantics 1.11, 4.6.2). A *system
+//! account* is a privileged uid that is exempt from the usual restrictions on sending.
 //!
-//! The leader of slot 0 reads them when it becomes leader, when a node is linked, and after every change. A change is
-//! acknowledged only after all shards of all nodes have been notified.
+//! The leader of slot 0 reads the accounts when it becomes leader, when the link to another node comes up, and after
+//! every change. It broadcasts the full list in an [`Invalidation`], which is a message that updates a shard's caches.
+//! An API call that changes the accounts responds only after every shard of every node has acknowledged the new list,
+//! or the leases on the old list have expired.
 
 use crate::ctx::{Ctx, LoadWaiter, Timer};
 use crate::error::StoreFault;
@@ -36,6 +39,7 @@ pub struct SystemAccounts {
     next_calls: Vec<u64>,
     /// The uids that the current read has found so far.
     uids: Vec<Text>,
+    /// When to retry a failed read. `Instant::NEVER` if no retry is scheduled.
     timer_at: Instant,
 }
 
@@ -89,7 +93,8 @@ impl SystemAccounts {
         }
     }
 
-    /// Makes `call` wait for a read that starts no earlier than now.
+    /// Makes the API call `call` wait for a new read. A read that is already in flight does not count, because its
+    /// result may be outdated.
     pub fn read_for_call(&mut self, ctx: &mut Ctx, call: u64) {
         self.next_calls.push(call);
         self.read(ctx);
@@ -104,8 +109,8 @@ impl SystemAccounts {
                 let uids: Option<Vec<Text>> = rows.iter().map(|(k, _)| keys::parse_system(k)).collect();
                 uids.map(|uids| (uids, rows.last().filter(|_| more).map(|(last, _)| keys::after(last))))
             }
-            // Skip corrupt rows at startup, or the node would never become ready. This is safe: the affected accounts
-            // become regular users, and no user gains privileges.
+            // At startup, treat a corrupt page as the end of the list. Otherwise the node would never become ready.
+            // This is safe: the unread accounts become regular users, and no user gains privileges.
             Err(StoreFault::Corrupt) if ctx.system_uids.is_none() => Some((Vec::new(), None)),
             _ => None,
         };
@@ -128,8 +133,8 @@ impl SystemAccounts {
         };
         let invalidation = Invalidation::SystemUids(self.read_epoch, Arc::from(uids));
         let calls = core::mem::take(&mut self.waiting_calls);
-        // Waiting API calls also broadcast the list, but they may have ended. In a cluster, other nodes would then wait
-        // forever.
+        // A waiting API call that changed the accounts broadcasts the list itself. In a cluster, broadcast it here too:
+        // the call may already have ended, and the other nodes would then never receive the list.
         if calls.is_empty() || !ctx.config.is_standalone() {
             broadcast_invalidation(ctx, 0, &invalidation);
         }
@@ -146,8 +151,8 @@ impl SystemAccounts {
     }
 }
 
-/// Sends `invalidation` to every reachable shard. Each shard acknowledges it to `call`, which is 0 if no API call
-/// waits.
+/// Sends `invalidation` to every reachable shard. Each shard sends its acknowledgment to the API call `call`. Pass 0 if
+/// no API call waits for the acknowledgments.
 pub fn broadcast_invalidation(ctx: &mut Ctx, call: u64, invalidation: &Invalidation) {
     for shard in ctx.all_shards() {
         ctx.send_request(
@@ -161,7 +166,10 @@ pub fn broadcast_invalidation(ctx: &mut Ctx, call: u64, invalidation: &Invalidat
 pub fn on_invalidate(ctx: &mut Ctx, reply_to: Address<u64>, invalidation: Invalidation) {
     match invalidation {
         Invalidation::User(uid) => ctx.invalidate_contacts(&uid),
+        // The acknowledgment is all that is needed. A former leader has already stopped using its cache when this
+        // message arrives.
         Invalidation::FormerLeader => {}
+        // Ignore a list from an earlier leader of slot 0.
         Invalidation::SystemUids(epoch, _) if epoch < ctx.system_uids_source.epoch => {}
         Invalidation::SystemUids(epoch, uids) => {
             if ctx.has_mutant(Mutant::SystemUidsReachOneShard)

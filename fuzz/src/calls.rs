@@ -28,12 +28,12 @@ pub fn payload(f: &mut FuzzInput<'_>) -> Bytes {
     match f.u8() {
         n @ 0..250 => Bytes::from(vec![b'x'; usize::from(n & 7)]),
         250..254 => Bytes::copy_from_slice(f.short_bytes()),
-        // A payload at the size limit or one byte above it.
+        // A payload of exactly `PAYLOAD_MAX` bytes (700 KiB), or one byte more.
         n => Bytes::from(vec![b'x'; 700 * 1024 + usize::from(n) - 254]),
     }
 }
 
-fn viewed_channel(f: &mut FuzzInput<'_>) -> ChannelLocator {
+fn channel_locator(f: &mut FuzzInput<'_>) -> ChannelLocator {
     ChannelLocator { login_uid: f.name(), channel_id: f.name(), channel_type: channel_type(f) }
 }
 
@@ -113,7 +113,7 @@ fn list_change(f: &mut FuzzInput<'_>) -> ListChange {
     [ListChange::Add, ListChange::Remove, ListChange::Set][usize::from(variant)](uids)
 }
 
-fn list(f: &mut FuzzInput<'_>) -> ListKind {
+fn list_kind(f: &mut FuzzInput<'_>) -> ListKind {
     ListKind::ALL[usize::from(f.below(3))]
 }
 
@@ -135,16 +135,18 @@ pub fn api_request(f: &mut FuzzInput<'_>) -> ApiRequest {
         },
         7 => ApiRequest::SetChannel { channel: channel(f), flags: ChannelFlags::from_bits(f.u8()) },
         8 => ApiRequest::Disband { channel: channel(f) },
-        9 => ApiRequest::ChangeList { channel: channel(f), list: list(f), change: list_change(f) },
-        10 => ApiRequest::ReadList { channel: channel(f), list: list(f), after: f.name(), limit: f.number() as u32 },
+        9 => ApiRequest::ChangeList { channel: channel(f), list: list_kind(f), change: list_change(f) },
+        10 => {
+            ApiRequest::ReadList { channel: channel(f), list: list_kind(f), after: f.name(), limit: f.number() as u32 }
+        }
         11 => ApiRequest::MessageSync(message_sync(f)),
         12 => ApiRequest::FindMessages {
-            locator: viewed_channel(f),
+            locator: channel_locator(f),
             seqs: f.vec_of(FuzzInput::number),
             ids: f.vec_of(|f| f.number() as i64),
             client_msg_nos: f.vec_of(FuzzInput::name),
         },
-        13 => ApiRequest::LastMessage { locator: viewed_channel(f) },
+        13 => ApiRequest::LastMessage { locator: channel_locator(f) },
         14 => ApiRequest::ConversationSync(conversation_sync(f)),
         15 => ApiRequest::SyncByChannels {
             uid: f.name(),

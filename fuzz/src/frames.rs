@@ -1,4 +1,4 @@
-//! Generates client frames for the binary protocol and JSON-RPC, and corrupts them, for the `shard` target.
+//! Generates client frames in the binary protocol or JSON-RPC for the `shard` fuzz target. It can also corrupt a frame.
 
 use crate::calls::{channel_type, payload};
 use crate::input::FuzzInput;
@@ -8,7 +8,7 @@ use wukong_proto::{
 };
 
 /// A valid X25519 public key, in base64.
-const KEY: &str = "CQAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=";
+const CLIENT_KEY: &str = "CQAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=";
 
 /// The protocol that a client uses: JSON-RPC or binary, and the version.
 #[derive(Clone, Copy)]
@@ -18,6 +18,7 @@ pub struct ClientProtocol {
 }
 
 impl ClientProtocol {
+    /// Generates a protocol. The version is sometimes 0 or above `MAX_VERSION`.
     pub fn generate(f: &mut FuzzInput<'_>) -> Self {
         let n = f.u8();
         Self { json: n & 3 == 3, version: [5, 6, 4, 3, 2, 1, 0, MAX_VERSION + 1][usize::from(n >> 2 & 7)] }
@@ -33,7 +34,7 @@ pub fn connect(f: &mut FuzzInput<'_>, version: u8) -> Frame {
         uid: f.name(),
         token: f.name(),
         client_timestamp: f.number() as i64,
-        client_key: if f.below(8) == 7 { f.name() } else { Text::from_static(KEY) },
+        client_key: if f.below(8) == 7 { f.name() } else { Text::from_static(CLIENT_KEY) },
     })
 }
 
@@ -75,7 +76,7 @@ pub fn frame(f: &mut FuzzInput<'_>, protocol: ClientProtocol, received: &[(i64, 
     encode_frame(&frame, protocol)
 }
 
-/// Encodes `frame` for `protocol`. A frame that JSON-RPC does not have becomes a ping.
+/// Encodes `frame` for `protocol`. For a JSON-RPC client, a frame that has no JSON-RPC form is replaced by a ping.
 pub fn encode_frame(frame: &Frame, protocol: ClientProtocol) -> Bytes {
     let (mut out, id) = (BytesMut::new(), Text::from_static("1"));
     match frame {
@@ -84,7 +85,8 @@ pub fn encode_frame(frame: &Frame, protocol: ClientProtocol) -> Bytes {
         Frame::RecvAck(ack) if protocol.json => jsonrpc::put_recv_ack(ack, &mut out),
         Frame::Disconnect(disconnect) if protocol.json => jsonrpc::put_disconnect_request(&id, disconnect, &mut out),
         _ if protocol.json => jsonrpc::put_ping(&id, &mut out),
-        // Ignore the error if a string is too long for the wire format.
+        // Encoding fails if a string is too long for the wire format. Such a frame is useless here, so ignore the
+        // error.
         frame => drop(encode(frame, protocol.version.clamp(1, MAX_VERSION), &mut out)),
     }
     out.freeze()

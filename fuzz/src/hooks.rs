@@ -1,4 +1,5 @@
-//! Generates hook configurations, hook results and operator requests, for the `shard` target.
+//! Generates hook configurations, results of hook calls, and requests to the hook admin API, for the `shard` fuzz
+//! target.
 
 use crate::input::FuzzInput;
 use bytes::Bytes;
@@ -9,7 +10,7 @@ use wukong_core::config::{ChannelTypes, FeedConfig, HookConfig, Interceptor};
 use wukong_core::ids::{ChannelKey, DeadLetterId, FeedKind, Receiver, ShardId, SlotId};
 use wukong_proto::ReasonCode;
 
-/// Returns a configuration with a webhook that receives every feed, and one interceptor.
+/// Returns a configuration with one interceptor and with a webhook that receives every kind of event.
 pub fn default_config() -> HookConfig {
     HookConfig {
         feeds: FeedKind::ALL.map(|kind| FeedConfig::new(Receiver::WEBHOOK, kind)).into(),
@@ -18,7 +19,7 @@ pub fn default_config() -> HookConfig {
     }
 }
 
-/// Generates a configuration that the runtime could pass to a shard.
+/// Generates a hook configuration. It contains only values that the runtime could pass to a shard.
 pub fn config(f: &mut FuzzInput<'_>) -> HookConfig {
     let mut config = HookConfig::default();
     for to in [Receiver::WEBHOOK, Receiver::FIRST_PLUGIN] {
@@ -62,7 +63,7 @@ fn interceptor(f: &mut FuzzInput<'_>, receiver: Receiver) -> Interceptor {
     Interceptor { receiver, timeout: duration(f), channel_types: channel_types(f), fail_open: channel_types(f) }
 }
 
-/// Returns the result with which a receiver accepts `call`.
+/// Returns the result that a hook receiver gives when it accepts `call`.
 pub fn success_result(call: &HookCall) -> HookResult {
     match call.payload {
         HookPayload::Notify { .. } => HookResult::Accepted,
@@ -84,7 +85,7 @@ pub fn arbitrary_result(f: &mut FuzzInput<'_>, call: &HookCall) -> HookResult {
     }
 }
 
-/// Generates an operator request, sometimes for a slot or shard that does not exist.
+/// Generates a request to the hook admin API, sometimes for a slot or shard that does not exist.
 pub fn request(f: &mut FuzzInput<'_>) -> ApiRequest {
     let slot = SlotId(f.below(3).into());
     let dead_letter_id = |f: &mut FuzzInput<'_>| DeadLetterId { slot, index: f.number(), part: f.below(3).into() };

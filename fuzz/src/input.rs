@@ -23,7 +23,8 @@ const EDGE_VALUES: [u64; 16] = [
     u64::MAX - 1,
     u64::MAX,
 ];
-/// Names for users, devices and groups. The list is short so that generated requests often refer to the same one.
+/// Names for users, devices and groups, including the empty name and reserved names. The list is short, so that
+/// generated requests often use the same name.
 const NAMES: [&str; 8] = ["a", "b", "g", "a@b", "", "____system", "g____cmd", "____manager"];
 
 /// The unread part of a fuzz input.
@@ -58,7 +59,7 @@ impl<'a> FuzzInput<'a> {
         head
     }
 
-    /// Reads a length byte and returns that many bytes.
+    /// Reads a length byte and returns that many bytes, or all remaining bytes if there are fewer.
     pub fn short_bytes(&mut self) -> &'a [u8] {
         let n = usize::from(self.u8());
         self.bytes(n)

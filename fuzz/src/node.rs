@@ -1,5 +1,8 @@
-//! An in-memory cluster for the `shard` target. It replaces the runtime: each shard output is executed and its result
-//! is fed back, either immediately or when the fuzz input releases it.
+//! An in-memory cluster for the `shard` fuzz target. It takes the place of the runtime: it executes each shard output
+//! and passes the result back to the shard.
+//!
+//! This normally happens immediately. The fuzz input can also *hold* some kinds of operations (see [`HoldFlags`]) and
+//! complete them later.
 
 use crate::frames::ClientProtocol;
 use crate::hooks;
@@ -30,7 +33,9 @@ const SECOND: u64 = 1_000_000_000;
 pub struct ClusterSetup {
     pub nodes: u8,
     pub shards: u8,
+    /// Requires a valid token for each login.
     pub token_auth: bool,
+    /// Enforces allow lists in person channels.
     pub person_whitelist: bool,
     /// Disables the caches and keeps only a very short slot log.
     pub minimal_caches: bool,
@@ -38,6 +43,7 @@ pub struct ClusterSetup {
     pub hooks_enabled: bool,
 }
 
+/// One node: its disk and its running shards.
 #[derive(Clone)]
 struct Process {
     disk: MemoryStore,
@@ -52,21 +58,23 @@ pub struct Conn {
     shard: usize,
     pub protocol: ClientProtocol,
     decoder: Decoder,
-    /// Bytes written to the client that have not been reported as drained yet.
-    credit: u32,
+    /// Bytes written to the client that have not been reported to the shard with `Input::ConnDrained` yet.
+    unread_bytes: u32,
 }
 
-/// Selects which kinds of shard output are held back instead of completed immediately.
+/// Selects which kinds of operations are held instead of completed immediately.
 #[derive(Clone, Copy, Default)]
 pub struct HoldFlags {
     pub persists: bool,
     pub loads: bool,
     pub shard_msgs: bool,
+    /// Holds the frames between nodes.
     pub frames: bool,
-    pub credit: bool,
+    /// Holds `Input::ConnDrained`, so that clients appear not to read their sockets.
+    pub client_reads: bool,
     pub hooks: bool,
-    /// Outputs are not polled after each input, so a shard receives several inputs in a row.
-    pub drains: bool,
+    /// Stops polling the outputs after each input, so that a shard receives several inputs in a row.
+    pub output_polls: bool,
 }
 
 /// Index of a node and index of a shard within it.
@@ -81,12 +89,15 @@ pub struct Cluster {
     pub hold: HoldFlags,
     persists: VecDeque<(ShardIndex, OpId)>,
     loads: VecDeque<(ShardIndex, OpId, Load)>,
+    /// Undelivered shard messages as (source shard, index of the target shard on the same node, message).
     shard_msgs: VecDeque<(ShardIndex, usize, ShardMsg)>,
+    /// Undelivered frames as (source node, target node, frame).
     frames: VecDeque<(usize, usize, Bytes)>,
     hooks: VecDeque<(ShardIndex, HookId, Box<HookCall>)>,
     pub conns: BTreeMap<u64, Conn>,
     conns_opened: u64,
     links_opened: u64,
+    /// The node of each API call that has no response yet, by call ID.
     calls: BTreeMap<u64, usize>,
     calls_started: u64,
     /// `(message_id, message_seq)` of the most recent RECVs, newest first.
@@ -130,7 +141,8 @@ impl Cluster {
         self.processes.iter().flat_map(|p| &p.shards)
     }
 
-    /// Starts `node`, or restarts it if it is running. All its writes survive.
+    /// Starts `node`, or restarts it if it is running. All its writes survive a restart, even those that have not
+    /// completed.
     pub fn start(&mut self, node: usize) {
         let previous_incarnation = self.processes[node].incarnation;
         self.persists.retain(|(at, _)| at.0 != node);
@@ -177,13 +189,14 @@ impl Cluster {
         self.run_until_idle();
     }
 
-    /// Reports a new link between nodes `a` and `b` to both.
+    /// Reports a new link between nodes `a` and `b` to both of them.
     pub fn link_up(&mut self, a: usize, b: usize) {
         self.links_opened += 1;
         let link = self.links_opened;
         for (at, node) in [(a, b), (b, a)] {
             let Replica { node: id, store } = replica(node);
             let incarnation = Incarnation(self.processes[node].incarnation);
+            // Incarnation 0 means that the node has not started yet.
             if incarnation.0 != 0 {
                 let peer = PeerProcess {
                     node: id,
@@ -198,6 +211,7 @@ impl Cluster {
         }
     }
 
+    /// Reports to node `at` that its link to `node` is down.
     pub fn link_down(&mut self, at: usize, node: usize) {
         let incarnation = Incarnation(self.processes[node].incarnation);
         self.broadcast(at, &Input::PeerDown { node: replica(node).node, incarnation, end: LinkEnd::Lost });
@@ -222,7 +236,7 @@ impl Cluster {
     }
 
     fn run_unless_held(&mut self) {
-        if !self.hold.drains {
+        if !self.hold.output_polls {
             self.run_until_idle();
         }
     }
@@ -235,7 +249,7 @@ impl Cluster {
             self.conns_opened += 1;
             let version = protocol.version.clamp(1, wukong_proto::MAX_VERSION);
             let decoder = Decoder::new(version);
-            self.conns.insert(conn.0, Conn { node, shard: at.1, protocol, decoder, credit: 0 });
+            self.conns.insert(conn.0, Conn { node, shard: at.1, protocol, decoder, unread_bytes: 0 });
         }
         self.run_unless_held();
     }
@@ -246,6 +260,7 @@ impl Cluster {
         self.conns.keys().nth(at).copied()
     }
 
+    /// Passes `bytes` from connection `id` to its shard. Drops them if the shard does not accept input at the moment.
     pub fn receive_bytes(&mut self, id: u64, bytes: Bytes) {
         let Some(at) = self.conns.get(&id).map(|c| (c.node, c.shard)) else { return };
         let conn = ConnId(id);
@@ -255,9 +270,10 @@ impl Cluster {
         self.run_unless_held();
     }
 
+    /// Reports to the shard that the client of connection `id` has read all bytes written so far.
     pub fn drain_conn(&mut self, id: u64) {
         let Some(conn) = self.conns.get_mut(&id) else { return };
-        let (at, bytes) = ((conn.node, conn.shard), std::mem::take(&mut conn.credit));
+        let (at, bytes) = ((conn.node, conn.shard), std::mem::take(&mut conn.unread_bytes));
         self.handle_input(at, Input::ConnDrained { conn: ConnId(id), bytes });
         self.run_unless_held();
     }
@@ -270,19 +286,21 @@ impl Cluster {
     }
 
     pub fn call(&mut self, node: usize, request: ApiRequest) {
-        let leader_shard = usize::from(request.target_shard(2, self.setup.shards).0);
+        let shard = usize::from(request.target_shard(2, self.setup.shards).0);
         let call = CallId(self.calls_started);
         self.calls.insert(call.0, node);
         self.calls_started += 1;
-        if !self.handle_input((node, leader_shard), Input::Call { call, request }) {
+        if !self.handle_input((node, shard), Input::Call { call, request }) {
             self.calls.remove(&call.0);
         }
         self.run_unless_held();
     }
 
-    /// Advances the monotonic clock by `ns`, moves the wall clock by `wall_ms`, and fires the deadlines.
+    /// Advances the monotonic clock by `ns` nanoseconds, moves the wall clock forward or backward by `wall_ms`, and
+    /// fires the timers that are due.
     pub fn advance_time(&mut self, ns: u64, wall_ms: i64) {
         self.now.mono.0 += ns;
+        // The wall clock is capped at 2^42 ms, which is in the year 2109.
         self.now.wall.0 = self.now.wall.0.saturating_add_signed(wall_ms).min(1 << 42);
         for node in 0..self.processes.len() {
             self.broadcast(node, &Input::Deadline);
@@ -300,13 +318,15 @@ impl Cluster {
         panic!("the shards never become idle");
     }
 
+    /// Handles all outputs, at most one pending operation of each kind that is not held, and the timers that are due.
+    /// Returns `false` if there was nothing to do.
     fn step(&mut self) -> bool {
         let mut progressed = false;
         for node in 0..self.processes.len() {
             for shard in 0..self.processes[node].shards.len() {
                 while let Some(output) = self.processes[node].shards[shard].poll_output() {
                     progressed = true;
-                    self.output((node, shard), output);
+                    self.handle_output((node, shard), output);
                 }
             }
         }
@@ -327,7 +347,7 @@ impl Cluster {
         progressed
     }
 
-    fn output(&mut self, at: ShardIndex, output: Output) {
+    fn handle_output(&mut self, at: ShardIndex, output: Output) {
         match output {
             Output::Write { conn, frames } => self.on_write(conn, &frames),
             Output::Close { conn, .. } => {
@@ -362,6 +382,7 @@ impl Cluster {
                     self.link_up(at.0, to);
                 }
             }
+            // Formatting the observation must not panic.
             Output::Observation(observation) => assert!(!format!("{observation:?}").is_empty()),
         }
     }
@@ -370,7 +391,7 @@ impl Cluster {
         assert!(id.0 < self.conns_opened, "write to connection {id}, which was never opened");
         let Some(conn) = self.conns.get_mut(&id.0) else { return };
         for frame in frames {
-            conn.credit = conn.credit.saturating_add(frame.len() as u32);
+            conn.unread_bytes = conn.unread_bytes.saturating_add(frame.len() as u32);
             if conn.protocol.json {
                 continue;
             }
@@ -382,27 +403,27 @@ impl Cluster {
                 }
             }
         }
-        if !self.hold.credit {
-            let (at, bytes) = ((conn.node, conn.shard), std::mem::take(&mut conn.credit));
+        if !self.hold.client_reads {
+            let (at, bytes) = ((conn.node, conn.shard), std::mem::take(&mut conn.unread_bytes));
             self.handle_input(at, Input::ConnDrained { conn: id, bytes });
         }
     }
 
-    /// Completes the oldest load, with `fault` as its error if given.
+    /// Completes the oldest load, or fails it if `fault` is given. Returns `false` if no load is pending.
     pub fn complete_load(&mut self, fault: Option<StoreFault>) -> bool {
         let Some((at, op, load)) = self.loads.pop_front() else { return false };
         let result = fault.map_or_else(|| execute_load(&self.processes[at.0].disk, &load), Err);
         self.handle_input(at, Input::Completed { op, completion: Completion::Loaded(result) })
     }
 
-    /// Completes the oldest persist successfully.
+    /// Completes the oldest persist successfully. Returns `false` if no persist is pending.
     pub fn complete_persist(&mut self) -> bool {
         let Some((at, op)) = self.persists.pop_front() else { return false };
         self.handle_input(at, Input::Completed { op, completion: Completion::Persisted(Ok(())) })
     }
 
-    /// Completes the `n`th pending hook call (wrapping around). With `duplicate`, the call stays pending and is
-    /// completed again later.
+    /// Completes the `n`th pending hook call (wrapping around) with the result of `respond`. With `duplicate`, the call
+    /// stays pending and is completed again later. Returns `false` if no call is pending.
     pub fn complete_hook(&mut self, n: u8, duplicate: bool, respond: impl FnOnce(&HookCall) -> HookResult) -> bool {
         let chosen = usize::from(n).checked_rem(self.hooks.len());
         let Some((at, id, call)) = chosen.and_then(|n| self.hooks.remove(n)) else { return false };
@@ -411,14 +432,14 @@ impl Cluster {
         self.handle_input(at, Input::HookCompleted { id, result })
     }
 
-    /// Delivers the oldest shard message.
+    /// Delivers the oldest shard message. Returns `false` if there is none.
     pub fn deliver_shard_msg(&mut self) -> bool {
         let Some(((node, from), to, msg)) = self.shard_msgs.pop_front() else { return false };
         self.handle_input((node, to), Input::ShardMsg { from: ShardId(from as u8), msg })
     }
 
     /// Delivers the oldest frame between nodes after applying `transform`. The frame is lost if `transform` returns
-    /// `None`.
+    /// `None`. Returns `false` if no frame is queued.
     pub fn deliver_frame(&mut self, transform: impl FnOnce(&Bytes) -> Option<Bytes>) -> bool {
         let Some((from, to, frame)) = self.frames.pop_front() else { return false };
         if let Some(frame) = transform(&frame) {
@@ -427,7 +448,7 @@ impl Cluster {
         true
     }
 
-    /// Passes `frame` from node `from` to node `at`, to the shard that the frame addresses.
+    /// Passes `frame` from node `from` to node `at`. The frame's header selects the shard.
     pub fn inject_frame(&mut self, at: usize, from: usize, frame: Bytes) {
         let shard = wukong_proto::peer::frame_shard(&frame).unwrap_or(0) % self.setup.shards;
         let incarnation = Incarnation(self.processes.get(from).map_or(1, |p| p.incarnation));
@@ -435,8 +456,10 @@ impl Cluster {
         self.handle_input((at, usize::from(shard)), Input::PeerFrame { node, incarnation, frame });
     }
 
-    /// Releases all held operations. Checks that every call gets a response, that memory use is bounded, and that a
-    /// graceful shutdown completes.
+    /// Releases all held operations. Checks that every call gets a response, that the numbers of channels, connections
+    /// and users are bounded, and that a graceful shutdown completes.
+    ///
+    /// If a storage fault has halted a shard, calls may stay without a response, and that shard need not shut down.
     pub fn finish(mut self) {
         self.hold = HoldFlags::default();
         let nodes = self.processes.len();

@@ -1,6 +1,7 @@
-//! The binary layout of each frame body in each protocol version (wire-protocol 3 and 4).
+//! The binary layout of each frame body in each version of the client protocol (wire-protocol 3 and 4).
 //!
-//! Each frame type has one `read_*` function for the decoder and one `Body` implementation for the encoder.
+//! Each frame type except PING and PONG has one `read_*` function for the decoder and one `Body` implementation for the
+//! encoder. Capitalized field names, such as MsgKey and Expire, are those of the spec.
 
 use bytes::Bytes;
 
@@ -22,6 +23,7 @@ fn has_expire(version: u8) -> bool {
     version >= 3
 }
 
+/// Returns `true` if a message seq takes eight bytes instead of four.
 fn has_wide_seq(version: u8) -> bool {
     version >= 6
 }
@@ -30,13 +32,14 @@ fn has_stream_fields(version: u8) -> bool {
     (2..=4).contains(&version)
 }
 
-/// Returns `true` if a SEND has a StreamNo field. The oldest codecs indicate the field with the legacy stream bit.
+/// Returns `true` if a SEND has a StreamNo field. Either stream bit indicates the field, because the oldest clients set
+/// `Setting::LEGACY_STREAM` instead of `Setting::STREAM`.
 fn has_send_stream(version: u8, setting: Setting) -> bool {
     has_stream_fields(version) && (setting.stream() || setting.legacy_stream())
 }
 
-/// Returns `true` if a RECV has stream fields. The legacy stream bit is ignored, because servers forward that bit from
-/// old senders without adding the fields.
+/// Returns `true` if a RECV has stream fields. `Setting::LEGACY_STREAM` is ignored, because a server may copy that bit
+/// from an old client's SEND into the RECV without adding the fields.
 fn has_recv_stream(version: u8, setting: Setting) -> bool {
     has_stream_fields(version) && setting.stream()
 }
@@ -116,8 +119,9 @@ fn read_send(flags: Flags, version: u8, reader: &mut Reader<'_>) -> Result<Send,
 
 /// Returns `true` if `bytes` starts with a MsgKey field that holds a signature, which is a string of 32 hex digits.
 ///
-/// This detects a SEND that omits Expire (see `Send::before_connack`). A SEND with Expire cannot match by accident,
-/// because two hex digits would be the length prefix of its MsgKey, which means more than 12,000 bytes.
+/// The Expire field normally precedes MsgKey, so a match means that the SEND omits Expire (see `Send::before_connack`).
+/// A valid SEND with Expire cannot match by accident. Two of the hex digits would be the length prefix of its MsgKey,
+/// and no real MsgKey is that long (over 12,000 bytes).
 fn starts_with_signature(bytes: &[u8]) -> bool {
     matches!(bytes.split_first_chunk::<34>(), Some(([0, 32, key @ ..], _)) if key.iter().all(u8::is_ascii_hexdigit))
 }
@@ -129,6 +133,7 @@ fn read_send_ack(flags: Flags, version: u8, reader: &mut Reader<'_>) -> Result<S
         client_seq: reader.u32()?,
         message_seq: read_seq(version, reader)?,
         reason: ReasonCode(reader.u8()?),
+        // Version 6 added this optional field, together with the eight-byte seq.
         client_msg_no: read_if(has_wide_seq(version) && !reader.is_empty(), || reader.str16())?,
     })
 }
@@ -218,7 +223,7 @@ pub(crate) trait Sink {
 pub(crate) trait Body {
     const KIND: FrameKind;
     /// Returns the low four bits of the header byte.
-    fn nibble(&self) -> u8;
+    fn header_flags(&self) -> u8;
     /// Writes the fields that exist in `version`, in wire order.
     fn write<S: Sink>(&self, version: u8, sink: &mut S);
 }
@@ -226,7 +231,7 @@ pub(crate) trait Body {
 impl Body for Connect {
     const KIND: FrameKind = FrameKind::Connect;
 
-    fn nibble(&self) -> u8 {
+    fn header_flags(&self) -> u8 {
         self.flags.0
     }
 
@@ -244,7 +249,7 @@ impl Body for Connect {
 impl Body for ConnAck {
     const KIND: FrameKind = FrameKind::ConnAck;
 
-    fn nibble(&self) -> u8 {
+    fn header_flags(&self) -> u8 {
         if self.server_version.is_some() { HAS_SERVER_VERSION } else { 0 }
     }
 
@@ -265,7 +270,7 @@ impl Body for ConnAck {
 impl Body for Send {
     const KIND: FrameKind = FrameKind::Send;
 
-    fn nibble(&self) -> u8 {
+    fn header_flags(&self) -> u8 {
         self.flags.0
     }
 
@@ -292,7 +297,7 @@ impl Body for Send {
 impl Body for SendAck {
     const KIND: FrameKind = FrameKind::SendAck;
 
-    fn nibble(&self) -> u8 {
+    fn header_flags(&self) -> u8 {
         self.flags.0
     }
 
@@ -310,7 +315,7 @@ impl Body for SendAck {
 impl Body for Recv {
     const KIND: FrameKind = FrameKind::Recv;
 
-    fn nibble(&self) -> u8 {
+    fn header_flags(&self) -> u8 {
         self.flags.0
     }
 
@@ -347,7 +352,7 @@ impl Body for Recv {
 impl Body for RecvAck {
     const KIND: FrameKind = FrameKind::RecvAck;
 
-    fn nibble(&self) -> u8 {
+    fn header_flags(&self) -> u8 {
         self.flags.0
     }
 
@@ -360,7 +365,7 @@ impl Body for RecvAck {
 impl Body for Disconnect {
     const KIND: FrameKind = FrameKind::Disconnect;
 
-    fn nibble(&self) -> u8 {
+    fn header_flags(&self) -> u8 {
         self.flags.0
     }
 
@@ -373,7 +378,7 @@ impl Body for Disconnect {
 impl Body for Sub {
     const KIND: FrameKind = FrameKind::Sub;
 
-    fn nibble(&self) -> u8 {
+    fn header_flags(&self) -> u8 {
         self.flags.0
     }
 
@@ -390,7 +395,7 @@ impl Body for Sub {
 impl Body for SubAck {
     const KIND: FrameKind = FrameKind::SubAck;
 
-    fn nibble(&self) -> u8 {
+    fn header_flags(&self) -> u8 {
         self.flags.0
     }
 
@@ -406,7 +411,7 @@ impl Body for SubAck {
 impl Body for Event {
     const KIND: FrameKind = FrameKind::Event;
 
-    fn nibble(&self) -> u8 {
+    fn header_flags(&self) -> u8 {
         self.flags.0
     }
 

@@ -25,7 +25,7 @@ pub enum FrameKind {
     Pong = 8,
     /// The end of a session.
     Disconnect = 9,
-    /// A client's request to subscribe to or unsubscribe from a data channel.
+    /// A client's request to subscribe to or unsubscribe from a channel. This server ignores it.
     Sub = 10,
     /// The server's response to SUB.
     SubAck = 11,
@@ -144,8 +144,8 @@ bits! { Setting:
 impl Setting {
     /// Returns the setting to send in a RECV to a client that uses `version` (wire-protocol 4.5 and 7.4).
     ///
-    /// `NO_ENCRYPT` is always cleared. Up to version 4 both stream bits are also cleared, because those clients
-    /// disagree about the layout of the stream fields.
+    /// `NO_ENCRYPT` is always cleared. Up to version 4, `STREAM` and `LEGACY_STREAM` are also cleared, because clients
+    /// of those versions expect different layouts of the stream fields.
     #[must_use]
     pub const fn for_recv(self, version: u8) -> Setting {
         let masked = self.without(Setting::NO_ENCRYPT);

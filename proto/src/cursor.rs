@@ -1,5 +1,5 @@
-//! Reads and writes big-endian integers and length-prefixed strings (wire-protocol 2.4). Client frames and stored
-//! records share these primitives.
+//! Reads and writes big-endian integers and length-prefixed strings (wire-protocol 2.4). Client frames and the messages
+//! on disk are both encoded with these primitives.
 //!
 //! Reading never panics on invalid input, and returns byte fields as slices of the source buffer.
 
@@ -69,7 +69,7 @@ impl<'a> Reader<'a> {
         Reader { bytes, start, at: start }
     }
 
-    /// Returns the number of bytes read so far, excluding skipped bytes.
+    /// Returns the number of bytes read so far, excluding those that [`with_offset`](Self::with_offset) skipped.
     #[must_use]
     pub fn position(&self) -> usize {
         self.at - self.start

@@ -1,5 +1,8 @@
 //! The incremental decoder for the binary client protocol (wire-protocol 2.3 to 2.6).
 //!
+//! A frame consists of a header byte (type and flags), the *Remaining Length* (the size of the body, as a varint) and
+//! the body. PING and PONG consist of the header byte only.
+//!
 //! This module splits a byte stream into frames and parses their headers. The `body` module parses the bodies.
 
 use alloc::vec::Vec;
@@ -134,6 +137,7 @@ fn parse_header(bytes: &[u8]) -> Result<Option<Header>, Violation> {
             if len > FRAME_BODY_MAX {
                 return Err(Violation::FrameTooLarge { kind, len: u32::try_from(len).unwrap_or(u32::MAX) });
             }
+            // The header byte, plus `index + 1` bytes of the varint.
             let header_len = index + 2;
             return Ok(Some(Header { kind, flags, header_len, frame_len: header_len + len }));
         }
@@ -183,7 +187,8 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// Creates a decoder for the given protocol version. CONNECT has the same layout in all versions.
+    /// Creates a decoder for the given protocol version. Before the version is negotiated, any value works, because
+    /// CONNECT has the same layout in all versions.
     #[must_use]
     pub fn new(version: u8) -> Decoder {
         Decoder { version, partial: Vec::new(), chunk: Bytes::new(), backlog: Vec::new(), failed: None }
@@ -206,15 +211,15 @@ impl Decoder {
         self.partial.len() + self.chunk.len() + self.backlog.len()
     }
 
-    /// Returns the total size in bytes that the header of the partially received frame declares, or 0 if there is no
-    /// such frame or its header is incomplete.
+    /// Returns the total size in bytes of the partially received frame, according to its header. Returns 0 if there is
+    /// no such frame or its header is incomplete.
     #[must_use]
     pub fn declared_len(&self) -> usize {
         parse_header(&self.partial).ok().flatten().map_or(0, |header| header.frame_len)
     }
 
-    /// Appends received bytes to the input. They are copied only if `next` has not read all earlier input yet. Does
-    /// nothing after a violation.
+    /// Appends received bytes to the input. The bytes are copied only if earlier input is still waiting for `next`.
+    /// Does nothing after `next` has returned a [`Violation`].
     pub fn feed(&mut self, bytes: Bytes) {
         if self.failed.is_some() {
             return;
@@ -261,7 +266,8 @@ impl Decoder {
                 }
             } else {
                 let header = parse_header(&self.partial)?;
-                // An incomplete header is copied one byte at a time, because only its last byte reveals its length.
+                // An incomplete header is copied one byte at a time. Its length is not known in advance, and copying
+                // more could take bytes of the next frame.
                 let missing = header.map_or(1, |header| header.frame_len - self.partial.len());
                 self.buffer_partial(missing.min(self.chunk.len()), header);
             }

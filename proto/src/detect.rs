@@ -1,13 +1,13 @@
 //! Detects the protocol of a client connection from its first bytes (wire-protocol 1.2).
 //!
-//! This module does not handle PROXY protocol headers.
+//! This module does not recognize the PROXY protocol header that a load balancer may send first.
 
 /// A protocol that a client connection can use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Protocol {
     /// WuKongIM's binary frames.
     Binary,
-    /// JSON-RPC 2.0, as used by the Easy SDKs.
+    /// JSON-RPC 2.0, as used by WuKongIM's Easy SDKs.
     JsonRpc,
 }
 
@@ -33,6 +33,7 @@ pub fn detect(prefix: &[u8]) -> Detection {
     match (prefix.get(skip), skip) {
         (None, _) => Detection::NeedMore,
         (Some(b'{'), skip) => Detection::Detected(Protocol::JsonRpc, skip),
+        // The high four bits are the frame type, and type 1 is CONNECT.
         (Some(0x10..=0x1F), 0) => Detection::Detected(Protocol::Binary, 0),
         (Some(_), _) => Detection::Violation,
     }
@@ -55,6 +56,7 @@ impl ForeignProtocol {
     pub fn guess(prefix: &[u8]) -> ForeignProtocol {
         let method_len = prefix.iter().take_while(|byte| byte.is_ascii_uppercase()).count();
         match prefix {
+            // A TLS record of type "handshake" (0x16) with major version 3.
             [0x16, 3, ..] => ForeignProtocol::Tls,
             _ if method_len >= 3 && prefix.get(method_len) == Some(&b' ') => ForeignProtocol::Http,
             _ => ForeignProtocol::Unknown,

@@ -28,13 +28,13 @@ pub enum EncodeError {
         /// The size of the body in bytes.
         len: usize,
     },
-    /// The message seq exceeds `u32::MAX`, which requires version 6. The message must not be delivered to this client
-    /// (wire-protocol 4.5).
+    /// The message seq exceeds `u32::MAX`, but versions below 6 have only four bytes for it. The message must not be
+    /// delivered to a client that uses such a version (wire-protocol 4.5).
     SeqTooLarge {
         /// The message seq that does not fit.
         seq: u64,
     },
-    /// A RECV has the stream bit set but no stream fields, and the version (2 to 4) requires them.
+    /// A RECV has the `STREAM` setting bit but no stream fields. Versions 2 to 4 require the fields if that bit is set.
     StreamMissing,
 }
 
@@ -158,16 +158,17 @@ fn emit<B: Body>(frame: &B, version: u8, out: &mut BytesMut) -> Result<(), Encod
     if counter.len > FRAME_BODY_MAX {
         return Err(EncodeError::BodyTooLarge { len: counter.len });
     }
+    // The header takes at most five bytes: one for the type and flags, and four for the length.
     out.reserve(5 + counter.len);
-    out.put_u8((B::KIND as u8) << 4 | frame.nibble() & 0x0F);
+    out.put_u8((B::KIND as u8) << 4 | frame.header_flags() & 0x0F);
     put_length(counter.len, out);
-    let body = out.len();
+    let body_start = out.len();
     frame.write(version, out);
-    debug_assert_eq!(out.len() - body, counter.len);
+    debug_assert_eq!(out.len() - body_start, counter.len);
     Ok(())
 }
 
-/// Appends a Remaining Length as the shortest possible varint (wire-protocol 2.3).
+/// Appends the length of the body (the Remaining Length field) as the shortest possible varint (wire-protocol 2.3).
 fn put_length(mut len: usize, out: &mut BytesMut) {
     while len > 0x7F {
         out.put_u8((len & 0x7F) as u8 | 0x80);
@@ -246,6 +247,7 @@ impl Sink for BytesMut {
         self.put_u32(seq as u32);
     }
 
+    // The first pass has already rejected such a frame, so this is never called.
     fn stream_missing(&mut self) {}
 }
 
@@ -267,8 +269,9 @@ mod tests {
         let refused = encode_disconnect(&Disconnect { text: text(TEXT_MAX + 1), ..Default::default() }, &mut out);
         assert_eq!(refused, Err(EncodeError::TextTooLong { field: "text", len: TEXT_MAX + 1 }));
 
-        let fixed = 30;
-        let mut recv = Recv { payload: Bytes::from(vec![0; FRAME_BODY_MAX - fixed + 1]), ..Default::default() };
+        let fixed_fields_len = 30;
+        let mut recv =
+            Recv { payload: Bytes::from(vec![0; FRAME_BODY_MAX - fixed_fields_len + 1]), ..Default::default() };
         let too_large = EncodeError::BodyTooLarge { len: FRAME_BODY_MAX + 1 };
         assert_eq!(encode_recv(&recv, 5, &mut out), Err(too_large));
         recv.message_seq = 1 << 32;
@@ -280,7 +283,7 @@ mod tests {
         encode_send_ack(&ack, 6, &mut out).unwrap();
         let before = out.len();
         recv.message_seq = 1;
-        recv.payload.truncate(FRAME_BODY_MAX - fixed);
+        recv.payload.truncate(FRAME_BODY_MAX - fixed_fields_len);
         encode_recv(&recv, 5, &mut out).unwrap();
         assert!(out[before..].starts_with(&[0x50, 0x80, 0x80, 0x40]));
         assert_eq!(out.len() - before, FRAME_BODY_MAX + 4);

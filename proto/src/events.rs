@@ -1,8 +1,8 @@
 //! Parses and builds the JSON of message events (wire-protocol 8.8).
 //!
 //! An event updates a message after it was sent, for example with the next words of a streamed text. The *payload* of
-//! an event is any JSON value, or empty. A *snapshot* is the state that results from the payloads so far. Two forms are
-//! interpreted, and all other values are opaque:
+//! an event is any JSON value, or empty. A *snapshot* is the state that results from the payloads so far. The server
+//! interprets two forms of JSON and treats all other values as opaque:
 //!
 //! - `{"kind":"text","text":"…"}` is a text snapshot.
 //! - `{"kind":"text","delta":"…"}` is a text delta, which appends to a text snapshot.
@@ -46,7 +46,8 @@ pub fn parse_text(snapshot: &Bytes) -> Option<Text> {
     text_field(snapshot, &["kind", "text"])
 }
 
-/// Returns the string field `cmd` of a command message's payload, if present. Backends put the command name there.
+/// Returns the name of a command, which backends put in the string field `cmd` of the payload of a command message
+/// (`sync_once`). Returns `None` if there is no such field.
 #[must_use]
 pub fn command_name(payload: &Bytes) -> Option<Text> {
     let [name] = fields_or_absent(payload, &["cmd"]);
@@ -85,8 +86,8 @@ impl SnapshotBuilder {
         builder
     }
 
-    /// Applies a payload. A text delta is appended to a text snapshot, or starts a new one. Any other payload replaces
-    /// the snapshot.
+    /// Applies a payload. A text delta is appended to the snapshot if that is a text snapshot, and otherwise replaces
+    /// it with a new text snapshot. Any other payload replaces the snapshot.
     ///
     /// Returns `false` and leaves the snapshot unchanged if the result would exceed `bytes_max` bytes.
     pub fn add(&mut self, payload: &Bytes, bytes_max: usize) -> bool {
@@ -136,7 +137,8 @@ impl SnapshotBuilder {
     }
 }
 
-/// The fields of the payload of a terminal event, such as `stream.close` or `stream.error`.
+/// The payload fields of a terminal event, which is an event that ends a stream, such as `stream.close` or
+/// `stream.error`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EndPayload {
     /// The field `end_reason`, given as a number or a decimal string. 0 if it is absent or invalid.
@@ -159,7 +161,7 @@ pub fn parse_end_payload(payload: &Bytes) -> EndPayload {
     }
 }
 
-/// Returns `payload` with `snapshot` inserted as its first field.
+/// Returns `payload` with an additional first field `"snapshot"`, whose value is the JSON in `snapshot`.
 ///
 /// An empty or `null` payload is treated as `{}`. Any other payload that is not an object is returned unchanged.
 #[must_use]
@@ -190,11 +192,11 @@ pub struct EventData {
     pub message_id: i64,
     /// The name of the lane, which is one of the message's independent event streams.
     pub event_key: Text,
-    /// The message's event sequence number, which only durable events advance.
+    /// The sequence number of the message's events. Only events that are stored on disk advance it.
     pub msg_event_seq: u64,
     /// The status of the lane after this event, such as `open`.
     pub stream_status: &'static str,
-    /// The visibility that the producer specified. Omitted from the JSON if empty.
+    /// The visibility that the backend specified for the event, such as `private`. Omitted from the JSON if empty.
     pub visibility: Text,
     /// The raw JSON of the event's payload. Omitted from the JSON if empty.
     pub payload: Bytes,

@@ -1,4 +1,4 @@
-//! The frames that clients and the server exchange (wire-protocol 4), independent of the protocol version.
+//! The frames that clients and the server exchange (wire-protocol 4). The same types serve all protocol versions.
 //!
 //! If a version lacks a field, the decoder sets the field to its default value and the encoder omits it.
 
@@ -29,7 +29,7 @@ pub enum Frame {
     Pong,
     /// The end of a session.
     Disconnect(Disconnect),
-    /// A client's request to subscribe to or unsubscribe from a data channel.
+    /// A client's request to subscribe to or unsubscribe from a channel. This server ignores it.
     Sub(Sub),
     /// The server's response to SUB.
     SubAck(SubAck),
@@ -82,10 +82,10 @@ pub struct Connect {
 /// CONNACK, server to client: the response to CONNECT (wire-protocol 4.2).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConnAck {
-    /// The negotiated protocol version. The server includes it if and only if the client's version is at least 4.
-    /// Header bit 0 indicates its presence.
+    /// The negotiated protocol version. In the binary protocol, the server includes it only if the client's version is
+    /// at least 4, and bit 0 of the header byte indicates its presence.
     pub server_version: Option<u8>,
-    /// The server's clock in milliseconds minus `client_timestamp`. 0 if the login failed.
+    /// The server's clock in Unix milliseconds minus [`Connect::client_timestamp`]. 0 if the login failed.
     pub time_diff: i64,
     /// The result of the login: [`ReasonCode::SUCCESS`], or the reason for the rejection.
     pub reason: ReasonCode,
@@ -108,7 +108,8 @@ pub struct Send {
     pub client_seq: u32,
     /// The sender's idempotency key for the message. May be empty.
     pub client_msg_no: Text,
-    /// The stream that the message belongs to. Present in versions 2 to 4 if either stream bit is set.
+    /// The stream that the message belongs to. Present in versions 2 to 4 if [`Setting::STREAM`] or
+    /// [`Setting::LEGACY_STREAM`] is set.
     pub stream_no: Text,
     /// The destination channel. In a person channel, this is the recipient's uid.
     pub channel_id: Text,
@@ -118,8 +119,8 @@ pub struct Send {
     pub expire: u32,
     /// Whether the frame omits `expire` although the negotiated version has that field.
     ///
-    /// This happens if a client sends before it has read CONNACK, from which it learns the version. The client resends
-    /// the message after it has read CONNACK.
+    /// A client learns the version from CONNACK, so a SEND that it writes before reading CONNACK can have the older
+    /// layout. The server ignores such a frame, because the client resends the message after it has read CONNACK.
     pub before_connack: bool,
     /// The signature of the message (wire-protocol 7.3). Empty if the message is not encrypted.
     pub msg_key: Text,
@@ -158,7 +159,7 @@ pub struct Recv {
     pub msg_key: Text,
     /// The sender's uid. Empty for the built-in system account.
     pub from_uid: Text,
-    /// The channel of the message. In a person channel, this is the uid of the recipient's chat partner.
+    /// The channel of the message. In a person channel, this is the uid of the other user in the chat.
     pub channel_id: Text,
     /// The channel type, such as 1 for a person channel or 2 for a group (wire-protocol 6.4).
     pub channel_type: u8,
@@ -213,7 +214,8 @@ pub struct Disconnect {
     pub text: Text,
 }
 
-/// SUB, client to server: subscribes to or unsubscribes from a data channel (wire-protocol 4.9).
+/// SUB, client to server: subscribes to or unsubscribes from a channel (wire-protocol 4.9). This server decodes the
+/// frame, but ignores it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sub {
     /// The header flags, which have no meaning for this frame.
@@ -249,7 +251,8 @@ pub struct SubAck {
     pub reason: ReasonCode,
 }
 
-/// EVENT, server to client: a stream event or an application-defined event (wire-protocol 4.11).
+/// EVENT, server to client: an update to a message, such as more streamed text, or an event that the application
+/// defines (wire-protocol 4.11).
 ///
 /// The server sends it only in version 5 and later, because older clients fail to decode it (wire-protocol 8.8).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -260,7 +263,7 @@ pub struct Event {
     pub id: Text,
     /// The event type (the Type field), such as `stream.delta`.
     pub kind: Text,
-    /// The timestamp that the producer supplied, in milliseconds.
+    /// The time of the event in milliseconds, as supplied by the backend that created the event.
     pub timestamp: i64,
     /// The event data as JSON, which is never encrypted. See [`EventData`](crate::events::EventData).
     pub data: Bytes,

@@ -1,8 +1,9 @@
 //! The handshake that opens each stream between two nodes, and the transport messages on an open stream
 //! (cluster-and-raft 4.20).
 //!
-//! A *link* between two nodes has one stream per traffic class. On each stream, the dialer (D) and the acceptor (A)
-//! exchange these messages:
+//! A *link* between two nodes has one *stream* (a connection) for each traffic class: control, log data, bulk transfers
+//! and shard messages. The *dialer* (D) opens the stream, and the *acceptor* (A) accepts it. They then exchange these
+//! messages:
 //!
 //! ```text
 //! D -> A   Hello
@@ -14,11 +15,15 @@
 //!
 //! An authenticator is the HMAC-SHA256 of the [`transcript`], keyed with the cluster secret. The transcript holds a
 //! label for the side and the exact bytes of both hellos. Each hello has a fresh nonce, which prevents replay. The
-//! dialer authenticates first, so an attacker who can only reach the port gets no data for guessing the secret offline.
-//! After the welcome, both sides send pings and link frames, one frame per message.
+//! dialer authenticates first, so an attacker who can only connect to the port never receives an HMAC to use for
+//! guessing the secret offline.
 //!
-//! A node RPC stream uses bare nonces instead of hellos, and carries one request and one response after the welcome. A
-//! hello is longer than a nonce, so an authenticator for one kind of stream is never valid for the other.
+//! After the welcome, each message is either a *link frame*, which carries the traffic of the stream's class, or a
+//! *transport message*, which manages the link itself (such as a ping).
+//!
+//! A *node RPC* is a single request to another node, on a stream of its own. Its handshake uses bare nonces instead of
+//! hellos, and the welcome is followed by one request and one response. A hello is longer than a nonce, so the
+//! transcripts differ, and an authenticator for one kind of stream is never valid for the other.
 
 use crate::text::Text;
 use alloc::string::String;
@@ -40,13 +45,13 @@ pub const HANDSHAKE_MAX: usize = 1024;
 /// The first byte of a transport message, such as a ping. A link frame starts with its format byte, which never has
 /// this value.
 pub const TRANSPORT_PREFIX: u8 = 0xFF;
-/// Asks the peer to replace the link. Sent on the control stream. The peer responds with [`RESET_ACK`], so both sides
-/// know that neither process has crashed.
+/// Asks the peer to replace the link with a new one. Sent on the stream of the control class. The peer responds with
+/// [`RESET_ACK`], so both sides know that the link closes on purpose and that neither process has crashed.
 pub const RESET_REQUEST: &[u8] = &[TRANSPORT_PREFIX, 0x10, 1];
 /// The response to [`RESET_REQUEST`]. The node that receives it closes the link.
 pub const RESET_ACK: &[u8] = &[TRANSPORT_PREFIX, 0x10, 2];
-/// Announces that this process is shutting down. Sent on the control stream. It affects only the reason that the peer
-/// reports when the link closes.
+/// Announces that this process is shutting down. Sent on the stream of the control class. Its only effect is on the
+/// reason that the peer reports when the link closes.
 pub const STOPPING: &[u8] = &[TRANSPORT_PREFIX, 0x10, 3];
 
 /// The highest valid node ID.
@@ -73,11 +78,11 @@ pub struct Hello {
     pub wire_max: u16,
     /// The traffic class of the stream. Less than [`LINK_CLASSES`].
     pub class: u8,
-    /// The number of the link among those that the dialing process has opened. All streams of a link have the same
-    /// number.
+    /// The number that the dialing process assigned to the link. A newer link has a higher number, and all streams of a
+    /// link have the same number.
     pub link: u64,
-    /// A fingerprint of the settings that must be equal on all nodes. The acceptor sends 0, because the fingerprint is
-    /// keyed with the cluster secret and the dialer is not authenticated yet.
+    /// A fingerprint of the settings that must be equal on all nodes. The acceptor sends 0 instead. The fingerprint is
+    /// keyed with the cluster secret, so an unauthenticated dialer could use it to guess the secret.
     pub settings: u64,
     /// Random bytes, generated for each stream.
     pub nonce: [u8; 32],
@@ -190,7 +195,7 @@ macro_rules! refusals {
 }
 
 refusals! {
-    /// An unexpected message, or a code that this build does not know.
+    /// The handshake contained an unexpected message, or the peer sent a refusal code that this build does not know.
     Other = 1,
     /// The nodes belong to different clusters.
     ClusterMismatch = 2,
@@ -202,15 +207,16 @@ refusals! {
     NoCommonVersion = 5,
     /// The authenticator is invalid, so the nodes have different cluster secrets.
     WrongSecret = 6,
-    /// A higher incarnation of the same data directory has already been seen.
+    /// The refusing node has already seen a higher incarnation of the same data directory.
     OldIncarnation = 7,
     /// The data directory is already known under another node ID, so it must have been copied.
     DuplicateStore = 8,
-    /// The node's data directory differs from the one in the cluster membership or on an existing link.
+    /// The node uses a different data directory than the one that the cluster membership or an existing link records
+    /// for its node ID.
     StoreMismatch = 9,
     /// The node has connected to itself.
     SelfConnection = 10,
-    /// A newer link from the same process exists, or the link already has a stream of this class.
+    /// A newer link to the same node exists, or the link already has a stream of this class.
     OldLink = 11,
     /// Too many handshakes are in progress, or the node is shutting down.
     Busy = 12,
@@ -313,7 +319,7 @@ impl fmt::Display for Malformed {
     }
 }
 
-/// Encodes a keepalive ping for an open control stream. `count` is the sender's ping counter.
+/// Encodes a keepalive ping for the stream of the control class. `count` is the sender's ping counter.
 #[must_use]
 pub fn encode_ping(count: u64) -> Bytes {
     let mut out = alloc::vec![TRANSPORT_PREFIX];

@@ -2,12 +2,12 @@
 //! nodes.
 //!
 //! - [`detect()`] identifies the protocol of a client connection from its first bytes.
-//! - [`Decoder`] turns received chunks into [`Frame`]s, usually without copying.
+//! - [`Decoder`] turns received chunks of bytes into [`Frame`]s, usually without copying.
 //! - [`encode()`] and the `encode_*` functions append frames to the caller's buffer.
 //! - [`jsonrpc`] decodes and encodes the same frames as JSON-RPC.
-//! - [`events`] parses and builds the JSON of message events.
+//! - [`events`] parses and builds the JSON of message events, such as the parts of a streamed text.
 //! - [`hello`] defines the handshake between two nodes, and [`peer`] defines the frames that follow it.
-//! - [`cursor`] provides the big-endian primitives, which stored records also use.
+//! - [`cursor`] reads and writes big-endian integers and strings, for frames and for the messages on disk.
 //!
 //! This crate performs no I/O, reads no clock and has no business logic. No function panics on untrusted input. A
 //! citation such as "wire-protocol 2.1" refers to a section of the document with that name in `docs/spec`.

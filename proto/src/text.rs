@@ -10,13 +10,13 @@ use bytes::Bytes;
 use serde::de::{Deserialize, Deserializer, Visitor};
 use serde::ser::{Serialize, Serializer};
 
-/// An immutable UTF-8 string backed by [`Bytes`]. Cloning it, or creating it from a slice of a received chunk, does not
-/// copy the data.
+/// An immutable UTF-8 string backed by [`Bytes`]. Neither cloning it nor creating it from a slice of another `Bytes`
+/// copies the data.
 ///
 /// A `Text` compares and sorts like `str`, but hashes like `[u8]`. To look up a `Text` key in a map, pass a byte slice.
 ///
-/// A `Text` from a decoded frame keeps the whole received chunk alive. Call [`detached`](Text::detached) before storing
-/// it for a long time.
+/// A `Text` from a decoded frame points into the chunk of bytes that was read from the socket, and keeps that whole
+/// chunk alive. Call [`detached`](Text::detached) before storing such a text for a long time.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Text(Bytes);
 
@@ -235,8 +235,8 @@ impl<'de> Deserialize<'de> for Text {
     }
 }
 
-/// Deserializes directly from `&str`. A short text that was built from a `String` would need a second allocation on its
-/// first clone.
+/// Builds a `Text` directly from `&str`, so that a short text uses a `ShortBuffer`. A text that is built from a
+/// `String` can need a second allocation for the reference count when it is first cloned.
 struct TextVisitor;
 
 impl Visitor<'_> for TextVisitor {

@@ -1,17 +1,21 @@
 //! Writers for the log (standard error) and for startup and shutdown messages (standard output).
 //!
-//! An output may be on a full disk, or be a pipe whose reader has exited or stalled. That must not crash or block the
-//! server. A line that cannot be written is therefore dropped and counted, and the next successful write reports the
-//! number of dropped lines.
+//! An output may be a file on a full disk, or a pipe whose reader has exited or stalled. Neither case may crash or
+//! block the server. A line that cannot be written is therefore dropped and counted, and the next successful write
+//! reports the number of dropped lines.
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::retry_on_intr;
+use std::fmt;
 use std::io::{self, Stderr, Stdout, Write};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{LazyLock, Mutex, PoisonError};
+use tracing::field::Field;
+use tracing_subscriber::field::MakeExt as _;
+use tracing_subscriber::fmt::format::{FormatFields, Writer, debug_fn};
 
-/// Time to wait for a slow reader. After a line is dropped, writes do not wait until one succeeds again.
+/// Time to wait for a slow reader. After a line is dropped, later writes skip this wait, until one of them succeeds.
 const WRITE_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 const NO_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
 /// The number of bytes that a writable pipe accepts without blocking (`PIPE_BUF`).
@@ -31,7 +35,32 @@ pub fn dropped_lines() -> u64 {
     STDERR.dropped.load(Ordering::Relaxed) + STDOUT.dropped.load(Ordering::Relaxed)
 }
 
-/// The writer for `tracing`. Each call to `write` is one log event, and never fails.
+/// Returns a formatter for log fields that escapes control characters. Only the message may span several lines.
+///
+/// The default formatter escapes only the message, so untrusted text in a `%field` could control the terminal or
+/// forge a log line.
+#[must_use]
+pub fn escaped_fields() -> impl for<'w> FormatFields<'w> + Send + Sync + 'static {
+    debug_fn(write_field).delimited(" ")
+}
+
+fn write_field(writer: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug) -> fmt::Result {
+    match field.name() {
+        "message" => {}
+        // Metadata of records from the `log` crate.
+        name if name.starts_with("log.") => return Ok(()),
+        name => write!(writer, "{name}=")?,
+    }
+    format!("{value:?}").chars().try_for_each(|c| {
+        if c.is_control() && !(c == '\n' && field.name() == "message") {
+            write!(writer, "{}", c.escape_default())
+        } else {
+            writer.write_char(c)
+        }
+    })
+}
+
+/// The writer for `tracing`. Each call to `write` contains one log event. The call never fails.
 pub struct LogWriter;
 
 impl Write for LogWriter {
@@ -124,6 +153,18 @@ mod tests {
     use std::io::Read;
     use std::sync::mpsc;
     use std::time::Duration;
+
+    #[test]
+    fn control_characters_in_fields_are_escaped() {
+        let (mut reader, writer) = io::pipe().unwrap();
+        let format = tracing_subscriber::fmt().with_ansi(false).fmt_fields(escaped_fields());
+        tracing::subscriber::with_default(format.with_writer(Mutex::new(writer)).finish(), || {
+            tracing::warn!(channel = %"a\x1b[2J\n", uid = "b", "failed\x07");
+        });
+        let mut line = String::new();
+        reader.read_to_string(&mut line).unwrap();
+        assert_eq!(line.split_once(": ").unwrap().1, "failed\\u{7} channel=a\\u{1b}[2J\\n uid=\"b\"\n");
+    }
 
     #[test]
     fn stalled_reader_drops_lines_without_blocking() {

@@ -2,7 +2,8 @@
 
 use std::process::ExitCode;
 
-/// The message path allocates and frees memory on different threads, which is slow with the system allocator.
+/// The server often allocates a message on one thread and frees it on another. The system allocator is slow for this
+/// pattern, so the server uses mimalloc.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

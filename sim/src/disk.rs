@@ -1,7 +1,8 @@
 //! The simulated disk of a node, modeled as one write-ahead log that all shards share.
 //!
-//! A write is visible immediately and is durable after a sync. A crash keeps a prefix of whole batches. This is the
-//! contract of the storage thread in docs/internals/storage.md.
+//! A write batch is visible immediately and is durable after a sync. Batches are atomic. After a crash, all synced
+//! batches remain, followed by any prefix of the unsynced batches. This is the contract of the storage thread in
+//! docs/internals/storage.md.
 
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -19,7 +20,7 @@ pub struct Row {
 }
 
 type ColumnFamily = BTreeMap<Bytes, Row>;
-/// A key and the row that it had before a write. `None` if the key did not exist.
+/// A column family, a key, and the row that the key had before a write. The row is `None` if the key did not exist.
 type UndoEntry = (Family, Bytes, Option<Row>);
 
 /// An in-memory key-value store that can lose unsynced writes. A clone is an independent disk with the same contents.
@@ -158,13 +159,14 @@ fn range<'a>(
     from: &[u8],
     to: &[u8],
 ) -> impl DoubleEndedIterator<Item = (&'a Bytes, &'a Row)> + use<'a> {
+    // `BTreeMap::range` panics if the start is after the end, so an empty range needs other bounds.
     let empty = from >= to;
     let (from, to) = if empty { (from, from) } else { (from, to) };
     let (lo, hi) = (Bound::Included(from), if empty { Bound::Included(from) } else { Bound::Excluded(to) });
     cf.range::<[u8], _>((lo, hi)).filter(move |_| !empty)
 }
 
-/// A view of a disk that contains only synced writes. It supports only point reads, and scans fail.
+/// A view of a disk that contains only synced writes. Point reads work, but scans always return an error.
 pub struct SyncedView<'a>(pub &'a Disk);
 
 impl Snapshot for SyncedView<'_> {

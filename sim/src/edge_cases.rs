@@ -1,5 +1,5 @@
-//! Counts how often a run reached the edge cases that the generator aims for (`sim/check/src/scenario/edge_cases.rs`),
-//! based on its history.
+//! Counts how often a run reached the edge cases that the scenario generator aims for (see
+//! `sim/check/src/scenario/edge_cases.rs`). The counts are computed from the run's history.
 
 use crate::sometimes::Coverage;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +18,7 @@ pub fn count_edge_cases(coverage: &mut Coverage, h: &History) {
     count_long_streams(coverage, h);
     let has_crash =
         |from: u64, to: u64| h.events.iter().any(|(at, e)| matches!(e, Event::Crash { .. }) && (from..to).contains(at));
+    // 10 s is the length of the request timeouts.
     let is_long_pause = |(kind, from, to): &&(FaultKind, u64, u64)| *kind == FaultKind::Pause && to - from > 10 * SEC;
     coverage.long_pauses_then_crash +=
         h.faults.iter().filter(is_long_pause).filter(|(_, _, to)| has_crash(*to, to + SEC)).count() as u64;
@@ -57,7 +58,8 @@ fn count_pending_acks(coverage: &mut Coverage, h: &History) {
     }
 }
 
-/// Counts resends of stored messages that a restarted process read before it had stored any message.
+/// Counts resends of already stored messages that arrive after a restart, before the new process has stored any
+/// message.
 fn count_early_resends(coverage: &mut Coverage, h: &History) {
     let mut stored: BTreeSet<u32> = BTreeSet::new();
     let mut no_commit_since_boot = false;
@@ -105,7 +107,7 @@ fn count_expired_unread(coverage: &mut Coverage, h: &History) {
     }
 }
 
-/// Counts non-empty responses for pages after the first.
+/// Counts the non-empty responses to paginated API reads, excluding first pages.
 fn count_pages(coverage: &mut Coverage, h: &History) {
     for call in &h.calls {
         match (&call.request, &call.response) {
@@ -123,7 +125,8 @@ fn count_pages(coverage: &mut Coverage, h: &History) {
     }
 }
 
-/// Counts events that were appended more than the stream idle timeout after the first event of their message.
+/// Counts the stream events of long streams. An event counts if it was appended more than `STREAM_IDLE_TIMEOUT` after
+/// the first event of its message.
 fn count_long_streams(coverage: &mut Coverage, h: &History) {
     let mut first_event_at: BTreeMap<&str, u64> = BTreeMap::new();
     let idle_timeout_ns = STREAM_IDLE_TIMEOUT.as_nanos() as u64;

@@ -1,6 +1,7 @@
-//! The trace hash: a rolling hash of all inputs and outputs of the state machines.
+//! The trace hash: a rolling hash of all inputs and outputs of the simulated shards.
 //!
-//! Equal hashes show that two runs were identical. The value does not depend on the build profile.
+//! Equal hashes show that two runs were identical. The value does not depend on the build profile. The small integer
+//! constants in this file are arbitrary tags that distinguish enum variants.
 
 use wukong_core::api::hooks::{HookCall, HookItem, HookPayload};
 use wukong_core::api::{ApiRequest, ApiResponse, Conversation};
@@ -45,7 +46,7 @@ impl TraceHash {
         }
     }
 
-    /// Adds a state machine input to the hash.
+    /// Adds an input of a shard to the hash.
     pub fn add_input(&mut self, input: &Input) {
         match input {
             Input::ConnOpened { conn, .. } => self.add_pair(1, conn.0),
@@ -99,7 +100,7 @@ impl TraceHash {
         }
     }
 
-    /// Adds a state machine output to the hash.
+    /// Adds an output of a shard to the hash.
     pub fn add_output(&mut self, output: &Output) {
         match output {
             Output::Write { conn, frames } => {

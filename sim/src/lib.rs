@@ -1,6 +1,6 @@
-//! The deterministic simulator. It runs the server's state machines through crashes, lost writes, network faults and
-//! clock jumps, records a history, and passes the history to the oracles of `wukong-check`. The manual is
-//! docs/internals/simulation.md.
+//! The deterministic simulator. It runs the server's shards (the sans-IO core) through crashes, lost writes, network
+//! faults and clock jumps. It records a history of each run and passes the history to the oracles of `wukong-check`.
+//! The manual is docs/internals/simulation.md.
 #![forbid(unsafe_code)]
 
 // Under madsim, `tokio` is the replacement crate that uses simulated time and a simulated network.

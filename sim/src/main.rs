@@ -110,7 +110,8 @@ enum Command {
         #[arg(long)]
         other_binary: Option<PathBuf>,
     },
-    /// Measure the simulator's speed: the event heap only, runs without oracles, and runs with all oracles
+    /// Measure the simulator's speed in three ways: the event heap alone, runs without oracles, and runs with all
+    /// oracles
     Speed {
         /// Number of seeds per measurement
         #[arg(long, value_parser = parse_seed_count, default_value_t = 100)]
@@ -127,7 +128,7 @@ enum Command {
         /// Number of nodes. 1 tests the single-node mutants; more tests the cluster and retention mutants
         #[arg(long, default_value_t = 1)]
         nodes: u8,
-        /// Generated seeds per mutant; 0 runs only its handwritten scenarios
+        /// Maximum number of generated scenarios per mutant. With 0, only the mutant's handwritten scenarios run
         #[arg(long, default_value_t = 300)]
         seeds: u64,
         /// Minimum number of inputs per generated run
@@ -199,7 +200,7 @@ fn report_result(result: Result<(), String>) -> bool {
 fn run(
     file: Option<PathBuf>,
     (nodes, seed, events, workload): (u8, u64, u64, WorkloadFlags),
-    mode: RunOptions,
+    options: RunOptions,
     text: bool,
     all: bool,
 ) -> bool {
@@ -212,7 +213,9 @@ fn run(
             print!("{}", scenario.to_text());
             true
         }
-        Ok(scenario) => run_and_report(&scenario, &file.unwrap_or_else(|| "(sim run --text > FILE)".into()), mode, all),
+        Ok(scenario) => {
+            run_and_report(&scenario, &file.unwrap_or_else(|| "(sim run --text > FILE)".into()), options, all)
+        }
         Err(e) => report_result(Err(e)),
     }
 }

@@ -14,8 +14,8 @@ pub fn format_seconds(ns: u64) -> String {
     if ns == u64::MAX { "the end".into() } else { format!("{}.{:03}s", ns / 1_000_000_000, ns / 1_000_000 % 1_000) }
 }
 
-/// Formats a short report of a failed run: its first violations, the preceding faults, and the commands to replay and
-/// shrink `file`.
+/// Formats a short report of a failed run. The report has the first violations, the faults that preceded the first
+/// violation, and the commands to replay and shrink the scenario file `file`.
 #[must_use]
 pub fn format_failure(scenario: &Scenario, outcome: &Outcome, file: &Path) -> String {
     let mut out = String::new();
@@ -46,7 +46,7 @@ pub fn format_failure(scenario: &Scenario, outcome: &Outcome, file: &Path) -> St
 
 /// Formats a table of the number of failed seeds per invariant and oracle, most frequent first.
 ///
-/// Each row lists up to five seeds with the fewest inputs.
+/// Each row lists up to five of its seeds, choosing those whose runs had the fewest inputs.
 #[must_use]
 pub fn format_failure_table(failures: &[(u64, Outcome)]) -> String {
     let mut seeds_by_oracle = BTreeMap::<_, BTreeSet<(u64, u64)>>::new();
@@ -63,9 +63,9 @@ pub fn format_failure_table(failures: &[(u64, Outcome)]) -> String {
     let mut out =
         String::from("invariant       oracle                seeds  shortest runs: seed (thousands of inputs)\n");
     for ((invariant, oracle), seeds) in rows {
-        let cheapest: Vec<String> =
+        let shortest_runs: Vec<String> =
             seeds.iter().take(5).map(|(inputs, seed)| format!("{seed} ({})", inputs / 1_000)).collect();
-        let _ = writeln!(out, "{invariant:<15} {oracle:<21} {:>5}  {}", seeds.len(), cheapest.join(", "));
+        let _ = writeln!(out, "{invariant:<15} {oracle:<21} {:>5}  {}", seeds.len(), shortest_runs.join(", "));
     }
     out
 }
@@ -83,14 +83,15 @@ pub fn save_scenario(folder: &Path, scenario: &Scenario, outcome: &Outcome) -> s
     for v in &outcome.violations {
         let _ = writeln!(comments, "# {} at {}: {}", v.invariant, format_seconds(v.at), v.message.replace('\n', " "));
     }
-    // Insert the comments after the magic line, so that it stays the first line of the file.
+    // Insert the comments after the `wukong-scenario` header, so that the header stays the first line of the file.
     let body = scenario.to_text();
     let (magic, rest) = body.split_once('\n').unwrap_or((&body, ""));
     std::fs::write(&path, format!("{magic}\n{comments}{rest}"))?;
     Ok(path)
 }
 
-/// Lists the required and rare states that were never reached. If `all_counters` is `true`, also lists every counter.
+/// Lists the coverage counters that stayed at zero, in two groups: required states and rare states. If `all_counters`
+/// is `true`, also lists every counter with its value.
 #[must_use]
 pub fn format_coverage(coverage: &Coverage, all_counters: bool) -> String {
     let mut out = String::new();

@@ -30,7 +30,7 @@ pub struct Outcome {
     pub simulated_ns: u64,
     /// Hash of all inputs and outputs of the shards.
     pub trace_hash: u64,
-    /// Hash of the frames and closes that clients saw, excluding times, message IDs and keys.
+    /// Hash of the frames and connection closes that clients saw, excluding times, message IDs and encryption keys.
     pub visible_hash: u64,
     /// The trace hash after every `RunOptions::checkpoint_interval` inputs.
     pub checkpoints: Vec<u64>,
@@ -38,7 +38,8 @@ pub struct Outcome {
     pub coverage: Coverage,
     /// The name of each oracle and the number of items that it checked.
     pub checks: Vec<(&'static str, u64)>,
-    /// The timing-independent result of the run. Empty unless the users are scripted.
+    /// The part of the run's result that clients can observe and that does not depend on timing. Empty unless the users
+    /// follow fixed scripts (`scripted_sends`).
     pub external: ExternalView,
 }
 
@@ -116,27 +117,29 @@ fn count_history(coverage: &mut Coverage, h: &wukong_check::history::History) {
     let mut stored_in: BTreeMap<u32, u64> = BTreeMap::new();
     let mut delivered: BTreeSet<(u32, i64)> = BTreeSet::new();
     let mut first_delivered_in: BTreeMap<i64, u64> = BTreeMap::new();
-    let mut current = 0;
+    let mut current_incarnation = 0;
     for (_, event) in &h.events {
         match *event {
-            Event::Boot { incarnation } => current = incarnation,
+            Event::Boot { incarnation } => current_incarnation = incarnation,
             Event::Stored { intent, .. } => {
-                stored_in.entry(intent).or_insert(current);
+                stored_in.entry(intent).or_insert(current_incarnation);
             }
             Event::AckOut { intent, reason, .. } => {
+                // Reason codes: 1 is success, 11 is "not allowed to send", and 28 is an idempotency conflict.
                 if reason == 1 {
-                    if let Some(previous) = acked_in.insert(intent, current) {
+                    if let Some(previous) = acked_in.insert(intent, current_incarnation) {
                         coverage.resend_acked_by_dedup += 1;
-                        coverage.acked_again_after_crash += u64::from(previous != current);
+                        coverage.acked_again_after_crash += u64::from(previous != current_incarnation);
                     }
                     coverage.resend_acked_after_crash +=
-                        u64::from(stored_in.get(&intent).is_some_and(|l| *l != current));
+                        u64::from(stored_in.get(&intent).is_some_and(|l| *l != current_incarnation));
                 }
                 coverage.conflict_refused += u64::from(matches!(reason, 28 | 11));
             }
             Event::RecvOut { conn, id, .. } => {
                 coverage.recv_redelivered += u64::from(!delivered.insert((conn, id)));
-                coverage.recv_after_restart += u64::from(*first_delivered_in.entry(id).or_insert(current) != current);
+                coverage.recv_after_restart +=
+                    u64::from(*first_delivered_in.entry(id).or_insert(current_incarnation) != current_incarnation);
             }
             _ => {}
         }
@@ -200,7 +203,8 @@ fn count_history(coverage: &mut Coverage, h: &wukong_check::history::History) {
     count_model_outcomes(coverage, h);
 }
 
-/// Updates the coverage counters that depend on the model of memberships and permissions, or on the kind of a message.
+/// Updates the coverage counters that depend on the kind of a message, or on the history's model of expected
+/// memberships and permissions.
 fn count_model_outcomes(coverage: &mut Coverage, h: &wukong_check::history::History) {
     use wukong_core::ids::channel::SYSTEM_UID;
     let mut sent_at: std::collections::BTreeMap<u32, u64> = std::collections::BTreeMap::new();
@@ -214,6 +218,8 @@ fn count_model_outcomes(coverage: &mut Coverage, h: &wukong_check::history::Hist
                 let (Some(channel), Some(sent_time)) = (i.channel, sent_at.get(&intent)) else { continue };
                 let key = &h.channels[h.origin(channel) as usize].key;
                 let uid = &h.users[i.from as usize];
+                // Channel type 1 is a person channel. Reason codes: 1 is success, 3 is "not a member", 19 is "banned",
+                // and 24 is "disbanded".
                 if key.kind != 1 && reason == 3 {
                     coverage.removed_member_refused += u64::from(h.model().has_row_changes(key, uid));
                 }

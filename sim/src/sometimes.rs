@@ -1,6 +1,9 @@
 //! Coverage counters and "sometimes" assertions: states that a sweep over many seeds must reach at least once.
 //!
 //! If a required state is never reached, the workload has a gap and the sweep fails.
+//!
+//! In the counter descriptions, a *population* is a set of simulated users with the same behavior, and a *backend* is a
+//! simulated client of the HTTP API. A *stream event* is an update to a message that was already sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_check::scenario::PopulationKind;
@@ -15,8 +18,8 @@ macro_rules! coverage_counters {
         #[derive(Clone, Debug, Default)]
         pub struct Coverage {
             $($(#[$doc])* pub $name: u64,)*
-            /// The encryption of an empty payload under the keys of each authenticated connection. Used to detect
-            /// reused session keys.
+            /// A fingerprint of each authenticated connection's session keys: the ciphertext of an empty payload. Used
+            /// to detect reused session keys.
             pub sessions: BTreeSet<String>,
             /// Number of populations of each kind.
             pub populations: BTreeMap<PopulationKind, u64>,
@@ -30,7 +33,7 @@ macro_rules! coverage_counters {
             pub closes: BTreeMap<CloseReason, u64>,
             /// Number of injected load errors, by row kind.
             pub load_errors: BTreeMap<String, u64>,
-            /// Counters recorded with [`Coverage::hit`], by name. Most of them count cluster states.
+            /// Counters recorded with [`Coverage::hit`], by name. Most of them count states of multi-node runs.
             pub hits: BTreeMap<&'static str, u64>,
         }
 
@@ -51,21 +54,21 @@ coverage_counters! {
     starts,
     /// Process exits of any kind, including graceful shutdowns.
     crashes,
-    /// Crashes that were triggered in the middle of a shard's outputs or by a sync.
+    /// Crashes that were triggered while a shard's outputs were being processed, or by a disk sync.
     crash_mid_drain,
-    /// Crashes while the disk had unsynced batches.
+    /// Crashes while the disk had unsynced write batches.
     crash_with_unsynced,
-    /// Crashes that lost at least one batch.
+    /// Crashes that lost at least one write batch.
     crash_lost_batches,
-    /// Crashes that at least one unsynced batch survived.
+    /// Crashes in which at least one unsynced write batch survived.
     crash_kept_unsynced,
-    /// Process exits because a shard halted.
+    /// Process exits because a shard halted after a storage failure.
     halts,
     /// Graceful shutdowns.
     shutdowns,
     /// Graceful shutdowns that left nothing to redeliver.
     shutdowns_flushed,
-    /// Graceful shutdowns that left unsynced batches.
+    /// Graceful shutdowns that left unsynced write batches.
     shutdown_with_unsynced,
     /// Faults that started.
     faults,
@@ -77,7 +80,7 @@ coverage_counters! {
     clock_hour_ahead,
     /// Successful disk syncs.
     syncs,
-    /// Syncs that covered more than one batch.
+    /// Disk syncs that covered more than one write batch.
     batches_grouped,
     /// Syncs that a disk stall delayed.
     sync_stalled,
@@ -85,7 +88,7 @@ coverage_counters! {
     sync_failed,
     /// Writes that failed because the disk was full.
     disk_full,
-    /// Times at which all shards knew that disk space was low.
+    /// Transitions to the state in which all shards know that disk space is low.
     space_low,
     /// Loads that failed during a `read-error` fault.
     read_failed,
@@ -97,11 +100,11 @@ coverage_counters! {
     chunked,
     /// SENDs that clients wrote, including resends.
     sends,
-    /// Unacknowledged SENDs that a client sent after it reconnected.
+    /// Unacknowledged SENDs that a client sent again after it reconnected.
     resends,
     /// SENDs written before CONNACK arrived.
     pipelined,
-    /// Messages that an application sent again as a new SEND, usually after a transient error.
+    /// Messages that a client application sent again as a new SEND, usually after a transient error.
     retried_after_error,
     /// Malformed frames that clients sent.
     garbage,
@@ -113,13 +116,14 @@ coverage_counters! {
     kicked,
     /// Connections that sent nothing or an incomplete CONNECT.
     no_login,
-    /// Times at which all connections of a population were aborted.
+    /// Occasions on which all connections of a population were aborted at once.
     reconnect_storms,
     /// SENDs whose payload exceeded the size limit.
     oversized,
     /// Changes that a backend reverted.
     changes_undone,
-    /// Member list replacements that were too large for one command and had to be staged.
+    /// Member list replacements that were too large for one slot command, so that the server had to stage them in
+    /// parts.
     staged_sets,
     /// Messages that a backend sent again with the same `client_msg_no`.
     api_resends,
@@ -143,9 +147,10 @@ coverage_counters! {
     append_bytes_exceeded,
     /// Messages that expired while a recipient was not reading.
     expired_unread,
-    /// Resends of stored messages that a restarted process read before it had stored any message.
+    /// Resends of an already stored message that arrived after a restart, before the new process had stored any
+    /// message.
     resent_before_commit,
-    /// Process starts in which one shard started late.
+    /// Process starts in which one shard started later than the others.
     late_starts,
     /// Pauses of more than 10 s that were followed by a crash within 1 s.
     long_pauses_then_crash,
@@ -155,13 +160,13 @@ coverage_counters! {
     channel_pages,
     /// Non-empty pages of a member, deny or allow list after the first page.
     list_pages,
-    /// Events appended more than the stream idle timeout (10 minutes) after the first event of their message.
+    /// Stream events appended more than the stream idle timeout (10 minutes) after the first event of their message.
     long_streams,
     /// Successful SENDACKs for a message that had already been acknowledged.
     resend_acked_by_dedup,
     /// Successful SENDACKs for a message that was stored before the latest process start.
     resend_acked_after_crash,
-    /// Successful SENDACKs for a message whose previous SENDACK was before the latest process start.
+    /// Successful SENDACKs for a message that had already been acknowledged before the latest process start.
     acked_again_after_crash,
     /// RECVs of a message that the same connection had already received.
     recv_redelivered,
@@ -195,19 +200,19 @@ coverage_counters! {
     batch_partly_refused,
     /// Accepted `stream.delta` events.
     deltas_accepted,
-    /// Accepted events of other types, which are stored.
+    /// Accepted stream events other than `stream.delta`. These events are stored.
     events_stored,
-    /// Accepted events that finished a streamed message.
+    /// Accepted stream events that finished a streamed message.
     message_finished,
-    /// Accepted events whose lane was closed afterward.
+    /// Accepted stream events whose response showed the lane as closed.
     lane_closed,
-    /// Events rejected because the accumulated stream text was lost, for example in a crash.
+    /// Stream events rejected because the accumulated stream text was lost, for example in a crash.
     stream_lost,
-    /// Events rejected because the stream was already closed.
+    /// Stream events rejected because the stream was already closed.
     event_after_close,
-    /// Event reads that returned at least one lane.
+    /// Reads of stream events that returned at least one lane.
     events_read,
-    /// List reads that returned more than 512 entries.
+    /// Reads of a member, deny or allow list that returned more than 512 entries.
     long_list_read,
     /// API calls rejected as invalid.
     call_invalid,
@@ -223,9 +228,10 @@ coverage_counters! {
     devices_quit,
     /// Successful calls that disbanded a channel.
     disbanded,
-    /// SENDs rejected because the sender was not a member, where an API call had changed the sender's membership row.
+    /// SENDs rejected because the sender was not a member. Counts only senders whose membership an API call may have
+    /// changed.
     removed_member_refused,
-    /// Accepted SENDs from a user whose membership may have ended earlier.
+    /// Accepted SENDs from a user whom an API call may have removed from the channel earlier.
     sent_after_rejoin,
     /// SENDs from a system account that were rejected with reason 19 (banned) or 24 (disbanded).
     system_uid_refused,
@@ -237,7 +243,7 @@ coverage_counters! {
     recv_of_audience_command,
     /// RECVs of messages from the built-in system account.
     recv_of_system,
-    /// API send calls that returned a seq for a message that an earlier call had already sent.
+    /// API send calls that repeated an earlier call's message, where both calls returned a seq.
     api_deduplicated,
     /// Hook calls to which the receiver responded twice.
     hook_responded_twice,
@@ -245,15 +251,15 @@ coverage_counters! {
     hook_responded_late,
     /// Hook calls that the receiver accepted without responding.
     hook_accepted_without_response,
-    /// Items of `offline` feeds for `no_persist` messages.
+    /// Events in `offline` hook feeds that are about `no_persist` messages.
     offline_not_stored,
     /// Interceptor calls that rejected the message.
     interceptor_denied,
     /// Interceptor calls that replaced the payload.
     interceptor_rewrote,
-    /// Dead letters created because the receiver kept rejecting an item.
+    /// Dead letters created because the receiver kept rejecting a hook event.
     dead_letter_rejected,
-    /// Dead letters created because an item exceeded the maximum retry age.
+    /// Dead letters created because a hook event exceeded the maximum retry age.
     dead_letter_max_retry_age,
     /// Dead letters that the operator retried.
     dead_letter_retried,
@@ -488,12 +494,13 @@ pub const RARE: &[&str] = &[
     "close.AuthTimeout",
 ];
 
-/// Additional counters that must be above 0 after a sweep of clusters.
+/// Additional counters that must be above 0 after a sweep of multi-node runs.
 const REQUIRED_IN_CLUSTERS: &[&str] = &["stalled during fan-out", "rolling restart completed"];
 
 /// Returns the names of the required counters that are still 0.
 #[must_use]
 pub fn missing_required(coverage: &Coverage) -> Vec<&'static str> {
+    // Only multi-node runs record this counter.
     let cluster_states = if coverage.hits.contains_key("slot leadership gained") { REQUIRED_IN_CLUSTERS } else { &[] };
     missing(coverage, &[REQUIRED, cluster_states].concat())
 }

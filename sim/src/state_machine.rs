@@ -15,7 +15,8 @@ pub struct ShardStatus {
     pub ready: bool,
     /// Whether a graceful shutdown has completed.
     pub stopped: bool,
-    /// Whether the shutdown flush has completed, so that nothing must be redelivered after a restart.
+    /// Whether the shutdown has written the distribution progress of all channels to disk, so that nothing needs to be
+    /// redelivered after a restart.
     pub flushed: bool,
     /// Whether the shard has halted after a storage failure.
     pub halted: bool,
@@ -54,7 +55,8 @@ pub trait SimStateMachine: Sized {
     fn handle(&mut self, now: Now, input: Input);
     /// Returns the next pending output, or `None` if there is none.
     fn poll_output(&mut self) -> Option<Output>;
-    /// Returns the latest time at which the shard needs an `Input::Deadline`, and the kind of that timer.
+    /// Returns the time by which the caller must pass `Input::Deadline`, and the kind of that timer. Returns `None` if
+    /// no timer is set.
     fn poll_timeout(&self) -> Option<(Instant, TimerKind)>;
     /// Returns `false` if the shard applies backpressure. The caller must then hold back new connections, client bytes
     /// and API calls.
@@ -63,12 +65,12 @@ pub trait SimStateMachine: Sized {
     fn wants_bytes(&self, conn: ConnId) -> bool;
     /// Returns a snapshot of the shard's state.
     fn status(&self) -> ShardStatus;
-    /// Returns the number of connections that missed messages and will still receive them. Takes time linear in the
-    /// number of connections.
+    /// Returns the number of connections that are lagging or are catching up on missed messages. Scans all connections.
     fn catching_up(&self) -> usize {
         0
     }
-    /// Returns named counts of the shard's pending work. An idle shard has none. Scans all state of the shard.
+    /// Returns the counts of the shard's pending work, by name. An idle shard has no pending work. Scans all state of
+    /// the shard.
     fn in_flight(&self) -> InFlightCounts {
         InFlightCounts::new()
     }
@@ -76,7 +78,7 @@ pub trait SimStateMachine: Sized {
     fn registered_conns(&self) -> Vec<ConnId> {
         Vec::new()
     }
-    /// Returns the number of bytes of unfinished streams that exist only in memory.
+    /// Returns the size in bytes of the streamed message text that exists only in memory.
     fn stream_bytes(&self) -> usize {
         0
     }

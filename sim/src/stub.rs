@@ -12,13 +12,13 @@ use wukong_core::time::{Instant, Now};
 use wukong_core::{BootInfo, Completion, Effect, Input, Output, PersistClass, ShardConfig, TimerKind};
 use wukong_proto::{ConnAck, Decoder, Frame, ReasonCode, SendAck, Text, encode_conn_ack, encode_pong, encode_send_ack};
 
-/// A stub shard that stores every SEND and acknowledges it once its batch is durable. It never delivers messages.
+/// A stub shard that stores every SEND and acknowledges it once the write is durable. It never delivers messages.
 #[derive(Debug)]
 pub struct StubShard {
     outputs: VecDeque<Output>,
     /// The decoder and the protocol version of each connection.
     conns: BTreeMap<ConnId, (Decoder, u8)>,
-    /// The SENDACKs to write when each write completes, with their connection and protocol version.
+    /// The SENDACKs to send when each disk write completes, each with its connection and protocol version.
     acks_by_op: BTreeMap<OpId, Vec<(ConnId, u8, SendAck)>>,
     batch: WriteBatch,
     /// The SENDACKs for the messages in `batch`, which has not been submitted yet.
@@ -69,6 +69,7 @@ impl StubShard {
                 self.batch_acks.push((conn, version, ack));
             }
             Frame::Ping => encode_pong(&mut out),
+            // The stub ignores all other frames.
             _ => {}
         }
         if !out.is_empty() {
@@ -106,6 +107,7 @@ impl SimStateMachine for StubShard {
             key_rng: RngStream::fork(&seed.keys, "stub"),
             counters: Counters::default(),
         };
+        // Load this shard's last log row, so that seqs continue from there after a restart.
         let shard_prefix = |shard: u8| bytes::Bytes::copy_from_slice(&[shard]);
         let query = Query::Range {
             family: Family::Log,
@@ -123,6 +125,7 @@ impl SimStateMachine for StubShard {
         self.counters.inputs += 1;
         match input {
             Input::ConnOpened { conn, .. } => {
+                // Assume protocol version 5 until the CONNECT frame arrives.
                 self.conns.insert(conn, (Decoder::new(5), 5));
             }
             Input::ConnReceived { conn, bytes } => {
@@ -163,6 +166,7 @@ impl SimStateMachine for StubShard {
                 let conn_ids: Vec<ConnId> = self.conns.keys().copied().collect();
                 conn_ids.into_iter().for_each(|c| self.close(c));
             }
+            // The stub ignores all other inputs.
             _ => {}
         }
     }

@@ -1,4 +1,5 @@
-//! Runs a few `sim-runtime` seeds and verifies that its checks detect mutants.
+//! Runs a few seeds in `sim-runtime`, the simulator that runs the server's runtime under madsim. Also verifies that the
+//! checks of this simulator detect mutants.
 //!
 //! This file is empty without `--cfg madsim`. `make sim-runtime` runs more seeds.
 #![cfg(madsim)]
@@ -20,22 +21,23 @@ fn generated_plans_pass_and_are_deterministic() {
     assert!(sum.starts > 12 && sum.link_stats.downs > 0, "{sum:?}");
 }
 
-/// Regression: a stopped channel kept requesting an expired deadline, so simulated time stopped advancing.
+/// Regression: a stopped channel kept requesting a timer for a deadline in the past, so simulated time stopped
+/// advancing.
 #[test]
 fn stopped_channel_does_not_spin_on_expired_deadline() {
     let result = sweep(1159, 1, 1);
     assert!(result.failed_seeds.is_empty(), "{:?}", result.sum.violations);
 }
 
-/// Regression: a shard message for a stream that had just broken was counted as dropped because of a full queue.
+/// Regression: a shard message was dropped because its stream had just broken, but the metrics blamed a full queue.
 #[test]
 fn broken_shard_msg_stream_is_not_counted_as_full_queue() {
     let result = sweep(1_917_804_368, 1, 1);
     assert!(result.failed_seeds.is_empty(), "{:?}", result.sum.violations);
 }
 
-/// Regression: a SEND timed out after its connection had closed, and a later SEND was stored. The client's resend of
-/// the first message was then stored after the second.
+/// Regression: a SEND timed out after its connection had closed, but a later SEND of the same client was stored. When
+/// the client resent the first message, it was stored after the second one.
 #[test]
 fn resends_after_long_outage_keep_order() {
     for seed in [94, 199, 241] {
@@ -50,7 +52,8 @@ fn invariant_label(violation: &str) -> &str {
     label.unwrap_or_else(|| panic!("violation without an invariant label: {violation}"))
 }
 
-/// Returns the first violation that `mutant` causes in the plans of seeds 0 to 59 that use `machine_kind`.
+/// Returns the first violation that `mutant` causes. Tries the plans of seeds 0 to 59, and skips plans that do not use
+/// `machine_kind`.
 fn first_violation(machine_kind: MachineKind, mutant: RuntimeMutant) -> String {
     for seed in 0..60 {
         let mut plan = Plan { mutant: Some(mutant), ..Plan::generate(seed) };
@@ -92,7 +95,7 @@ fn cluster_scenarios_pass_and_are_deterministic() {
     }
 }
 
-/// Fault injection must reach the same states here as in `sim`.
+/// Fault injection in `sim-runtime` must reach the same states as in the core simulator, `sim`.
 #[test]
 #[ignore = "slow: 30 generated scenarios"]
 fn generated_scenarios_reach_fault_states() {
@@ -121,8 +124,8 @@ fn generated_scenarios_reach_fault_states() {
     assert_eq!(wukong_sim::sometimes::missing(&coverage, &required), Vec::<&str>::new());
 }
 
-/// Returns `true` if, in some generated scenario with `mutant`, the first violation has one of the labels in
-/// `invariants`.
+/// Runs up to 20 generated scenarios with `mutant`. Returns `true` if the first violation of any run has one of the
+/// labels in `invariants`.
 fn is_detected_in_scenarios(mutant: RuntimeMutant, invariants: &[&str]) -> bool {
     let plan = |seed| Plan { mutant: Some(mutant), ..Plan::from_scenario(generate_on(3, seed, 1_000)) };
     let first = |seed| run(plan(seed), false).violations.into_iter().next();
@@ -143,19 +146,20 @@ fn sim_and_sim_runtime_have_same_external_view() {
     }
 }
 
-/// The client resends the rejected message and gets a successful SENDACK. The comparison must report the rejection as
-/// the first difference.
+/// The mutant `RefuseStored` returns an error SENDACK for a message that was stored. The client resends the message and
+/// gets a successful SENDACK. The comparison of the two simulators must still report the error SENDACK as the first
+/// difference.
 #[test]
 #[ignore = "slow: 12 comparisons of the two simulators"]
 fn comparison_detects_refusal_of_stored_message() {
-    // Use even seeds, in which the senders do not alternate. A rejected client disconnects, and could miss the message
-    // that the other clients are waiting on.
+    // Use only even seeds, because with an odd seed the users take turns sending. A client disconnects after an error
+    // SENDACK, so it could miss a message, and the users would then wait forever for their turns.
     let mut mutated_runs = 0;
     for seed in (0..12).map(|n| 2 * n) {
         let mutant_plan = Plan { mutant: Some(RuntimeMutant::RefuseStored), ..Plan::from_scenario(scripted(seed)) };
         let mutated = run(mutant_plan, false).coverage.hits.contains_key("stored message refused");
         let result = compare(&scripted(seed), |plan| plan.mutant = Some(RuntimeMutant::RefuseStored));
-        // The results must differ exactly if the run was long enough to trigger the mutant.
+        // The two simulators must differ if and only if the run was long enough to trigger the mutant.
         assert_eq!(result.is_err(), mutated, "seed {seed}: {result:?}");
         mutated_runs += u64::from(mutated);
         let Err(difference) = result else { continue };

@@ -1,5 +1,8 @@
 //! Tests `wukongim backup`, `restore` and `verify` with real servers (docs/operations/backup.md). The tests for S3 are
 //! in `external/s3`.
+//!
+//! A *repository* stores backups. The *manifest* of a backup references one *catalog* per slot, and a catalog
+//! references the *packs* that contain the slot's messages. Catalogs and packs are stored as *objects*.
 
 use rustix::fs::{CWD, Mode, OFlags};
 use serde_json::{Value, json};
@@ -22,7 +25,7 @@ fn restore_all(repository: &Repository, nodes: &[Server]) {
 #[test]
 fn backup_under_load_contains_all_acked_messages() {
     let (repository, mut expected, mut server) = setup();
-    // The data exceeds both one server response and one pack file.
+    // Send more data than fits in one response of the server or in one pack.
     (0..9).for_each(|n| expected.send(&server.api(), 0, &vec![n; 540_000]));
     let command_line = backup_command(&server);
     let mut expected = expected.under_load(&server, || drop(repository.run_ok(&command_line, None)));
@@ -44,15 +47,15 @@ fn backup_restores_between_standalone_and_cluster() {
     repository.back_up(&server);
     drop(server);
 
-    let (mut first, stall) = (Cluster::with_node_list(3, &options()), repository.dir.path().join("stall"));
-    first.nodes[0].options.args.extend(["--test-stall-file".into(), stall.clone().into()]);
+    let (mut first, stall_file) = (Cluster::with_node_list(3, &options()), repository.dir.path().join("stall"));
+    first.nodes[0].options.args.extend(["--test-stall-file".into(), stall_file.clone().into()]);
     restore_all(&repository, &first.nodes);
     first.launch();
     first.operator(1).lead_all_slots();
     expected.check(&first.nodes[1]);
     bind(&first.nodes[0], "second-bot");
     // Stall the storage of the node that receives the backup request, so that its replicas fall behind.
-    fs::write(&stall, "").unwrap();
+    fs::write(&stall_file, "").unwrap();
     let command_line = backup_command(&first.nodes[0]);
     let mut expected = expected.under_load(&first.nodes[1], || drop(repository.run_ok(&command_line, None)));
     drop(first);
@@ -88,7 +91,8 @@ fn nodes_must_restore_same_backup_and_keep_only_their_slots() {
     restore_all(&repository, &cluster.nodes[3..]);
     cluster.launch();
     repository.back_up(&cluster.nodes[3]);
-    // The node keeps three quarters of the 64 slots, plus the cluster slot.
+    // Each slot has replicas on three of the four nodes. The node therefore keeps 48 of the 64 slots, plus the cluster
+    // slot.
     assert_contains(&check_data(&mut cluster.nodes[0]), " 49 hard states");
     drop(cluster);
     expected.check(&repository.restore());
@@ -138,13 +142,15 @@ fn deleted_messages_are_removed_from_backups() {
         &json!({"channel_id": "g0", "channel_type": 2, "message_seqs": [1, 2, 4, 6]}),
     );
     post(&server.api(), "/message/delete", &json!({"channel_id": "g1", "channel_type": 2, "to_seq": 1}));
-    // A clean shutdown records all messages as distributed. The rows of the deleted messages are not pruned yet.
+    // Restart cleanly, so that the server records all messages as distributed. The rows of the deleted messages are not
+    // pruned yet, so the backup itself must leave them out.
     server.sigterm();
     server.launch();
     repository.run_ok(&(backup_command(&server) + " --keep 1"), None);
     assert_eq!(repository.objects_containing(SECRET).len(), 0);
 
-    // A restored server has no rows for the deleted messages. Check that it can be backed up too.
+    // The logs of a restored server have holes in place of the deleted messages. A backup of such a server must work
+    // too.
     let with_holes = repository.restore();
     repository.run_ok(&(backup_command(&with_holes) + " --full"), None);
     let mut restored = repository.restore();
@@ -182,12 +188,14 @@ fn restored_server_assigns_ids_above_reserved_range() {
     crc.update(text.as_bytes());
     fs::write(file, format!("{text}crc {:08x}\n", crc.sum())).unwrap();
     let restored = repository.restore();
+    // The bits of a message ID above the lowest 22 are a timestamp in milliseconds.
     assert!(send(&restored.api(), 0, "new", b"x").id >> 22 > (expected.groups[0][0].id >> 22) + hour_ms);
 }
 
 /// Starts `command` and calls `action` while the command is blocked reading `file`.
 ///
-/// `file` is replaced by a named pipe until the command has opened it.
+/// To block the command, this function replaces `file` with a named pipe. It puts the original file back as soon as the
+/// command has opened the pipe.
 fn while_blocked_on_read<T>(mut command: Command, file: &Path, action: impl FnOnce(ChildGuard) -> T) -> T {
     let content = fs::read(file).unwrap();
     fs::remove_file(file).unwrap();
@@ -201,7 +209,7 @@ fn while_blocked_on_read<T>(mut command: Command, file: &Path, action: impl FnOn
     action(child)
 }
 
-/// Starts a backup and calls `action` while the backup is blocked at the last slot.
+/// Starts a backup and calls `action` while the backup is blocked reading the previous catalog of the last slot (63).
 fn during_backup<T>(repository: &Repository, server: &Server, action: impl FnOnce(ChildGuard) -> T) -> T {
     let (file, catalog) = (repository.path("state/latest"), repository.path("objects/pipe"));
     let mut latest: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
@@ -258,7 +266,8 @@ fn killed_restore_blocks_startup_and_resumes() {
     repository.back_up(&server);
     repository.assert_fails("restore", Some(&server.data_dir()), "is not empty");
     let (mut partial, manifest) = (Server::new(options()), repository.manifest().1);
-    // Empty slots share one catalog, so find a catalog that only the second half of the slots uses.
+    // The restore must block halfway, so find a catalog that only the second half of the slots uses. Not every catalog
+    // qualifies, because all empty slots share the same one.
     let slots = manifest["slots"].as_array().unwrap();
     let late_catalog = slots[32..].iter().find(|catalog| !slots[..32].contains(catalog)).unwrap();
     let (dir, file) = (partial.data_dir(), repository.path("objects").join(late_catalog["name"].as_str().unwrap()));

@@ -1,4 +1,5 @@
-//! Runs each workload of `wukongim bench` at a small scale, and checks that it reports results and loses no messages.
+//! Runs each workload of `wukongim bench` at a small scale, and checks that the workload reports results and loses no
+//! messages.
 
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -133,7 +134,8 @@ fn restart_workload_fills_store_once_and_reuses_it() {
     std::fs::remove_dir_all(&store).expect("the store must be kept");
 }
 
-/// Uses more groups than fit in one SQL statement, and more matches than a search counts.
+/// The workload uses more groups than fit in one SQL statement, and produces more matches than a search counts for its
+/// `total`.
 #[test]
 fn search_workload_finds_exactly_written_messages() {
     let json = run_self_hosted("--workload search --channels 150 --messages 6000 --repeat 20");

@@ -1,4 +1,5 @@
-//! Tests the port that serves the chat page. The page itself is tested in `external/browser`.
+//! Tests the port that serves the chat page, which the settings call `demo`. The page itself is tested in
+//! `external/browser`.
 
 use serde_json::json;
 use std::net::TcpStream;
@@ -58,7 +59,8 @@ fn demo_address_in_use_fails_startup_only_if_configured() {
     assert!(failing.try_launch().is_err());
     failing.wait_for_log("choose another address with --demo-addr");
 
-    // The first server binds the default address, unless another process on this host already uses it.
+    // The first server binds the default address, unless another process on this host already uses it. Either way, the
+    // second server finds the address in use, and must start without a chat page.
     let servers = [(); 2].map(|()| Server::start(Options::default().env("WK_DEMO_ON", "true")));
     assert_eq!(demo_addr(&servers[1]), None);
     servers[1].wait_for_log("there is no chat page because 127.0.0.1:5172 is in use");

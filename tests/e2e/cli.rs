@@ -22,7 +22,7 @@ fn wukongim(args: &[&str]) -> Command {
     command
 }
 
-/// Runs a server that must fail to start without panicking, and returns its output.
+/// Starts a server, asserts that it exits with an error and does not panic, and returns its output.
 fn startup_error(dir: &Path, ports: &Ports, env: &[(&str, &str)]) -> String {
     let mut command = wukongim(&["run"]);
     server::configure(&mut command, dir, ports);
@@ -168,12 +168,13 @@ fn config_file_is_applied_and_validated_equally_by_check_and_run() {
     });
 }
 
-/// Redirects stdout and stderr to each of three targets: a full disk, a closed pipe, and a full pipe that is never
-/// read.
+/// Redirects the server's stdout and stderr to three targets in turn: a full disk, a closed pipe, and a full pipe that
+/// is never read.
 #[test]
 fn unwritable_log_drops_lines_without_blocking_server() {
     let run = "exec \"$0\" \"$@\"";
-    // `cat` exits when the reader has closed the pipe, and `dd` exits when the pipe is full.
+    // `cat` and `dd` prepare the pipe before the server starts. `cat` exits when the reader has closed the pipe, and
+    // `dd` exits when the pipe is full.
     let closed_pipe = format!("{{ cat /dev/zero 2>/dev/null; {run} 2>&1; }} | true");
     let full_pipe = format!("{{ dd if=/dev/zero of=/dev/stdout oflag=nonblock 2>/dev/null; {run} 2>&1; }} | sleep 120");
     for script in [format!("{run} >/dev/full 2>&1"), closed_pipe, full_pipe] {
@@ -203,7 +204,7 @@ fn server_starts_with_arguments_of_upstream_image() {
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("failed to spawn the process");
     wait_for("the server", TIMEOUT, || ready.exists().then_some(()));
     let pid = Pid::from_child(&child);
-    // SIGHUP must not stop the server, because no terminal was closed. SIGTERM must still stop it cleanly.
+    // The server was not started in a terminal, so SIGHUP must not stop it. SIGTERM must still stop it cleanly.
     kill_process(pid, Signal::HUP).expect("failed to send the signal");
     std::thread::sleep(Duration::from_millis(300));
     assert!(child.try_wait().expect("failed to poll the process").is_none(), "the server exited on SIGHUP");
@@ -317,18 +318,19 @@ fn server_files_are_accessible_only_to_owner() {
     let mut created_by_test = BTreeSet::from([data.clone(), server.dir().join("server.log")]);
     assert_eq!(exposed(&server), created_by_test);
 
-    // The next start must restrict the permissions that an older version left open, without following symlinks.
+    // Simulate an older version that left its files readable by other users. The next start must restrict these
+    // permissions, and must not follow symlinks.
     assert_eq!(server.sigterm().code(), Some(0), "{}", server.log_tail());
-    let foreign = root.path().join("foreign");
-    std::fs::write(&foreign, "").expect("failed to write the file");
-    set_mode(&foreign, 0o644);
-    std::os::unix::fs::symlink(&foreign, data.join("db/link")).expect("failed to create the symlink");
+    let symlink_target = root.path().join("foreign");
+    std::fs::write(&symlink_target, "").expect("failed to write the file");
+    set_mode(&symlink_target, 0o644);
+    std::os::unix::fs::symlink(&symlink_target, data.join("db/link")).expect("failed to create the symlink");
     for name in ["IDENTITY", "floor", "db/CURRENT"] {
         set_mode(&data.join(name), 0o644);
     }
     set_mode(&data.join("db"), 0o755);
     server.launch();
-    created_by_test.insert(foreign);
+    created_by_test.insert(symlink_target);
     assert_eq!(exposed(&server), created_by_test);
     assert_contains_all(&server.log(), &["files=4\n", "could be read by other users"]);
 }
@@ -346,6 +348,7 @@ fn sync_failure_exits_process_without_sendack() {
     client.send("bob", 1, "second", b"{}").expect("send failed");
     let response = client.recv(TIMEOUT);
     assert!(matches!(response, Err(RecvError::Closed(_))), "expected a close without a SENDACK: {response:?}");
+    // 70 is the exit code after a disk failure.
     assert_eq!(server.wait_exit().code(), Some(70), "{}", server.log_tail());
     assert_contains_all(&server.log(), &["disk failed"]);
 
@@ -430,8 +433,8 @@ fn two_users_chat_in_terminals_across_server_crash() {
     assert!(bob.wait_for_line("hello ann").contains("seq 2 ✓"), "{:?}", bob.screen);
     ann.wait_for_line("bob (seq 2): hello ann");
 
-    // Stored commands have their own seqs. The client must not treat commands 1 and 2 as duplicates of messages 1 and
-    // 2, nor message 3 as a duplicate of command 3.
+    // Stored commands have their own sequence of seqs. The client must not treat commands 1 and 2 as duplicates of
+    // messages 1 and 2. It also must not treat the later message 3 as a duplicate of command 3.
     for payload in ["Y21kIDE=", "Y21kIDI=", "Y21kIDM="] {
         let command = serde_json::json!({
             "header": {"sync_once": 1}, "from_uid": "ann", "channel_id": "bob", "channel_type": 1, "payload": payload,
@@ -442,7 +445,8 @@ fn two_users_chat_in_terminals_across_server_crash() {
         bob.wait_for_line(&format!("ann (command): cmd {n}"));
     }
 
-    // A line typed while the server is down is sent after the restart. Bob is paused, so he reconnects only after that.
+    // A line that Ann types while the server is down is sent after the restart. Bob's process is paused, so he
+    // reconnects only after her message is stored.
     bob.signal(Signal::STOP);
     server.kill9();
     ann.wait_for_line("connection lost");
@@ -477,4 +481,20 @@ fn chat_without_server_reports_error() {
         wukongim(&["chat", "--uid", "a", "--to", "b", "--addr", &addr]).output().expect("failed to run the command");
     assert!(!out.status.success());
     assert_contains_all(&combined_output(&out), &[&addr]);
+}
+
+/// RocksDB 11.8 aborts with "pthread lock: Invalid argument" if a compaction is still running when `exit` destroys its
+/// static mutexes. That race is rare, so this test preloads a destructor that always aborts.
+#[test]
+fn server_exits_without_running_static_destructors() {
+    let dir = TempDir::new();
+    let (source, library) = (dir.path().join("abort.c"), dir.path().join("abort.so"));
+    std::fs::write(&source, "#include <stdlib.h>\n__attribute__((destructor)) void fail(void) { abort(); }\n").unwrap();
+    let compiled = Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source).status();
+    assert!(compiled.expect("failed to run the C compiler").success());
+    // Other commands exit normally, which shows that the destructor works.
+    assert_eq!(wukongim(&["--version"]).env("LD_PRELOAD", &library).output().unwrap().status.code(), None);
+
+    let mut server = Server::start(Options::default().env("LD_PRELOAD", &library));
+    assert_eq!(server.sigterm().code(), Some(0));
 }

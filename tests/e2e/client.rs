@@ -22,7 +22,7 @@ async fn next_message(inbox: &mut Inbox) -> Message {
         .expect("the client has stopped")
 }
 
-/// A TCP proxy that can drop a response. If `drop_next` is set, it still forwards the request, but closes the
+/// A TCP proxy that can drop a response. If `drop_next` is set, the proxy still forwards the request, but closes the
 /// connection instead of forwarding the response.
 struct AckDroppingProxy {
     addr: String,

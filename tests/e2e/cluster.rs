@@ -79,7 +79,8 @@ fn node_list_bootstraps_one_cluster_once_all_nodes_are_up() {
         cluster.nodes[0].log().lines().any(|line| line.contains("failed to open link") && line.contains("cannot reach"))
     });
 
-    // No other node is running, so the error comes from the stored state. Changing a setting requires a new revision.
+    // Changing a cluster-wide setting requires a new settings revision. No other node is running, so the node must
+    // detect the change by comparing with its stored settings.
     assert_eq!(cluster.nodes[0].sigterm().code(), Some(0));
     let old_options = cluster.nodes[0].options.clone();
     assert_start_fails(&mut cluster.nodes[0], old_options.clone().arg("--token-auth"), "--settings-revision 1");
@@ -245,10 +246,11 @@ async fn expect_message(inbox: &mut Inbox, text: &str, seq: u64) {
     assert_eq!((message.text().as_deref(), message.message_seq), (Some(text), seq));
 }
 
-/// Number of user pairs. It is large enough that every node leads some of the users and channels.
+/// Number of user pairs. With this many, every node is the leader for some of the users and channels.
 const PAIRS: usize = 8;
 
-/// For each pair, sends one message from ann to bob and one from the backend to their group, and checks delivery.
+/// For each pair, sends one message from ann to bob and one from the backend to their group. Checks that both messages
+/// are delivered with the given `seq`.
 async fn exchange_messages(pairs: &mut [[(Client, Inbox); 2]], backend: &Api, seq: u64) {
     for (n, [(ann, ann_inbox), (_, bob_inbox)]) in pairs.iter_mut().enumerate() {
         let (bob, text) = (Channel::person(&format!("bob{n}")), format!("round {seq}"));
@@ -312,7 +314,7 @@ async fn users_chat_across_nodes_during_node_crash_and_restart() {
     assert_ne!(cluster.status(0)["nodes"][0]["slots_led"], 0, "the node to kill must lead some slots");
     cluster.nodes[0].kill9();
     exchange_messages(&mut pairs, &apis[1], 2).await;
-    // The HTTP client blocks, which is not allowed on a runtime thread.
+    // The metrics check uses the blocking HTTP client, which must not run on a Tokio thread.
     thread::scope(|s| s.spawn(|| assert_failover_metrics(&cluster.nodes[1])).join()).expect("the metrics check failed");
     cluster.launch();
     exchange_messages(&mut pairs, &apis[0], 3).await;
@@ -335,7 +337,7 @@ async fn users_chat_across_nodes_during_node_crash_and_restart() {
     read_and_stop.await.expect("the final checks failed");
 }
 
-/// Returns a request body without a `client_msg_no`, which real backends often omit.
+/// Returns a request body that has no `client_msg_no`, because real backends often omit this field.
 fn group_message(group: usize) -> Value {
     json!({"from_uid": "system_bot", "channel_id": format!("team{group}"), "channel_type": 2, "payload": "bmV3cw=="})
 }
@@ -373,7 +375,8 @@ fn message_ids_are_not_ahead_of_clock_after_quick_restart() {
     let mut cluster = Cluster::start(&Options::default());
     for to in ["ann", "bob", "cy"] {
         cluster.nodes[0].restart();
-        // The node that receives a batch assigns its message ids.
+        // With `/message/sendbatch`, the node that receives the request assigns the message ids. Here, that is the
+        // restarted node.
         let batch = json!({"from_uid": "system_bot", "subscribers": [to], "payload": "eA=="});
         assert_eq!(cluster.nodes[0].api().post("/message/sendbatch", &batch).json()["fail_uids"], json!([]));
         let now = wukong_client::sys::wall_ms();

@@ -1,5 +1,5 @@
-//! Tests that the status codes, headers and bodies of the HTTP API are those that existing backends expect (http-api.md
-//! 2 and 20).
+//! Tests that the HTTP API returns the status codes, headers and bodies that existing backends expect
+//! (docs/spec/http-api.md, sections 2 and 20).
 
 use serde_json::{Value, json};
 use wukong_client::blocking::Connection;

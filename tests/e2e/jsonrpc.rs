@@ -1,4 +1,4 @@
-//! Tests JSON-RPC against a real server, over WebSocket (as the Easy SDK uses it) and over TCP.
+//! Tests JSON-RPC against a real server, over TCP and over WebSocket. Upstream's Easy SDK uses WebSocket.
 
 use serde_json::{Deserializer, Value, json};
 use std::io::{Read, Write};

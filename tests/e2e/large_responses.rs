@@ -64,11 +64,13 @@ fn concurrent_large_responses_share_memory_limit() {
     let all_clients_mib = memory_mib(&server, "VmHWM:") - before;
     println!("{before} MiB at the start, +{one_client_mib} MiB for one client, +{all_clients_mib} MiB for {CLIENTS}");
     assert!(one_client_mib < 256, "{one_client_mib} MiB used for one response");
-    // The limit scales with the number of CPUs (at least two). Allow 256 MiB more for the allocator and the database.
+    // The server's memory limit for responses is 256 MiB per CPU, and counts at least two CPUs. Allow 256 MiB more for
+    // the allocator and the database.
     let cpus = std::thread::available_parallelism().map_or(1, usize::from).max(2);
     assert!(all_clients_mib < 256 * cpus + 256, "{all_clients_mib} MiB used for {CLIENTS} responses");
 
-    // Clients that request large responses and never read them must not block other clients by holding the memory.
+    // Clients that request large responses and never read them keep memory in use. They must not block the small
+    // requests of other clients.
     let body = json!({"uid": "me", "msg_count": 10}).to_string();
     let head = format!("POST /conversation/sync HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", body.len());
     let stalled_clients = (0..4 * cpus).map(|_| {
@@ -85,6 +87,7 @@ fn concurrent_large_responses_share_memory_limit() {
     }
     drop(stalled_clients);
 
+    // Request each message eight times, so that the result exceeds the size limit of a response and is truncated.
     let seqs: Vec<usize> = (1..=MESSAGES).flat_map(|seq| [seq; 8]).collect();
     let request = json!({"channel_id": group_id(0), "channel_type": 2, "message_seqs": seqs});
     let response = post_for_text(&server, "/messages", &request);

@@ -1,8 +1,9 @@
-//! End-to-end tests that need only the server binary and the tools that build it.
+//! End-to-end tests that need only the server binary and the tools that build it. Tests with other prerequisites are in
+//! `../external`.
 //!
 //! All tests share one process and run in parallel. Each test starts its own servers, with its own ports and temporary
-//! directory. The tests mostly wait, so use more threads than CPUs (`--test-threads 6`). Tests that take more than 10 s
-//! are marked `#[ignore = "slow: …"]` and run with `--ignored`. Tests with other prerequisites are in `../external`.
+//! directory. The tests spend most of their time waiting, so run them with more threads than CPUs (for example,
+//! `--test-threads 6`). Tests that take more than 10 s are marked `#[ignore = "slow: …"]` and run with `--ignored`.
 
 mod backup;
 mod bench;

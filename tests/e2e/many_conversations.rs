@@ -1,5 +1,5 @@
-//! Tests a user who has more conversations than fit in one response. Syncing must return the newest conversations and
-//! their commands.
+//! Tests a user who has more conversations than fit in one response. A sync must return the newest conversations, and a
+//! command sync (`/message/sync`) must return the commands of those conversations.
 
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -7,7 +7,8 @@ use wukong_tests::support::{Api, Options, Server, wait_until};
 
 /// The server's limit on conversations in one response.
 const CONVERSATIONS_MAX: usize = 10_000;
-/// Exceeds both the response limit and the number of rows in one storage page.
+/// Number of person conversations to create. It exceeds both the response limit and the number of rows that one storage
+/// read returns.
 const CONVERSATIONS: usize = CONVERSATIONS_MAX + 600;
 const BATCH_SIZE: usize = 1_000;
 
@@ -30,11 +31,13 @@ fn channel_ids(list: &[Value]) -> Vec<String> {
 fn sync_returns_newest_conversations_when_over_limit() {
     let server = Server::start(Options::default());
     let api = Api::new(&server.http());
-    // Membership rows are ordered by the length of the channel id, so the row of this group is the last.
+    // A user's membership rows are ordered by the length of the channel id, so the row of this group comes last. A
+    // server that read only the first rows would miss it.
     let group_id = "the-longest-id-of-all-comes-last".to_owned();
     let join = json!({"channel_id": group_id, "channel_type": 2, "subscribers": ["big"]});
     assert_eq!(api.post("/channel/subscriber_add", &join).json()["status"], 200);
-    // After `OUTBOX_WAIT_TIMEOUT` the call returns even if the row is not committed yet.
+    // Wait for the row, because the call above returns after `OUTBOX_WAIT_TIMEOUT` even if the row is not committed
+    // yet.
     wait_until("the membership row", || {
         api.post("/conversation/channels", &json!({"uid": "big"})).body.contains(&group_id)
     });
@@ -44,7 +47,7 @@ fn sync_returns_newest_conversations_when_over_limit() {
         let response = api.post("/message/sendbatch", &batch);
         assert_eq!(response.json()["fail_uids"], json!([]), "{response:?}");
     }
-    // Send the newest message and a command to the group.
+    // Send a message and a command to the group, which makes it the newest conversation.
     for sync_once in [0, 1] {
         let header = json!({"sync_once": sync_once});
         let message =
@@ -56,7 +59,8 @@ fn sync_returns_newest_conversations_when_over_limit() {
     assert_eq!(list.len(), CONVERSATIONS_MAX);
     let synced_ids = channel_ids(&list);
     assert_eq!(synced_ids[0], group_id, "the newest conversation must come first");
-    // All batches except the first must be included. Messages within one batch may be stored in any order.
+    // The conversations of all batches except the first must be included. The first batch is included only in part.
+    // Which part is unknown, because the messages of one batch may be stored in any order.
     let unique_ids: BTreeSet<&String> = synced_ids.iter().collect();
     assert_eq!(unique_ids.len(), list.len(), "a conversation was returned twice");
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Restarts a busy server while all clients reconnect at once. The server must not disconnect a client that keeps
+//! Restarts a busy server, so that all clients reconnect at once. The server must not disconnect a client that keeps
 //! reading, and must not redeliver messages after a graceful shutdown.
 
 use serde_json::json;
@@ -25,8 +25,9 @@ const PAYLOAD_BYTES: usize = 12 * 1024;
 /// A message that a reader received: the channel (`type/id`), the seq and the message id.
 type ReceivedMessage = (String, u64, i64);
 
-/// The server's phase: serving (0), stopping (1) or serving again (2). A reader holds the read lock while it connects,
-/// so the phase identifies the server process that the reader reached.
+/// The server's phase: serving (0), stopping (1) or serving again (2). A reader client holds the read lock while it
+/// connects, so the phase cannot change meanwhile. The phase therefore tells whether the client reached the old or the
+/// new server process.
 type Phase = RwLock<u32>;
 
 /// The observations of one reader.
@@ -39,7 +40,7 @@ struct ReaderLog {
     dup_flagged: usize,
     /// Number of messages received after the restart that were also received before it.
     duplicates: usize,
-    /// One error for each connection that the server closed while it was serving.
+    /// One error for each connection that the server closed although it was not being stopped.
     close_errors: Vec<String>,
     /// Time of the last login or RECV after the restart. `None` until the reader has reconnected.
     last_activity: Option<Instant>,
@@ -116,7 +117,8 @@ fn run_writer(addr: &str, n: usize, phase: &Phase, acked: &AtomicU32) {
                     acked.fetch_add(1, SeqCst);
                     in_flight -= 1;
                 }
-                // An overloaded server rejects messages that it could not store in time. Send another one instead.
+                // An overloaded server rejects messages that it could not store in time. Send an additional message to
+                // replace the rejected one.
                 Ok(Some(Event::SendAck(_))) if *phase.read().unwrap() == 0 => {
                     (in_flight, refused) = (in_flight - 1, refused + 1)
                 }
@@ -153,7 +155,7 @@ fn restart_under_load(stop_server: fn(&mut Server)) -> Vec<ReaderLog> {
             s.spawn(move || run_writer(addr, n, phase, acked));
         }
         let half = (WRITERS * MESSAGES_PER_WRITER / 2) as u32;
-        // The timeout applies to each step rather than to the total, so a slow host does not fail the test.
+        // The timeout restarts with each new SENDACK, so a slow host does not fail the test.
         let mut progress = 0;
         while progress < half {
             let new_progress = || Some(acked.load(SeqCst)).filter(|n| *n > progress);
@@ -191,6 +193,7 @@ fn restart_under_load(stop_server: fn(&mut Server)) -> Vec<ReaderLog> {
         .map(|(r, w)| server.api().person_messages(r, &w, 1).len())
         .sum::<usize>()
         + server.api().channel_messages("reader0", "g", GROUP, 1).len();
+    // `acked` does not count the last message, so more messages must be stored than it says.
     assert!(stored > acked.load(SeqCst) as usize, "{stored} stored, {acked:?} acknowledged");
     assert_eq!(server.sigterm().code(), Some(0));
     let logs: Vec<ReaderLog> = logs.into_iter().map(|t| t.into_inner().unwrap()).collect();

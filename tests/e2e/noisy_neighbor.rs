@@ -1,4 +1,5 @@
-//! Tests that a user who floods the server, or clients that stop reading, do not block other users or cause rejections.
+//! Tests two kinds of misbehaving clients: a user who floods the server, and clients that stop reading. Neither may
+//! block other users or cause messages to be rejected.
 
 use serde_json::json;
 use std::time::{Duration, Instant};
@@ -65,7 +66,8 @@ fn flood_while_others_chat(server: &Server, recipient: impl Fn(usize) -> String)
 #[test]
 fn sender_above_message_rate_is_throttled_without_rejections() {
     let server = Server::start(Options::default().env("WK_LIMITS_MESSAGESPERUSER", "100"));
-    // The burst allowance of 500 and the 512 SENDs in flight pass immediately. The rest pass at 100 per second.
+    // The rate limit allows a burst of 500 messages, and the connection may have another 512 SENDs in flight. The
+    // remaining messages pass at 100 per second, which takes more than 3 s.
     let (sent, elapsed) = flood_while_others_chat(&server, |_| "dora".into());
     assert!(elapsed > Duration::from_secs(3), "{elapsed:?}");
     assert_eq!(server.api().person_messages("ann", "dora", 1).len(), sent);
@@ -74,8 +76,8 @@ fn sender_above_message_rate_is_throttled_without_rejections() {
 #[test]
 fn sender_above_new_chat_rate_is_throttled_without_rejections() {
     let server = Server::start(Options::default().env("WK_LIMITS_NEWCHATSPERUSER", "100"));
-    // A new chat is counted only when it is stored, so the 512 SENDs in flight pass in addition to the burst allowance
-    // of 500.
+    // The rate limit allows a burst of 500 new chats. A new chat is counted only when it is stored, so the 512 SENDs
+    // that a connection may have in flight pass too. The remaining chats pass at 100 per second.
     let (_, elapsed) = flood_while_others_chat(&server, |i| format!("peer {i}"));
     assert!(elapsed > Duration::from_secs(3), "{elapsed:?}");
 }

@@ -62,13 +62,14 @@ fn old_backup_restores_and_serves() {
     }
 }
 
-/// An unpacked archive, and a backend that accepts its pending webhook events.
+/// An unpacked fixture archive, and a webhook receiver that accepts the events that are still pending in the old data.
 struct Fixture {
     dir: TempDir,
     /// The content of `expected.json`.
     expected: Value,
     webhook_state: SharedState,
-    /// Listens before the server starts: an old event whose delivery fails may become a dead letter.
+    /// The webhook receiver. It must listen before the server starts, because the events are so old that one failed
+    /// delivery may turn them into dead letters.
     _receiver: Receiver,
     webhook_port: Port,
 }
@@ -95,7 +96,8 @@ impl Fixture {
         check_data(server);
     }
 
-    /// Runs all checks. The last one adds a message, so the recorded reads no longer match afterwards.
+    /// Runs all checks. The last check adds a message, so afterwards the responses no longer match those in
+    /// `expected.json`.
     fn check(&self, server: &Server) {
         self.check_reads(server);
         self.check_webhooks();
@@ -165,7 +167,8 @@ fn non_empty(list: &Value) -> &[Value] {
     list.as_array().filter(|items| !items.is_empty()).expect("expected a non-empty list in expected.json")
 }
 
-/// Removes the object fields that `expected` lacks, at any depth, so that later versions may add fields to responses.
+/// Removes from `actual`, at any depth, the object fields that `expected` lacks. This allows later versions to add
+/// fields to responses.
 fn without_new_fields(actual: Value, expected: &Value) -> Value {
     match actual {
         Value::Object(fields) => {

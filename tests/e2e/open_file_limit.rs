@@ -1,5 +1,5 @@
-//! Tests a server with a low open file limit. Each port gets a share of the file descriptors, and the database must
-//! never run out of them.
+//! Tests a server with a low open file limit. Each listening port may use only a share of the file descriptors, so that
+//! the database never runs out of them.
 
 use serde_json::json;
 use std::net::TcpStream;
@@ -68,7 +68,7 @@ fn connection_flood_leaves_file_descriptors_for_database() {
     assert!(!log.to_lowercase().contains("too many open files"), "{}", server.log_tail());
     drop(clients);
 
-    // Recovery after a crash opens every SST file.
+    // Recovery after a crash opens every SST file, so check that it also works within the limit.
     for _ in 0..3 {
         server.restart();
         assert_eq!(server.api().person_messages("ann", "bob", 1).len(), acknowledged);

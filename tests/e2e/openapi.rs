@@ -93,7 +93,8 @@ fn post_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
         if required.contains(&name.as_str()) {
             assert_rejects_missing_field(&without, name, path);
         } else if operation["responses"].get("200").is_some() {
-            // The description of a conditionally required field says "Needed with" or "Needed without" another field.
+            // An optional field may still be required depending on another field. Its description then says "Needed
+            // with" or "Needed without", and omitting it from the example must fail.
             let description = body["schema"]["properties"][name]["description"].as_str().unwrap_or("");
             let expected_status = if description.contains("Needed with") { 400 } else { 200 };
             assert_eq!(without.status, expected_status, "{path} without {name}: {without:?}");
@@ -175,7 +176,8 @@ fn pagination_returns_complete_lists() {
     assert_eq!((&missing["exists"], &missing["subscriber_count"]), (&json!(0), &json!(0)), "{missing}");
 }
 
-/// Returns boundary and oversized values of the schema's type, which may overflow a storage key or a counter.
+/// Returns boundary values and oversized values for the schema's type. Such values could overflow a storage key or a
+/// counter in the server.
 fn extreme_values(schema: &Value) -> Vec<Value> {
     match schema["type"].as_str() {
         Some("string") => vec![json!("x".repeat(70_000)), json!(format!("ann@{}", "x".repeat(70_000)))],

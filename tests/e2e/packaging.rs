@@ -1,5 +1,6 @@
-//! Tests the distributed files: the `make dist` archive, the container entry point, the `make cluster` script, and the
-//! settings of the three-node examples. Neither Docker nor systemd runs here, and the image is built manually.
+//! Tests the packaging files: the `make dist` archive, the container entry point, the `make cluster` script, and the
+//! settings of the three-node examples. These tests run neither Docker nor systemd, and do not build the container
+//! image.
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
@@ -20,8 +21,8 @@ fn run_ok(command: &mut Command) -> String {
 }
 
 fn write_script(path: &Path, text: &str) {
-    // A child process writes the file. If this process had it open, a process started by another test could briefly
-    // inherit the descriptor, and executing the file would fail with ETXTBSY.
+    // Let a child process write the file. If this process had the file open, a process started by another test could
+    // briefly inherit the descriptor. Executing the file would then fail with ETXTBSY.
     run_ok(Command::new("sh").args(["-c", r#"printf %s "$1" >"$0" && chmod 755 "$0""#]).arg(path).arg(text));
 }
 
@@ -55,14 +56,15 @@ fn archive_contains_all_installation_files() {
     }
 }
 
-/// Like the server's own defaults, the image's defaults yield to the configuration file and to environment variables.
+/// The configuration file and environment variables override the container image's defaults, just as they override the
+/// server's own defaults.
 #[test]
 fn image_defaults_apply_only_to_unset_options() {
     let dir = TempDir::new();
     let bin = dir.path().join("bin");
     fs::create_dir(&bin).expect("failed to create the directory");
-    // Stub `id` to report a non-root user, so that the script changes no file owners. Stub `wukongim run` to print its
-    // arguments and environment.
+    // Stub `id` to report a non-root user, so that the entry script does not change the owner of any file. Stub
+    // `wukongim run` to print its arguments and environment.
     write_script(&bin.join("id"), "#!/bin/sh\necho 5100\n");
     let echo_args = "echo \"$*, root $WK_ROOTDIR, api $WK_HTTPADDR\"";
     let server = server_binary();
@@ -93,9 +95,9 @@ fn image_defaults_apply_only_to_unset_options() {
     assert_eq!(start(""), format!("{line}, root {volume}, api 0.0.0.0:5001\n"));
 }
 
-/// Sends SIGTERM to a script on drop and waits for it to exit.
+/// Sends SIGTERM to a script on drop and waits for the script to exit.
 ///
-/// SIGINT would not work, because a shell cannot trap it when the tests run in the background.
+/// SIGINT would not work, because a shell cannot trap that signal when the tests run in the background.
 struct ScriptGuard(Child);
 
 impl Drop for ScriptGuard {
@@ -138,8 +140,9 @@ fn make_cluster_starts_and_stops_three_working_nodes() {
     }
 }
 
-/// Starts three nodes with the environment from `variables`, and sends a message through each node. Each of `hosts` is
-/// replaced by a loopback address and port.
+/// Starts three nodes and sends a message through each of them. `variables` returns the environment variables of the
+/// node with the given index. In their values, each of `hosts` is replaced by the loopback address and peer port of
+/// that node.
 fn start_and_check_cluster(hosts: [&str; 3], variables: impl Fn(usize) -> Vec<(String, String)>) -> Cluster {
     let mut cluster = Cluster::new(3, |_, _| Options::default());
     let addrs = [0, 1, 2].map(|index| cluster.peer_addr(index));
@@ -176,7 +179,8 @@ fn compose_file_variables_form_cluster() {
         };
         Some((name.to_owned(), substitutions.iter().fold(value.trim_matches('"').to_owned(), substitute)))
     };
-    // The first part has the shared variables. Each following part is one service.
+    // Split the file at each service. The first part has the variables that all nodes share, and each following part
+    // describes one node.
     let parts: Vec<&str> = file.split("\n  node").collect();
     let node_variables =
         |index: usize| parts[0].lines().chain(parts[1 + index].lines()).filter_map(parse_variable).collect();

@@ -11,6 +11,7 @@ struct NodePair {
     node2: Server,
     /// Peer address of node 2. Node 1 dials it, and the unauthenticated connections go there too.
     peer_addr: String,
+    /// Keeps the ports of both nodes reserved.
     _ports: Cluster,
 }
 
@@ -36,13 +37,15 @@ impl NodePair {
 /// The HTTP/2 client connection preface, followed by an empty SETTINGS frame.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
-/// Encodes an HTTP/2 frame.
+/// Encodes an HTTP/2 frame. The tests use the kinds DATA (0), HEADERS (1) and PING (6), and the flags ACK (1) and
+/// END_HEADERS (4).
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = (payload.len() as u32).to_be_bytes();
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
-/// Encodes a gRPC request for the `Link` method. Its first message declares `length` bytes but has no body.
+/// Encodes a gRPC request for the `Link` method. The request announces a first message of `length` bytes, but does not
+/// contain these bytes.
 fn request_with_length(length: u32) -> Vec<u8> {
     let literal_header = |name: u8, value: &str| [&[name, value.len() as u8], value.as_bytes()].concat();
     // HPACK: `:method` POST and `:scheme` http from the static table, then `:path` and `:authority` as literals.
@@ -112,8 +115,8 @@ fn nodes_stay_linked_and_reconnect_during_unauthenticated_flood() {
     let behaviors = [Behavior::Silent, Behavior::SlowPreface, Behavior::PingFlood, Behavior::HugeLength];
     let mut conns: Vec<UnauthenticatedConn> = Vec::new();
     let (mut closed, mut files_max) = (0, 0);
-    // Steps all connections 50 times per second, and replaces those that the node has closed, until `is_done` returns
-    // true.
+    // Calls `step` on every connection 50 times per second, until `is_done` returns `true`. Connections that the node
+    // has closed are replaced by new ones.
     let mut flood_until = |pair: &NodePair, is_done: &mut dyn FnMut(&NodePair, usize) -> bool| {
         let deadline = Instant::now() + TIMEOUT;
         loop {
@@ -150,9 +153,9 @@ fn nodes_stay_linked_and_reconnect_during_unauthenticated_flood() {
         "{files_max} files were open during the flood, {files_before} before it"
     );
 
-    // All connections come from one address, which must be logged at most once per minute.
+    // All connections come from one IP address, and the node must log each address at most once per minute.
     let log = pair.node2.log();
-    // Ignore the errors of the bootstrap and of the link to node 1.
+    // Ignore log lines about the cluster bootstrap and about the link to node 1.
     let after_bootstrap = log.lines().skip_while(|line| !line.contains("the database is open"));
     let relevant = after_bootstrap.filter(|line| !line.contains("peers::link_manager"));
     let lines = relevant.filter(|line| line.contains("to the peer port") || line.contains("h2")).count() as u64;

@@ -1,5 +1,5 @@
-//! Tests retention and deletion against a real server (docs/operations/retention.md). The simulator covers faults at
-//! each step (`sim/src/world/retention`).
+//! Tests retention and deletion against a real server (docs/operations/retention.md). A *pass* applies the retention
+//! rules to the channels once. The simulator tests faults at each step of a deletion (`sim/src/world/retention`).
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -39,7 +39,8 @@ fn send(api: &Api, channel_id: &str, from: &str, text: &str, mut fields: Value) 
     post_ok(api, "/message/send", channel_body(channel_id, fields))["data"].clone()
 }
 
-/// Returns `64 * blocks` bytes of pseudorandom hex text, which stays searchable in compressed files.
+/// Returns `64 * blocks` bytes of pseudorandom hex text. The text hardly compresses, so a test can still find it in
+/// compressed files.
 fn random_text(seed: u64, blocks: u64) -> String {
     (0..blocks).flat_map(|block| Sha256::digest(format!("{seed} {block}"))).map(|byte| format!("{byte:02x}")).collect()
 }
@@ -79,7 +80,7 @@ fn wait_until_pruned(api: &Api) {
     wait_until("all deleted messages to be pruned", || api.get("/retention").json()["unpruned"] == 0);
 }
 
-/// Returns the sum of `count` over the contents of all files under `dir`.
+/// Applies `count` to the content of each file under `dir`, and returns the sum of the results.
 fn sum_over_files(dir: &Path, count: &impl Fn(&[u8]) -> usize) -> usize {
     let paths = std::fs::read_dir(dir).expect("failed to read the directory").flatten().map(|entry| entry.path());
     paths
@@ -218,7 +219,8 @@ fn rule_keeps_messages_with_pending_webhook_delivery() {
     send_range(&api, "g", 1..=3);
     wait_until("the pass to report the blocked channel", || run_pass(&api)["blocked_by_hooks"] == 1);
     assert_eq!(channel_seqs(&api, "g"), [1, 2, 3]);
-    // An explicit delete removes the messages anyway, even from a feed that has them in memory.
+    // Unlike a retention rule, an explicit delete removes messages whose webhook delivery is pending. This applies even
+    // if the webhook's feed already holds them in memory.
     post_ok(&api, "/message/delete", channel_body("g", json!({"to_seq": 3})));
     wait_until("the feeds to become empty", || {
         api.get("/hooks").json()["feeds"]
@@ -234,10 +236,12 @@ fn rule_keeps_messages_with_pending_webhook_delivery() {
 fn pass_resumes_after_crash_and_frees_disk_space() {
     let mut server = Server::start(options().env("WK_RETENTION_INTERVAL", "200ms"));
     let api = server.api();
-    // The text is long enough to go to blob files, and the total needs many retention steps.
+    // The text is long enough to be stored in blob files. There are so many messages that the pass needs many steps to
+    // delete them.
     let text = random_text(0, 200);
     (0..1_200).for_each(|_| _ = send(&api, "g", "ann", &text, json!({})));
-    // Measure only the database. The size of the metrics history is unrelated to the messages.
+    // Measure only the database. The data directory also holds the metrics history, whose size is unrelated to the
+    // messages.
     let db = server.data_dir().join("db");
     let before = sum_over_files(&db, &<[u8]>::len);
     post_ok(&api, "/retention", json!({"all": true, "max_count": 10}));

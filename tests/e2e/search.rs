@@ -13,7 +13,7 @@ use wukong_tests::support::{Api, Options, Server, TempDir, wait_for};
 
 const ROUTE: &str = "/plugins/wk.plugin.search/usersearch";
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
-const INDEX_BUILT_LOG: &str = "building the search index";
+const INDEX_BUILD_STARTED_LOG: &str = "building the search index";
 const NO_RESULTS: [&str; 0] = [];
 
 fn search_options() -> Options {
@@ -215,15 +215,16 @@ fn highlight_escapes_all_strings_of_selected_field_only() {
 #[test]
 fn results_are_newest_first_regardless_of_message_ids() {
     let (_server, api) = start(Options::default().arg("--search").arg("--shards=4"));
-    // Let the blocks of message ids that the shards have reserved become old.
+    // Each shard reserves a block of message ids that covers a range of time. Wait until these ranges have passed, so
+    // that the next ids are not in time order.
     std::thread::sleep(Duration::from_millis(2_100));
     for n in 0..24 {
         let chat = json!({"from_uid": format!("u{}", n / 2), "channel_id": "dan", "channel_type": 1});
         send_text(&api, &n.to_string(), "hi", chat);
-        // Give each message its own millisecond.
+        // Give each message a different timestamp in milliseconds.
         std::thread::sleep(Duration::from_millis(2));
     }
-    // Then send many messages within the same millisecond.
+    // Then send concurrently, so that many messages get the same timestamp.
     std::thread::scope(|scope| {
         for (from, api) in (0..8).map(|n| (format!("u{n}"), &api)) {
             scope.spawn(move || {
@@ -279,7 +280,7 @@ fn user_finds_only_currently_readable_messages() {
     });
     assert_eq!(find(&api, "bob", "secret"), ["new", "chat"]);
     assert_eq!(find(&api, "ann", "secret"), ["new", "chat", "old"]);
-    // A restart removes expired messages from the index.
+    // Expired messages are removed from the index periodically and at startup. Restart instead of waiting.
     server.sigterm();
     server.launch();
     wait_until_indexed(&api, 3);
@@ -354,7 +355,7 @@ fn crash_during_indexing_or_rebuild_loses_no_messages() {
     }
     wait_until_indexed(&api, 600);
     let all = find(&api, "ann", "hello");
-    assert_eq!((all.len(), server.log().matches(INDEX_BUILT_LOG).count()), (600, 1));
+    assert_eq!((all.len(), server.log().matches(INDEX_BUILD_STARTED_LOG).count()), (600, 1));
 
     post_ok(&api, "/search/rebuild", &json!({}));
     for slots in [0, 10, 40, 64] {
@@ -363,7 +364,10 @@ fn crash_during_indexing_or_rebuild_loses_no_messages() {
     }
     assert_eq!(wait_for_status(&api, "the rebuild to finish", |s| s["rebuilding"] == false)["messages"], 600);
     assert_eq!(find(&api, "ann", "hello"), all);
-    assert!(server.log().matches(INDEX_BUILT_LOG).count() <= 2, "the rebuild must resume instead of starting again");
+    assert!(
+        server.log().matches(INDEX_BUILD_STARTED_LOG).count() <= 2,
+        "the rebuild must resume instead of starting again"
+    );
 }
 
 #[test]
@@ -397,7 +401,8 @@ fn missing_or_corrupt_index_is_rebuilt() {
     send_to_users(&api, 20);
     wait_until_indexed(&api, 20);
     let index_dir = server.data_dir().join("search");
-    // If its first two pages are intact, the index opens, and only a query detects the corruption.
+    // Three cases: the index is missing, it is completely overwritten, or its first two pages are intact. In the last
+    // case the index opens normally, and only a query detects the corruption.
     for intact_bytes in [None, Some(0), Some(2 * 4096)] {
         server.sigterm();
         let mut bytes = fs::read(index_dir.join("index.db")).expect("failed to read the index");

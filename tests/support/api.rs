@@ -58,6 +58,8 @@ pub struct StoredMessage {
 pub struct Api {
     addr: String,
     http: blocking::Api,
+    /// The cluster node that is killed during the test, if there is one. Each call counts as a step toward the next
+    /// kill.
     pub(super) victim: Victim,
 }
 

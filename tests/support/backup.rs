@@ -40,11 +40,11 @@ impl Drop for ChildGuard {
 
 /// A backup repository, with methods that run commands against it.
 pub struct Repository {
-    /// Scratch directory. It also contains the repository if that is local.
+    /// A temporary directory for the test's files. A local repository is stored in it too.
     pub dir: TempDir,
     /// The repository argument of the commands: a path or an `s3://` URL.
     pub location: String,
-    /// The complete environment of the commands.
+    /// The environment variables of the commands. The commands inherit no others.
     pub env: Vec<(&'static str, String)>,
 }
 
@@ -60,7 +60,8 @@ impl Repository {
         Path::new(&self.location).join(file)
     }
 
-    /// Builds the command `wukongim <line> <location>`, with `--data-dir` if `dir` is given.
+    /// Builds the command `wukongim <line> <location>`, where `line` is a subcommand with its space-separated
+    /// arguments. Adds `--data-dir` if `dir` is given.
     pub fn command(&self, line: &str, dir: Option<&Path>) -> Command {
         let mut command = Command::new(crate::server_binary());
         command.args(line.split(' ')).arg(&self.location).args(dir.map(|dir| format!("--data-dir={}", dir.display())));
@@ -170,7 +171,7 @@ pub struct ExpectedState {
 }
 
 impl ExpectedState {
-    /// Creates the groups on `server` and writes one round of data.
+    /// Creates the groups on `server` and calls [`Self::write_round`] once.
     pub fn populate(server: &Server) -> Self {
         let (api, mut expected) = (server.api(), Self::default());
         for group in 0..GROUPS {
@@ -189,9 +190,10 @@ impl ExpectedState {
         self.groups[group].push(send(api, group, &wukong_client::sys::new_msg_no(), payload));
     }
 
-    /// Sends one message to each group, then sets the token of a new user.
+    /// Writes one round of data: sends one message to each group, then sets the token of a new user.
     ///
-    /// The token is written last, so that it exists only in its slot's log until the next write.
+    /// The token is deliberately written last. Until the next write, it is stored only in its slot's Raft log, so a
+    /// restore must recover it from that log.
     pub fn write_round(&mut self, api: &Api) {
         let uid = format!("person{}", self.users.len());
         (0..GROUPS).for_each(|group| self.send(api, group, uid.as_bytes()));
@@ -199,7 +201,8 @@ impl ExpectedState {
         self.users.push(uid);
     }
 
-    /// Runs `work` while more rounds are being written. Returns the state from just before `work` started.
+    /// Runs `work` while another thread calls [`Self::write_round`] repeatedly. Returns the expected state from just
+    /// before `work` started.
     pub fn under_load(mut self, server: &Server, work: impl FnOnce() + Send) -> Self {
         let (api, latest) = (server.api(), Mutex::new(None));
         std::thread::scope(|scope| {
@@ -216,7 +219,8 @@ impl ExpectedState {
         })
     }
 
-    /// Asserts that `server` has all expected data and continues its seqs and message ids from there.
+    /// Asserts that `server` has all expected data, and that new messages get higher seqs and message ids than the
+    /// existing ones.
     ///
     /// Afterwards, `self` matches the content of `server`, including the round that this check writes.
     pub fn check(&mut self, server: &Server) {

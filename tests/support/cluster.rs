@@ -9,6 +9,7 @@ use std::time::Duration;
 pub const SECRET: &str = "a secret of this test";
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 const SLOTS: usize = 64;
+/// Number of slot leadership transfers that [`Operator::lead_all_slots`] runs at the same time.
 const TRANSFER_CONCURRENCY: usize = 16;
 
 /// A cluster whose processes are killed on drop.
@@ -36,7 +37,8 @@ impl Cluster {
         })
     }
 
-    /// Creates `size` nodes: the first has `--nodes`, and the others `--join` it. Does not start them.
+    /// Creates `size` nodes without starting them. The first is the bootstrap node (`--nodes`), and the others join it
+    /// (`--join`).
     #[must_use]
     pub fn with_join(size: usize, options: &Options) -> Cluster {
         Cluster::new(size, |cluster, index| match index {
@@ -62,15 +64,18 @@ impl Cluster {
     }
 
     /// Starts three nodes and returns the first as a `Server` that represents the cluster. See [`Server::service`].
+    ///
+    /// If `with_victim` is `true`, the third node becomes the [`Victim`], which is killed during the test.
     pub(super) fn start_as_server(options: &Options, with_victim: bool) -> Server {
         let mut cluster = Cluster::with_node_list(3, options);
         let front = &cluster.nodes[0];
-        let routes = Options::default()
+        // Every node advertises the addresses of the first node, so that all clients connect to that node.
+        let advertised_addrs = Options::default()
             .env("WK_EXTERNAL_TCPADDR", front.tcp())
             .env("WK_EXTERNAL_WSADDR", format!("ws://{}", front.ws()));
         for node in &mut cluster.nodes {
-            // Insert at the front, so that the test's own settings take precedence.
-            node.options.env.splice(..0, routes.env.clone());
+            // Insert these variables first. Later entries override them, so the test's own settings take precedence.
+            node.options.env.splice(..0, advertised_addrs.env.clone());
         }
         cluster.launch();
         let mut front = cluster.nodes.remove(0);
@@ -150,15 +155,16 @@ impl Operator {
         wait_for("a healthy cluster", RECOVERY_TIMEOUT, || (self.status()["healthy"] == true).then_some(()));
     }
 
-    /// Waits until this node no longer routes any slot to the node `dead`. A write forwarded to a dead node would have
-    /// an unknown outcome. Does not wait for new leaders.
+    /// Waits until this node no longer considers the node with the id `dead` to be the leader of any slot. Until then,
+    /// it could forward a write to the dead node, and that write would have an unknown outcome. Does not wait for new
+    /// leaders.
     pub(super) fn wait_until_node_down(&self, dead: u64) {
         wait_for("the node failure to be detected", RECOVERY_TIMEOUT, || {
             self.status()["slots"].as_array()?.iter().all(|slot| slot["leader_id"] != dead).then_some(())
         });
     }
 
-    /// Transfers the leadership of all slots to this node, which keeps them until it stops.
+    /// Transfers the leadership of all slots to this node. The node remains their leader until it stops.
     pub fn lead_all_slots(&self) {
         let transfer = |slot: usize| {
             let body = json!({"slot": slot, "node_id": self.node_id}).to_string();

@@ -14,8 +14,8 @@ pub struct SentMessage {
     pub payload: Vec<u8>,
     /// Message id and seq from the successful SENDACK, or `None` if there was none.
     pub ack: Option<(i64, u64)>,
-    /// Whether the server rejected the message. A rejected message may still be stored, and the client does not resend
-    /// it.
+    /// Whether the server responded with an error. The client does not resend such a message. It may still be stored,
+    /// for example if the error was a timeout.
     pub refused: bool,
 }
 
@@ -63,7 +63,7 @@ pub struct ConsistencyReport {
     pub reordered: Vec<String>,
     /// Stored messages that were never sent, or whose id, seq or payload differs from the sender's record.
     pub altered: Vec<String>,
-    /// The first position in each channel at which the seqs are not consecutive from 1.
+    /// For each channel whose seqs are not consecutive from 1, the first position that has the wrong seq.
     pub gaps: Vec<String>,
 }
 
@@ -126,26 +126,28 @@ pub fn compare(stored: &[StoredMessage], senders: &[&SenderLog]) -> ConsistencyR
     }
     let mut ids = HashSet::new();
     report.duplicated.extend(stored.iter().filter(|s| !ids.insert(s.id)).map(|s| format!("message id {}", s.id)));
-    let mut known = 0;
+    let mut from_known_senders = 0;
     for sender in senders {
         let mut by_msg_no: HashMap<&str, &StoredMessage> = HashMap::new();
         for s in stored.iter().filter(|s| s.from == sender.uid) {
-            known += 1;
+            from_known_senders += 1;
             if let Some(first) = by_msg_no.insert(&s.client_msg_no, s) {
                 report.duplicated.push(format!("{} {} at seq {} and {}", s.from, s.client_msg_no, first.seq, s.seq));
             }
         }
         check_sender(sender, &by_msg_no, &mut report);
     }
-    if known != stored.len() {
-        report.altered.push(format!("{} stored messages have an unknown sender", stored.len() - known));
+    if from_known_senders != stored.len() {
+        report.altered.push(format!("{} stored messages have an unknown sender", stored.len() - from_known_senders));
     }
     report
 }
 
+/// Compares the messages that `sender` sent with `by_msg_no`, the stored messages from that sender by `client_msg_no`.
+/// Adds the results to `report`.
 fn check_sender(sender: &SenderLog, by_msg_no: &HashMap<&str, &StoredMessage>, report: &mut ConsistencyReport) {
-    let mut last = 0;
-    let mut found = 0;
+    let mut highest_seq = 0;
+    let mut found_count = 0;
     for (index, sent) in sender.sent.iter().enumerate() {
         let name = || format!("{}'s message {index} ({})", sender.uid, sent.client_msg_no);
         report.acked += usize::from(sent.ack.is_some());
@@ -155,20 +157,28 @@ fn check_sender(sender: &SenderLog, by_msg_no: &HashMap<&str, &StoredMessage>, r
             }
             continue;
         };
-        found += 1;
+        found_count += 1;
         if sent.ack.is_some_and(|ack| ack != (stored.id, stored.seq)) {
             report.altered.push(format!("{}: acknowledged as {:?}, stored as {stored:?}", name(), sent.ack));
         }
         if stored.payload != sent.payload {
             report.altered.push(format!("{}: the payload differs", name()));
         }
-        if stored.seq < last {
-            report.reordered.push(format!("{} has seq {}, but an earlier message has seq {last}", name(), stored.seq));
+        if stored.seq < highest_seq {
+            report.reordered.push(format!(
+                "{} has seq {}, but an earlier message has seq {highest_seq}",
+                name(),
+                stored.seq
+            ));
         }
-        last = last.max(stored.seq);
+        highest_seq = highest_seq.max(stored.seq);
     }
-    if found != by_msg_no.len() {
-        report.altered.push(format!("{} did not send {} of the stored messages", sender.uid, by_msg_no.len() - found));
+    if found_count != by_msg_no.len() {
+        report.altered.push(format!(
+            "{} did not send {} of the stored messages",
+            sender.uid,
+            by_msg_no.len() - found_count
+        ));
     }
 }
 

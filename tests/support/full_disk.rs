@@ -39,7 +39,7 @@ pub fn assert_recovers_from_full_disk(server: &mut Server, fill: &dyn Fn(), clea
 
     fill();
     wait_for_low_space(server, true);
-    // The gauge changes before the shards are notified.
+    // The gauge changes before the shards learn that the disk is full, so a few more SENDs may still succeed.
     wait_for("SENDs to be rejected", TIMEOUT, || (send_and_wait(&mut client, "") == (SYSTEM_ERROR, 0)).then_some(()));
     let stored = server.api().person_messages("ann", "bob", 1).len() as u64;
     assert_eq!(send_and_wait(&mut client, "during"), (SYSTEM_ERROR, 0));
@@ -48,8 +48,8 @@ pub fn assert_recovers_from_full_disk(server: &mut Server, fill: &dyn Fn(), clea
     let refused = server.api().post("/user/token", &token);
     assert_eq!((refused.status, refused.json()["msg"].as_str()), (400, Some("the disk is full")));
     assert_eq!(server.api().get("/health").status, 200);
-    // The node stays ready, because no other node has its clients' data. The response includes the problem and the
-    // remedy.
+    // The node must still report that it is ready: no other node has the data, so a load balancer could not send the
+    // clients elsewhere. The response includes the problem and the remedy.
     let readiness = server.api().get("/readyz");
     assert_eq!((readiness.status, &readiness.json()["ready"]), (200, &json!(true)));
     assert!(

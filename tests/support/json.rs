@@ -1,4 +1,4 @@
-//! A JSON-RPC client over WebSocket that sends exactly the same bytes as the Easy SDK (wire-protocol section 9).
+//! A JSON-RPC client over WebSocket. It sends exactly the same bytes as upstream's Easy SDK (wire-protocol section 9).
 
 use bytes::{Bytes, BytesMut};
 use std::io::{self, ErrorKind};
@@ -133,6 +133,7 @@ impl JsonClient {
             match self.socket.read() {
                 Ok(Message::Text(text)) => return Ok(Some(text.into())),
                 Ok(Message::Binary(bytes)) => panic!("unexpected binary message: {bytes:?}"),
+                // Skip WebSocket control frames, such as pings.
                 Ok(_) => {}
                 Err(Error::Io(e)) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
                     if remaining.is_zero() {

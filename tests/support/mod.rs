@@ -32,8 +32,8 @@ pub use victim::Victim;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Default timeout for an event that must happen. It only turns a hang into a failure, so it is much longer than a busy
-/// host needs.
+/// Default timeout for an event that must happen. Its only purpose is to turn a hang into a test failure, so it is much
+/// longer than even a busy host needs.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until `condition` returns true. `description` names the awaited event in the panic message.
@@ -60,7 +60,8 @@ pub fn wait_for<T>(description: &str, timeout: Duration, mut poll: impl FnMut() 
     }
 }
 
-/// Sets a flag on drop. Use it to stop scoped threads even if the test panics, because the scope would otherwise hang.
+/// Sets a flag on drop. Use it to tell scoped threads to stop even if the test panics. Otherwise `thread::scope` would
+/// wait for them forever.
 pub struct SetOnDrop<'a>(pub &'a AtomicBool);
 
 impl Drop for SetOnDrop<'_> {

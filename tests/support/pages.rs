@@ -1,4 +1,4 @@
-//! Options and addresses of the two web pages: the chat page and the console.
+//! Options and addresses of the two web pages: the chat page (which upstream calls "demo") and the console.
 
 use super::{Options, Server};
 

@@ -80,6 +80,7 @@ impl World {
 
     /// Makes every restart of a probe fail until the returned closure is called.
     pub fn block_restart(&self, no: &str) -> impl FnOnce() + use<> {
+        // A probe exits at startup if it cannot open its pid file, so replace that file with a directory.
         let pids = self.file(no).with_extension("pids");
         fs::remove_file(&pids).unwrap();
         fs::create_dir(&pids).unwrap();
@@ -92,15 +93,16 @@ impl World {
         (pids.lines().count(), pids.lines().filter(|pid| process::is_alive(pid)).count())
     }
 
-    /// Returns the field `key` of the probe's `/seen` route, which lists the calls that the probe has received.
+    /// Returns the field `key` of the probe's `/seen` response, which lists the calls that the probe has received.
     pub fn probe_observed(&self, no: &str, key: &str) -> Value {
         self.api.get(&format!("/plugins/{no}/seen")).json()[key].clone()
     }
 
-    /// Makes the probe `a` call the server's RPC `path` with the protobuf `fields`.
+    /// Makes the probe `a` call the server's RPC `path`. `fields` is the request: a JSON object whose keys are protobuf
+    /// field numbers.
     ///
-    /// `pick` is a path of field numbers, separated by dots. The response contains the values at that path in the RPC
-    /// result.
+    /// `pick` selects a nested field of the RPC result by its field numbers, separated by dots. The HTTP response
+    /// contains the values of that field.
     pub fn call(&self, path: &str, fields: Value, pick: &str) -> HttpResponse {
         self.api.post(&format!("/plugins/a/call?path={path}&pick={pick}"), &fields)
     }

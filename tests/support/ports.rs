@@ -16,6 +16,7 @@ const PORT_MAX: u16 = 31_999;
 #[derive(Debug)]
 pub struct Port {
     number: u16,
+    /// The locked file that marks the port as claimed. Closing it releases the lock.
     _claim: File,
 }
 
@@ -52,8 +53,8 @@ impl Port {
 
 /// A listener on 127.0.0.1 whose port can be bound again as soon as the listener is dropped.
 ///
-/// Dropping shuts the socket down. Closing it would not be enough: a child process that another thread is spawning
-/// briefly holds a copy of every socket, and that copy keeps listening.
+/// Dropping the listener calls `shutdown` on the socket. Closing the socket would not be enough: if another thread is
+/// spawning a child process, the child briefly holds a copy of every socket, and that copy keeps listening.
 #[derive(Debug)]
 pub struct Listener(TcpStream);
 
@@ -71,7 +72,7 @@ impl Listener {
     ///
     /// # Errors
     /// Fails if too many files are open.
-    pub fn handle(&self) -> io::Result<TcpListener> {
+    pub fn duplicate_socket(&self) -> io::Result<TcpListener> {
         Ok(OwnedFd::from(self.0.try_clone()?).into())
     }
 }
@@ -109,7 +110,7 @@ mod tests {
     fn port_is_released_while_socket_copy_is_open() {
         let port = Port::claim();
         let listener = Listener::bind(port.number()).unwrap();
-        let _copy = listener.handle().unwrap();
+        let _copy = listener.duplicate_socket().unwrap();
         assert!(Listener::bind(port.number()).is_err());
         drop(listener);
         Listener::bind(port.number()).unwrap();

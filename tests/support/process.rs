@@ -32,8 +32,8 @@ pub fn is_alive(pid: &str) -> bool {
     stat.rsplit_once(") ").is_some_and(|(_, fields)| !fields.starts_with('Z'))
 }
 
-/// Raises the soft limit on open files to the hard limit. The tests share one process, and the usual limit of 1,024 is
-/// too low.
+/// Raises the soft limit on open files to the hard limit. The usual soft limit of 1,024 is too low, because concurrent
+/// tests share one process.
 pub(super) fn raise_open_file_limit() {
     static RAISED: Once = Once::new();
     RAISED.call_once(|| {
@@ -43,8 +43,8 @@ pub(super) fn raise_open_file_limit() {
     });
 }
 
-/// Takes the lock that a test must hold while it has more than 500 sockets open. This keeps the test process within a
-/// hard limit of 4,096 files.
+/// Takes the lock that a test must hold while it has 500 or more sockets open. Such tests then run one at a time, which
+/// keeps the test process within a hard limit of 4,096 open files.
 pub fn lock_many_sockets() -> MutexGuard<'static, ()> {
     static LOCK: Mutex<()> = Mutex::new(());
     LOCK.lock().unwrap_or_else(PoisonError::into_inner)

@@ -1,4 +1,7 @@
 //! Runs the real server as a child process, with its own ports and temporary directory.
+//!
+//! A [`Server`] can also represent a cluster of three nodes, so that the same test runs against both kinds of
+//! deployment. See [`Server::service`].
 
 use super::cluster::Operator;
 use super::ports::Port;
@@ -19,8 +22,8 @@ pub struct Options {
     pub args: Vec<OsString>,
     /// Extra environment variables. A later entry overrides an earlier one.
     pub env: Vec<(String, OsString)>,
-    /// A program and its arguments, such as `strace`, to put before the server's command line. Empty runs the server
-    /// directly.
+    /// A program and its arguments, such as `strace`, to put before the server's command line. If this is empty, the
+    /// server runs directly.
     pub wrapper: Vec<OsString>,
 }
 
@@ -78,7 +81,7 @@ pub struct Server {
     pub options: Options,
     child: Option<Child>,
     pid: u32,
-    /// The other nodes, if this server represents a cluster (see [`Server::service`]).
+    /// The other nodes except the victim, if this server represents a cluster (see [`Server::service`]).
     pub(super) others: Option<Cluster>,
     /// The cluster node that is killed during the test, if there is one.
     pub victim: Victim,
@@ -111,10 +114,12 @@ impl Server {
         server
     }
 
-    /// Like [`Self::start`], for tests that must also pass against a cluster.
+    /// Starts a standalone server or a cluster, depending on the environment variable `WUKONGIM_TEST_NODES`. Use this
+    /// instead of [`Self::start`] in tests that must also pass against a cluster.
     ///
-    /// With `WUKONGIM_TEST_NODES=3`, the result is the first of three nodes. Clients and signals go to that node, but
-    /// [`Self::http`] and [`Self::api`] use the second node. With `3+kill`, the third node is a [`Victim`].
+    /// With the value `3`, the result is the first of three nodes, and represents the cluster. Clients and signals go
+    /// to that node, but [`Self::http`] and [`Self::api`] use the second node. With `3+kill`, the third node is also
+    /// killed repeatedly during the test (see [`Victim`]).
     ///
     /// # Panics
     /// Panics if a node fails to start or `WUKONGIM_TEST_NODES` is invalid.
@@ -128,7 +133,7 @@ impl Server {
 
     /// Like [`Self::service`], for a test that stops the node to which its clients connect.
     ///
-    /// In a cluster, that node leads all slots, and there is no [`Victim`].
+    /// In a cluster, that node leads all slots. No other node is killed, even with `3+kill`.
     #[must_use]
     pub fn service_to_kill(options: Options) -> Server {
         if Mode::from_env() == Mode::Standalone {
@@ -318,8 +323,8 @@ impl Server {
         address(&self.ports.ws)
     }
 
-    /// Returns the address (`host:port`) of the HTTP API. If this server represents a cluster, it is that of the second
-    /// node.
+    /// Returns the address (`host:port`) of the HTTP API. If this server represents a cluster, returns the address of
+    /// the second node's API.
     #[must_use]
     pub fn http(&self) -> String {
         self.others.as_ref().map_or(self, |others| &others.nodes[0]).own_http()
@@ -405,8 +410,8 @@ impl Server {
 
     /// Asserts that the server closed no connection because of a login timeout.
     ///
-    /// This lets a test distinguish an immediate close from that timeout without measuring time. The server must run
-    /// with `WK_LOG=debug`.
+    /// A test that expects an immediate close can use this to rule out that the timeout caused the close, without
+    /// measuring time. The server must run with `WK_LOG=debug`.
     ///
     /// # Panics
     /// Panics if a login timed out, or if the log does not show why connections were closed.

@@ -23,9 +23,10 @@ pub enum TraceEvent {
 pub struct OrderReport {
     /// Number of SENDACKs in the trace.
     pub acks: usize,
-    /// Number of completed syncs that started after the most recent SEND was read.
+    /// Total number of WAL syncs that both started and completed between the read of one SEND and the read of the next.
     pub synced: usize,
-    /// Positions, counted from 1, of the SENDACKs that were written before a sync completed.
+    /// The SENDACKs that were written before their SEND was synced. Each is identified by its position among all
+    /// SENDACKs, counted from 1.
     pub early: Vec<usize>,
 }
 
@@ -35,7 +36,9 @@ struct TraceLine<'a> {
     name: &'a str,
     /// The text after the name of the system call.
     rest: &'a str,
+    /// Whether the line contains the start of the system call.
     starts: bool,
+    /// Whether the line contains the end of the system call.
     ends: bool,
 }
 
@@ -57,7 +60,8 @@ fn parse_line(line: &str) -> Option<TraceLine<'_>> {
 /// ignored.
 pub fn parse_events(trace: &str, tcp: &str) -> Vec<TraceEvent> {
     let mut events = Vec::new();
-    // For each thread, the first part of a call that a line of another thread interrupted.
+    // strace splits a system call into two lines if another thread makes a call in the meantime. This map holds the
+    // first line of each thread's unfinished call.
     let mut unfinished: HashMap<u32, String> = HashMap::new();
     for line in trace.lines().filter_map(parse_line) {
         let head = if line.starts { line.rest.to_owned() } else { unfinished.remove(&line.pid).unwrap_or_default() };
@@ -65,8 +69,9 @@ pub fn parse_events(trace: &str, tcp: &str) -> Vec<TraceEvent> {
         if !line.ends {
             unfinished.insert(line.pid, head.replace("<unfinished ...>", ""));
         }
-        let socket = head.contains(tcp);
-        let first = |text: &str| text.split("\"\\x").nth(1).and_then(|t| t.chars().next());
+        let is_client_socket = head.contains(tcp);
+        // The first hex digit of the data is the frame type: 3 is SEND and 4 is SENDACK.
+        let first_hex_digit = |text: &str| text.split("\"\\x").nth(1).and_then(|t| t.chars().next());
         match line.name {
             "fsync" | "fdatasync" if head.contains(WAL_SUFFIX) => {
                 if line.starts {
@@ -76,10 +81,14 @@ pub fn parse_events(trace: &str, tcp: &str) -> Vec<TraceEvent> {
                     events.push(TraceEvent::SyncDone(line.pid));
                 }
             }
-            "read" | "readv" | "recvfrom" | "recvmsg" if socket && line.ends && first(&whole) == Some('3') => {
+            "read" | "readv" | "recvfrom" | "recvmsg"
+                if is_client_socket && line.ends && first_hex_digit(&whole) == Some('3') =>
+            {
                 events.push(TraceEvent::ReadSend);
             }
-            "write" | "writev" | "sendto" | "sendmsg" if socket && line.starts && first(&head) == Some('4') => {
+            "write" | "writev" | "sendto" | "sendmsg"
+                if is_client_socket && line.starts && first_hex_digit(&head) == Some('4') =>
+            {
                 events.push(TraceEvent::WriteAck);
             }
             _ => {}
@@ -92,20 +101,20 @@ pub fn parse_events(trace: &str, tcp: &str) -> Vec<TraceEvent> {
 ///
 /// The client must send one message at a time, so that each SENDACK belongs to the most recent SEND.
 pub fn check_order(events: &[TraceEvent]) -> OrderReport {
-    let (mut order, mut running, mut safe) = (OrderReport::default(), Vec::new(), false);
+    let (mut order, mut syncing_threads, mut is_synced) = (OrderReport::default(), Vec::new(), false);
     for event in events {
         match event {
-            TraceEvent::ReadSend => (running, safe) = (Vec::new(), false),
+            TraceEvent::ReadSend => (syncing_threads, is_synced) = (Vec::new(), false),
             // Count only syncs that start after the SEND was read. An earlier sync may not include the message.
-            TraceEvent::SyncStarted(pid) => running.push(*pid),
-            TraceEvent::SyncDone(pid) if running.contains(pid) => {
-                safe = true;
+            TraceEvent::SyncStarted(pid) => syncing_threads.push(*pid),
+            TraceEvent::SyncDone(pid) if syncing_threads.contains(pid) => {
+                is_synced = true;
                 order.synced += 1;
             }
             TraceEvent::SyncDone(_) => {}
             TraceEvent::WriteAck => {
                 order.acks += 1;
-                if !safe {
+                if !is_synced {
                     order.early.push(order.acks);
                 }
             }

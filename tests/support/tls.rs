@@ -131,7 +131,8 @@ pub fn connect(config: &Arc<ClientConfig>, addr: &str) -> Stream {
     StreamOwned::new(ClientConnection::new(config.clone(), tcp.peer_addr().unwrap().ip().into()).unwrap(), tcp)
 }
 
-/// Issues a certificate for a stopped server, and enables TLS for WebSocket and TCP clients and for all HTTP ports.
+/// Issues a certificate for `server`, and enables TLS for WebSocket and TCP clients and for all HTTP ports. The
+/// settings take effect when the server next starts.
 pub fn enable_tls(server: &mut Server, ca: &CertAuthority) {
     ca.issue(server.dir(), certificate());
     server.options = std::mem::take(&mut server.options)
@@ -156,7 +157,7 @@ pub fn addr_of(server: &Server, name: &str) -> String {
     ready[name].as_str().unwrap_or_else(|| panic!("no {name} in {ready}")).to_owned()
 }
 
-/// Sends `GET path` and returns the raw response. Over TLS, it panics if the server closes without a `close_notify`
+/// Sends `GET path` and returns the raw response. Panics if the server closes a TLS connection without a `close_notify`
 /// alert.
 pub fn get(mut stream: impl Read + Write, path: &str) -> String {
     stream

@@ -1,4 +1,5 @@
-//! Repeatedly kills one node of a cluster while a test uses the other two (`WUKONGIM_TEST_NODES=3+kill`).
+//! Repeatedly kills one node of a cluster, the *victim*, while a test uses the other two nodes
+//! (`WUKONGIM_TEST_NODES=3+kill`).
 //!
 //! Each API call, login and message counts as a step. The victim is killed before steps 2, 4, 8, 16 and so on, so a
 //! test of any length has a kill in its second half. Halfway between two kills, the victim is restarted and made the
@@ -8,7 +9,8 @@ use super::Server;
 use super::cluster::Operator;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// A handle to the node that is killed. In modes without a victim, the handle is empty and its methods do nothing.
+/// A handle to the node that is killed. Unless `WUKONGIM_TEST_NODES` is `3+kill`, the handle is empty and its methods
+/// do nothing.
 #[derive(Clone, Debug, Default)]
 pub struct Victim(Option<Arc<Mutex<VictimState>>>);
 
@@ -48,9 +50,10 @@ impl Victim {
         }
     }
 
-    /// Restarts the victim if necessary, and keeps it alive and leading all slots until [`Self::kill`] is called.
+    /// Restarts the victim if it is down. The victim then stays alive and leads all slots until [`Self::kill`] is
+    /// called.
     ///
-    /// Use this for a part of a test whose result a node failure would legitimately change.
+    /// Use this for a part of a test in which a node failure would legitimately change the result.
     pub fn suspend_kills(&self) {
         if let Some(mut state) = self.state() {
             state.kills_suspended = true;

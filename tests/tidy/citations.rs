@@ -8,7 +8,8 @@ const SPEC_DIR: &str = "docs/spec/";
 /// The section numbers of each spec document, by file name without `.md`.
 pub type Sections = BTreeMap<String, BTreeSet<String>>;
 
-/// Returns the section number at the start of `text`, such as `6.2.8` or `D4`, without trailing dots.
+/// Returns the section number at the start of `text`, without trailing dots. The number may have the prefix `A` or `D`.
+/// Examples are `6.2.8` and `D4`.
 fn section_number(text: &str) -> Option<&str> {
     let digits = text.strip_prefix(['A', 'D']).unwrap_or(text);
     let end = digits.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(digits.len());
@@ -16,8 +17,8 @@ fn section_number(text: &str) -> Option<&str> {
     digits.starts_with(|c: char| c.is_ascii_digit()).then(|| number.trim_end_matches('.'))
 }
 
-/// Returns the numbers that can be cited in a document: those at the start of a heading, a line or a table row. Item
-/// `n` of a numbered list in section `s` is cited as `s.n`.
+/// Returns the section numbers that can be cited in the document `text`. These are the numbers at the start of a
+/// heading, a line or a table row. In addition, item `n` of a numbered list in section `s` can be cited as `s.n`.
 fn sections_of(text: &str) -> BTreeSet<String> {
     let (mut found, mut section) = (BTreeSet::new(), String::new());
     for line in text.lines() {
@@ -33,12 +34,13 @@ fn sections_of(text: &str) -> BTreeSet<String> {
     found
 }
 
+/// Collects the section numbers of the spec documents among `files`.
 pub fn sections(files: &[File]) -> Sections {
     let documents = files.iter().filter_map(|f| Some((f.path.strip_prefix(SPEC_DIR)?.strip_suffix(".md")?, f)));
     documents.map(|(name, f)| (name.to_owned(), sections_of(&f.text))).collect()
 }
 
-/// Returns the citations in `file` of sections that do not exist.
+/// Reports each citation in `file` that names a section that does not exist.
 pub fn broken_citations(file: &File, sections: &Sections) -> Vec<String> {
     let mut findings = Vec::new();
     for (index, line) in file.text.lines().enumerate() {

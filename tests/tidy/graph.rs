@@ -2,8 +2,9 @@
 
 use serde_json::Value;
 
-/// Our crates without their `wukong-` prefix, each with the crates that it may depend on. A crate may also depend on
-/// whatever those may depend on. docs/internals/architecture.md has the same table.
+/// The crates of this repository, without their `wukong-` prefix, each with the crates that it may depend on. The
+/// permission is transitive: if `a` may depend on `b`, and `b` on `c`, then `a` may depend on `c`.
+/// docs/internals/architecture.md has the same table.
 const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("client", &["proto"]),
@@ -20,7 +21,8 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("backup", &["net", "storage", "client"]),
     ("http", &["hooks", "backup"]),
     ("tools", &["api", "client"]),
-    // The end-to-end tests are targets of this package, so that cargo builds the server for them.
+    // The end-to-end tests are targets of the runtime package, so that cargo builds the server for them. The package
+    // therefore depends on `tests`, the crate with the test helpers.
     ("runtime", &["core", "http", "tools", "tests"]),
     ("check", &["api"]),
     ("sim", &["core", "check", "client"]),
@@ -29,11 +31,11 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("tests", &["client"]),
 ];
 
-/// Dependencies that are allowed only under `--cfg madsim`.
+/// Dependencies that are allowed only under `--cfg madsim`, as (crate, dependency).
 const MADSIM_ONLY: &[(&str, &str)] = &[("wukong-sim", "wukong-net"), ("wukong-sim", "wukong-util")];
 
-/// The external crates that proto and the core crates may depend on directly, with default features disabled.
-/// Dev-dependencies are exempt.
+/// The external crates that proto and the core crates may depend on directly. Each such dependency must have its
+/// default features disabled. Dev-dependencies are exempt.
 const ALLOWLISTS: &[(&str, &[&str])] = &[
     ("wukong-proto", &["base64", "bytes", "prost", "serde", "serde_json"]),
     ("wukong-base", CORE_ALLOWLIST),
@@ -83,7 +85,7 @@ fn packages(metadata: &Value) -> &[Value] {
     list(metadata, "packages")
 }
 
-/// Returns the packages of this repository, which are the ones with a path source.
+/// Returns the packages of this repository. They are the only ones without a `source` in the metadata.
 fn workspace_packages(metadata: &Value) -> impl Iterator<Item = &Value> {
     packages(metadata).iter().filter(|p| p["source"].is_null())
 }
@@ -94,17 +96,21 @@ fn manifest<'a>(metadata: &'a Value, package: &'a Value) -> &'a str {
     path.strip_prefix(text(metadata, "workspace_root")).map_or(path, |p| p.trim_start_matches('/'))
 }
 
-/// The direct entries of a crate in [`DEPENDENCIES`], or `None` if it is not listed.
+/// Returns the crates that [`DEPENDENCIES`] lists for the crate `name`, or `None` if `name` has no entry.
 fn allowed_dependencies(name: &str) -> Option<&'static [&'static str]> {
     DEPENDENCIES.iter().find(|(listed, _)| *listed == name.trim_start_matches("wukong-")).map(|(_, allowed)| *allowed)
 }
 
-/// A crate may name itself as a dev-dependency, to enable a feature for its tests.
+/// Returns `true` if [`DEPENDENCIES`] allows the crate `name` to depend on `other`, directly or transitively.
+///
+/// A crate may also depend on itself. Crates do that in their dev-dependencies, to enable a feature for their tests.
 fn may_depend_on(name: &str, other: &str) -> bool {
     name.trim_start_matches("wukong-") == other.trim_start_matches("wukong-")
         || allowed_dependencies(name).is_some_and(|allowed| allowed.iter().any(|next| may_depend_on(next, other)))
 }
 
+/// Reports each dependency between crates of this repository that is not allowed, and each crate that is missing from
+/// [`DEPENDENCIES`].
 pub fn layering_violations(metadata: &Value) -> Vec<String> {
     let mut found = Vec::new();
     for package in workspace_packages(metadata) {
@@ -127,6 +133,7 @@ pub fn layering_violations(metadata: &Value) -> Vec<String> {
     found
 }
 
+/// Reports each external dependency that violates [`ALLOWLISTS`].
 pub fn allowlist_violations(metadata: &Value) -> Vec<String> {
     let mut found = Vec::new();
     for (name, allowed) in ALLOWLISTS {
@@ -168,6 +175,7 @@ pub fn paths_to(tree: &str, names: &[&str]) -> Vec<String> {
 
 /// Reports packages that are banned, or that come from git or a non-default registry.
 pub fn disallowed_packages(metadata: &Value) -> Vec<String> {
+    // The URL is assembled from parts, because another rule forbids registry hostnames in any file.
     let registry = format!("registry+https://github.com/rust-lang/crates.{}-index", "io");
     let mut found = Vec::new();
     for package in packages(metadata) {
@@ -201,7 +209,7 @@ pub fn crate_roots(metadata: &Value, folders: &[&str]) -> Vec<String> {
     roots
 }
 
-/// The root files of all integration test binaries.
+/// Returns the root files of all integration test binaries.
 pub fn integration_tests(metadata: &Value) -> Vec<String> {
     target_roots(metadata, &["test"])
 }

@@ -1,6 +1,7 @@
 //! Checks the SPDX license expression of every package in the build against an allowlist.
 //!
-//! `deny.toml` has the same list for cargo-deny. This check needs no additional tool.
+//! `deny.toml` has the same list for cargo-deny. Unlike cargo-deny, this check runs without installing an additional
+//! tool.
 
 use serde_json::Value;
 
@@ -21,6 +22,7 @@ pub const ALLOWED: &[&str] = &[
     "Zlib",
 ];
 
+/// Reports each package in the `cargo metadata` output whose license is missing, malformed or not allowed.
 pub fn violations(metadata: &Value) -> Vec<String> {
     let packages = metadata["packages"].as_array().map_or(&[][..], Vec::as_slice);
     let violation = |package: &Value| {
@@ -87,6 +89,7 @@ fn next_word<'a>(words: &mut &[&'a str]) -> Option<&'a str> {
     Some(first)
 }
 
+/// Removes the first of `words` if it equals `word`. Returns whether it did.
 fn consume(words: &mut &[&str], word: &str) -> bool {
     let matches = words.first() == Some(&word);
     if matches {
@@ -101,23 +104,23 @@ mod tests {
 
     #[test]
     fn spdx_expressions_are_evaluated() {
-        for valid in [
+        for allowed in [
             "MIT",
             "MIT/Apache-2.0",
             "GPL-3.0 OR MIT",
             "(MIT OR GPL-2.0) AND Unicode-3.0",
             "Apache-2.0 WITH LLVM-exception",
         ] {
-            assert_eq!(is_allowed(valid), Some(true), "{valid}");
+            assert_eq!(is_allowed(allowed), Some(true), "{allowed}");
         }
-        for invalid in [
+        for disallowed in [
             "GPL-3.0-only",
             "MIT AND GPL-3.0-only",
             "(MIT OR ISC) AND AGPL-3.0",
             "GPL-2.0 WITH Classpath-exception-2.0",
             "mit",
         ] {
-            assert_eq!(is_allowed(invalid), Some(false), "{invalid}");
+            assert_eq!(is_allowed(disallowed), Some(false), "{disallowed}");
         }
         for malformed in ["", "MIT OR", "(MIT", "MIT Apache-2.0", "AND MIT"] {
             assert_eq!(is_allowed(malformed), None, "{malformed}");

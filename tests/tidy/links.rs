@@ -1,4 +1,5 @@
-//! Checks the links between documents, the documents that source files cite, and the table of contents of the book.
+//! Checks the links between documents, the documents that source files cite, and the table of contents of the book. The
+//! book is the mdBook site that is built from `docs/`.
 
 use super::tree::File;
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
@@ -61,10 +62,11 @@ fn cited_documents(text: &str) -> impl Iterator<Item = &str> {
     words.filter(|word| word.starts_with("docs/") && (word.ends_with(".md") || word.contains(".md#")))
 }
 
-/// Reports each link or citation whose file or heading does not exist. `paths` lists all files of the repository.
+/// Reports each link or citation whose file or heading does not exist. A citation is a path such as `docs/NAME.md` in
+/// any text file. `paths` lists all files of the repository.
 ///
 /// A link from `docs/` to a file outside it is also reported, because the rendered book contains only `docs/`.
-pub fn broken(files: &[File], paths: &[String]) -> Vec<String> {
+pub fn broken_links(files: &[File], paths: &[String]) -> Vec<String> {
     let markdown = files.iter().filter(|file| file.path.ends_with(".md"));
     let documents: BTreeMap<&str, Document> = markdown.map(|file| (&*file.path, Document::parse(&file.text))).collect();
     let exists = |target: &str, anchor: &str| match documents.get(target) {
@@ -73,6 +75,7 @@ pub fn broken(files: &[File], paths: &[String]) -> Vec<String> {
     };
     let mut findings = Vec::new();
     for (source, document) in &documents {
+        // A link with a colon is an absolute URL, which is not checked.
         for link in document.links.iter().filter(|link| !link.contains(':')) {
             let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
             let target = resolve(source, path);
@@ -81,7 +84,7 @@ pub fn broken(files: &[File], paths: &[String]) -> Vec<String> {
             }
         }
     }
-    // The tests of the repository rules contain invented paths.
+    // Skip `tests/tidy/`, because its unit tests contain invented paths.
     for file in files.iter().filter(|file| !file.path.starts_with("tests/tidy/")) {
         for citation in cited_documents(&file.text) {
             let (path, anchor) = citation.split_once('#').unwrap_or((citation, ""));
@@ -129,7 +132,7 @@ mod tests {
             "src/lib.rs: docs/c.md",
             "src/lib.rs: docs/b.md#other",
         ];
-        assert_eq!(broken(&files, &paths), expected);
+        assert_eq!(broken_links(&files, &paths), expected);
     }
 
     #[test]

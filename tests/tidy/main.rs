@@ -1,8 +1,8 @@
-//! Repository lint rules. Each rule has a test here and a checking function in a submodule, with a unit test that the
-//! function detects violations.
+//! Repository lint rules. Each rule has a test in this file. Most rules are implemented by a function in a submodule,
+//! where a unit test verifies that the function detects violations.
 //!
-//! The rules read only source text and `cargo metadata`; they do not compile or run the project. `make tidy` runs only
-//! these tests.
+//! The rules read only the repository's files and the output of `cargo metadata` and `cargo tree`. They do not compile
+//! or run the project. `make tidy` runs only these tests.
 
 mod citations;
 mod graph;
@@ -104,7 +104,7 @@ fn modules_have_no_cycles() {
     let files = tree::rust_files("");
     let roots = graph::crate_roots(tree::metadata(), &["core/", "runtime/", "sim/"]);
     let folders = roots.iter().filter_map(|root| root.strip_suffix("lib.rs"));
-    // The modules of the Raft crate are parts of one state machine, and call each other.
+    // The Raft crate is exempt: its modules are parts of one state machine, and call each other.
     let checked = folders.filter(|src| *src != "core/raft/src/");
     assert_clean(
         "Top-level modules of a crate import each other.",
@@ -158,7 +158,7 @@ fn web_builds_are_up_to_date() {
     assert_clean(
         "The sources or dependencies of a web page have changed since it was built.",
         "run `make web` and commit the changes in the page's dist/ folder.",
-        &web_builds::stale(),
+        &web_builds::stale_inputs(),
     );
 }
 
@@ -228,7 +228,7 @@ fn links_resolve() {
     assert_clean(
         "A link or citation names a file or heading that does not exist, or a link leads out of the book.",
         "correct the link. In docs/, name a file outside docs/ in backticks instead of linking to it.",
-        &links::broken(tree::text_files(), &tree::list_files()),
+        &links::broken_links(tree::text_files(), &tree::list_files()),
     );
 }
 

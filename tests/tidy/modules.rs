@@ -11,17 +11,19 @@ const CORE_LAYERS: &[&[&str]] = &[
     &["anti_entropy", "call", "channel", "flight", "shard"],
 ];
 
-/// Maps an importing and an imported module to the `file:line` of the first such import.
+/// Maps each pair of (importing module, imported module) to the `file:line` of the first such import.
 pub type Imports = BTreeMap<(String, String), String>;
 
-/// The top-level module of a file, or `None` for crate roots and test files. `src` ends with a slash.
+/// Returns the top-level module to which `file` belongs. Returns `None` for a crate root, a test file, or a file
+/// outside `src`. `src` is the crate's source directory, with a trailing slash.
 fn module_of<'a>(src: &str, file: &'a File) -> Option<&'a str> {
     let path = file.path.strip_prefix(src)?.strip_suffix(".rs")?;
     let is_test = path.split('/').any(|part| part == "tests" || part.ends_with("_tests"));
     path.split('/').next().filter(|name| !is_test && !["lib", "main"].contains(name))
 }
 
-/// The first segment of each path in `a::b` or `{a::{b, c}, d}`.
+/// Returns the first segment of each path at the start of `text`. For example, `a::b` gives `a`, and `{a::{b, c}, d}`
+/// gives `a` and `d`.
 fn first_segments(text: &str) -> Vec<&str> {
     fn name(text: &str) -> &str {
         text.trim_start().split(|c: char| !(c.is_alphanumeric() || c == '_')).next().unwrap_or_default()
@@ -41,7 +43,8 @@ fn first_segments(text: &str) -> Vec<&str> {
     names
 }
 
-/// Finds the `crate::` paths that lead from one top-level module to another. Unit tests are not read.
+/// Finds the imports between the top-level modules of the crate whose source directory is `src`. Every `crate::` path
+/// counts as an import, except in unit tests.
 pub fn imports(src: &str, files: &[File]) -> Imports {
     let modules: BTreeSet<&str> = files.iter().filter_map(|file| module_of(src, file)).collect();
     let mut found = Imports::new();
@@ -61,7 +64,8 @@ pub fn imports(src: &str, files: &[File]) -> Imports {
     found
 }
 
-/// The imports of `core/src` that lead to a higher layer, or involve a module without a layer.
+/// Reports each import in `core/src` that leads to a higher layer, or involves a module that is missing from
+/// [`CORE_LAYERS`].
 pub fn upward_in_core(imports: &Imports) -> Vec<String> {
     let layer = |module: &str| CORE_LAYERS.iter().position(|modules| modules.contains(&module));
     let check = |((from, to), location): (&(String, String), &String)| match (layer(from), layer(to)) {
@@ -72,7 +76,7 @@ pub fn upward_in_core(imports: &Imports) -> Vec<String> {
     imports.iter().filter_map(check).collect()
 }
 
-/// The imports that are part of a cycle.
+/// Reports each import that is part of a cycle.
 pub fn cycles(imports: &Imports) -> Vec<String> {
     let reaches = |from: &str, to: &str| {
         let (mut visited, mut pending) = (BTreeSet::new(), vec![from]);

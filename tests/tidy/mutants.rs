@@ -1,5 +1,5 @@
-//! Checks that each mutant is on its own lines, in one of the two forms described in `core/base/src/mutants.rs`, so
-//! that readers of the production code can skip it.
+//! Checks that each mutant (a deliberate bug that tests can switch on) is written on its own lines, so that readers of
+//! the production code can skip it. `core/base/src/mutants.rs` describes the two allowed forms.
 
 use super::source::code_only;
 use super::tree::File;
@@ -17,8 +17,8 @@ pub fn malformed_mutants(file: &File) -> Vec<String> {
     malformed.map(|at| format!("{}:{}: {}", file.path, at + 1, lines[at].trim())).collect()
 }
 
-/// Returns the `let` statement that contains line `at` as one line, however rustfmt has wrapped it. Returns an empty
-/// string if there is none.
+/// Returns the `let` statement that contains the line at index `at`, joined into one line. This undoes the wrapping by
+/// rustfmt. Returns an empty string if that line is not part of a `let` statement.
 fn joined_let_statement(lines: &[&str], at: usize) -> String {
     let start = lines[..=at].iter().rposition(|line| line.trim().starts_with("let ")).unwrap_or(lines.len());
     let end = (start..lines.len()).find(|end| lines[*end].trim().ends_with(';'));
@@ -27,7 +27,8 @@ fn joined_let_statement(lines: &[&str], at: usize) -> String {
     trimmed.join(" ").replace("( ", "(").replace(" .", ".")
 }
 
-/// Returns `true` for a statement of the form `let keep = ctx.mutate(Mutant::X, keep, true);`.
+/// Returns `true` for a statement of the form `let keep = ctx.mutate(Mutant::X, keep, true);`. The second argument must
+/// be the variable that the statement shadows.
 fn is_value_form(statement: &str) -> bool {
     let Some((name, value)) = statement.strip_prefix("let ").and_then(|s| s.split_once(" = ")) else { return false };
     let Some(arguments) = mutant_call_arguments(value, "mutate") else { return false };
@@ -36,8 +37,8 @@ fn is_value_form(statement: &str) -> bool {
     passes_variable && text_after_call(arguments) == Some(";")
 }
 
-/// Returns `true` if `lines` start with a block `if ctx.has_mutant(Mutant::X) { .. }`. It may have further `&&`
-/// conditions, but no `else`.
+/// Returns `true` if `lines` start with a block `if ctx.has_mutant(Mutant::X) { .. }`. The condition may continue with
+/// `&&`, but not with `||`. The block must have no `else`.
 fn is_block_form(lines: &[&str]) -> bool {
     let Some(brace_line) = lines.iter().position(|line| line.ends_with('{')) else { return false };
     let condition = lines[..=brace_line].concat();
@@ -51,7 +52,7 @@ fn is_block_form(lines: &[&str]) -> bool {
         && end.is_some_and(|line| line.trim() == "}")
 }
 
-/// If `text` starts with `receiver.method(` and the first argument is a mutant, returns the text after the parenthesis.
+/// If `text` starts with a call such as `ctx.<method>(Mutant::X`, returns the text after the opening parenthesis.
 fn mutant_call_arguments<'a>(text: &'a str, method: &str) -> Option<&'a str> {
     let (receiver, arguments) = text.split_once(&format!(".{method}("))?;
     let is_path = receiver.chars().all(|c| c.is_alphanumeric() || "._".contains(c));

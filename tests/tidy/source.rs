@@ -12,6 +12,7 @@ pub fn code_only(text: &str) -> String {
             out[at] = chars[at];
             at += 1;
         } else {
+            // Keep the first and last character of a literal. A comment, which starts with `/`, is blanked completely.
             if !matches!(chars[at], '/') {
                 out[at] = chars[at];
                 out[end - 1] = chars[end - 1];
@@ -22,7 +23,7 @@ pub fn code_only(text: &str) -> String {
     out.into_iter().collect()
 }
 
-/// Returns the end of the comment or literal that starts at `at`, or `at` if none starts there.
+/// Returns the index just after the comment or literal that starts at `at`. Returns `at` if none starts there.
 fn non_code_end(chars: &[char], at: usize) -> usize {
     let get = |i: usize| chars.get(i).copied().unwrap_or('\0');
     let in_word = at > 0 && is_word_char(get(at - 1));
@@ -63,6 +64,7 @@ fn block_end(chars: &[char], mut at: usize) -> usize {
     chars.len()
 }
 
+/// Returns the end of a string literal, given the position after its opening quote.
 fn string_end(chars: &[char], mut at: usize) -> usize {
     while at < chars.len() {
         match chars[at] {
@@ -74,7 +76,8 @@ fn string_end(chars: &[char], mut at: usize) -> usize {
     chars.len()
 }
 
-/// Returns the end of a raw string, given the position after its `r`. Returns `None` if the `r` starts an identifier.
+/// Returns the end of a raw string, given the position after its `r`. Returns `None` if the `r` starts an identifier
+/// instead.
 fn raw_end(chars: &[char], at: usize) -> Option<usize> {
     let hashes = chars[at..].iter().take_while(|&&c| c == '#').count();
     if chars.get(at + hashes) != Some(&'"') {
@@ -93,8 +96,8 @@ fn raw_end(chars: &[char], at: usize) -> Option<usize> {
 /// Returns the end of a character literal, or `None` if the quote starts a lifetime.
 fn char_end(chars: &[char], at: usize) -> Option<usize> {
     if chars.get(at + 1) == Some(&'\\') {
-        // Skip the escaped character, which may be a quote. The literal then ends at the next quote, also for `\u{..}`
-        // and `\x..`.
+        // Skip the escaped character, which may itself be a quote. The literal ends at the next quote after that
+        // character. This also works for the longer escapes `\u{..}` and `\x..`.
         return chars[at + 3..].iter().position(|&c| c == '\'').map(|n| at + 3 + n + 1);
     }
     (chars.get(at + 2) == Some(&'\'')).then_some(at + 3)

@@ -41,7 +41,8 @@ pub fn long_lines(file: &File) -> Vec<Finding> {
     find_in_text(&file.path, &file.text, |line| columns(line).map(|count| format!("{count} columns")))
 }
 
-/// Reports placeholder macros, and ignored tests whose reason does not start with `needs ` or `slow: `.
+/// Reports the macros `todo!` and `unimplemented!`, and ignored tests whose reason does not start with `needs ` or
+/// `slow: `.
 pub fn unfinished(file: &File) -> Vec<Finding> {
     // `find_in_code` blanks string literals, so the reason is read from the original line.
     let mut originals = file.text.lines();
@@ -84,6 +85,7 @@ pub fn std_or_clock_uses(file: &File) -> Vec<Finding> {
     })
 }
 
+/// Reports the crate root `file` if it does not contain `#![forbid(unsafe_code)]`.
 pub fn lacks_forbid_unsafe(file: &File) -> Option<Finding> {
     let code: String = code_only(&file.text).chars().filter(|c| !c.is_whitespace()).collect();
     (!code.contains("#![forbid(unsafe_code)]")).then(|| Finding {
@@ -93,20 +95,22 @@ pub fn lacks_forbid_unsafe(file: &File) -> Option<Finding> {
     })
 }
 
-/// Returns the host-specific paths and registry hostnames that no file may contain. They are assembled from parts
-/// because this file is checked too.
+/// Returns the host-specific paths and registry hostnames that no file may contain. They are assembled from parts,
+/// because otherwise this file would violate the rule itself.
 pub fn host_patterns(root: &Path) -> Vec<String> {
     let mut patterns: Vec<String> = ["root", "home", "work", "Users"]
         .into_iter()
         .map(|folder| format!("/{folder}/"))
         .chain(registry_hosts())
         .collect();
-    let own = [Some(root.to_path_buf()), std::env::var_os("HOME").map(Into::into)];
-    patterns.extend(own.into_iter().flatten().map(|p| format!("{}/", p.display())).filter(|p| p.len() > 3));
+    let own_dirs = [Some(root.to_path_buf()), std::env::var_os("HOME").map(Into::into)];
+    // The length check skips a path such as `/`, which is not specific to this host.
+    patterns.extend(own_dirs.into_iter().flatten().map(|p| format!("{}/", p.display())).filter(|p| p.len() > 3));
     patterns
 }
 
-/// Allowed paths inside the container image. They are the same on every host, and existing Compose files use them.
+/// Paths inside the container image that are exempt from [`host_patterns`]. They are the same on every host, and
+/// existing Compose files use them.
 const CONTAINER_PATHS: [&str; 2] = ["/root/wukongim", "/home/app"];
 
 fn registry_hosts() -> impl Iterator<Item = String> {
@@ -124,6 +128,7 @@ fn registry_hosts() -> impl Iterator<Item = String> {
     .map(|(host, tld)| format!("{host}.{tld}"))
 }
 
+/// Reports each line of `file` that contains one of `patterns` (see [`host_patterns`]).
 pub fn host_specific_names(file: &File, patterns: &[String]) -> Vec<Finding> {
     let matcher = |line: &str| {
         // Cargo always writes the registry URL into the lock file.
@@ -135,8 +140,8 @@ pub fn host_specific_names(file: &File, patterns: &[String]) -> Vec<Finding> {
     find_in_text(&file.path, &file.text, matcher)
 }
 
-/// Returns `true` if `line` contains `pattern`. A folder pattern matches only at the start of a path, not inside a
-/// longer path or a URL.
+/// Returns `true` if `line` contains `pattern`. A pattern that starts with `/` matches only at the start of a path, not
+/// inside a longer path or a URL. It never matches one of the [`CONTAINER_PATHS`].
 fn contains_at_path_start(line: &str, pattern: &str) -> bool {
     let is_path_char = |c: char| c.is_alphanumeric() || "_.~-/}*)>]".contains(c);
     line.match_indices(pattern).any(|(at, _)| {
@@ -151,7 +156,7 @@ fn contains_at_path_start(line: &str, pattern: &str) -> bool {
     })
 }
 
-/// Returns `true` if `line` contains `word` other than as part of a longer identifier.
+/// Returns `true` if `line` contains `word` as a whole word, and not just as part of a longer identifier.
 fn has_word(line: &str, word: &str) -> bool {
     let is_word_char = |c: char| c == '_' || c.is_alphanumeric();
     line.match_indices(word).any(|(at, _)| {
@@ -161,10 +166,12 @@ fn has_word(line: &str, word: &str) -> bool {
     })
 }
 
+/// Like [`find_in_text`], but blanks out comments and literals first.
 fn find_in_code(file: &File, matcher: impl FnMut(&str) -> Option<String>) -> Vec<Finding> {
     find_in_text(&file.path, &code_only(&file.text), matcher)
 }
 
+/// Calls `matcher` for each line in order. Reports the lines for which it returns a description.
 fn find_in_text(path: &str, text: &str, mut matcher: impl FnMut(&str) -> Option<String>) -> Vec<Finding> {
     let found =
         |(n, line)| matcher(line).map(|description| Finding { file: path.to_owned(), line: n + 1, description });

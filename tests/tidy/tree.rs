@@ -1,4 +1,4 @@
-//! Loads the input of the rules: the files of the repository and the output of cargo commands.
+//! Loads the input of the lint rules: the files of the repository and the output of cargo commands.
 
 use serde_json::Value;
 use std::fs;
@@ -24,7 +24,7 @@ pub fn root() -> PathBuf {
     wukong_tests::workspace_root()
 }
 
-/// Returns all UTF-8 files that git tracks or does not ignore.
+/// Returns all UTF-8 files of the repository, including untracked files that git does not ignore.
 pub fn text_files() -> &'static [File] {
     static FILES: OnceLock<Vec<File>> = OnceLock::new();
     FILES.get_or_init(|| {
@@ -39,7 +39,8 @@ pub fn rust_files(dir: &str) -> Vec<File> {
     text_files().iter().filter(|f| f.path.starts_with(dir) && f.path.ends_with(".rs")).cloned().collect()
 }
 
-/// Returns the sources of the `no_std` crates in `core/`, without integration tests and `core/gate`.
+/// Returns the sources of the `no_std` crates in `core/`. Excludes their integration tests and the build check in
+/// `core/gate`.
 pub fn core_sources() -> Vec<File> {
     let mut files = rust_files("core/");
     files.retain(|file| file.path.contains("/src/") && !file.path.starts_with("core/gate/"));
@@ -55,7 +56,8 @@ fn try_read(path: &str) -> Option<File> {
     Some(File { path: path.to_owned(), text })
 }
 
-/// Lists the files of the repository with git. Without git, as in an unpacked archive, walks the directories.
+/// Lists the files of the repository with git. If that fails, for example in an unpacked source archive, walks the
+/// directories instead.
 pub fn list_files() -> Vec<String> {
     let git = Command::new("git")
         .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
@@ -112,8 +114,8 @@ pub fn metadata() -> &'static Value {
     })
 }
 
-/// Returns the `cargo metadata` of the crates outside the main workspace. It lists only their direct dependencies, so
-/// nothing needs to be resolved.
+/// Returns the `cargo metadata` of each crate outside the main workspace. The output lists only direct dependencies, so
+/// cargo does not need to resolve or download anything.
 pub fn separate_workspaces() -> Vec<Value> {
     ["core/gate/Cargo.toml"]
         .into_iter()
@@ -125,8 +127,8 @@ pub fn separate_workspaces() -> Vec<Value> {
         .collect()
 }
 
-/// Returns the `cargo tree` of `package` built alone. `cargo metadata` would also include the features that other
-/// packages enable in shared dependencies.
+/// Returns the `cargo tree` output for a build of only `package`. `cargo metadata` is not suitable for this, because it
+/// also includes the features that other packages enable in shared dependencies.
 pub fn dependency_tree(package: &str) -> String {
     let args = ["tree", "--offline", "--edges", "normal", "--prefix", "depth", "--package", package];
     let tree = cargo_stdout(&args).unwrap_or_else(|error| panic!("cargo tree failed:\n{error}"));

@@ -1,5 +1,7 @@
-//! Checks that the committed builds of the pages in `web/` are up to date. `web/build.mjs` records the inputs of each
-//! build in `dist/built-from.txt`.
+//! Checks that the committed builds of the pages in `web/` are up to date.
+//!
+//! `web/build.mjs` records the inputs of each build in the page's `dist/built-from.txt`. Each line of that file has
+//! either a file and its SHA-256 hash, or an npm package and its version.
 
 use crate::tree;
 use serde_json::Value;
@@ -7,10 +9,11 @@ use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
+/// The files in `web/` that are inputs of every page.
 const SHARED_SOURCES: [&str; 2] = ["build.mjs", "tsconfig.json"];
 
 /// Returns one line for each file or npm package that has changed since its page was built.
-pub fn stale() -> Vec<String> {
+pub fn stale_inputs() -> Vec<String> {
     let (web, listed) = (tree::root().join("web"), tree::list_files());
     let paths = || listed.iter().filter(|path| !path.contains("/.")).filter_map(|path| path.strip_prefix("web/"));
     let lock = serde_json::from_str(&tree::read("web/package-lock.json").text).expect("npm writes JSON");
@@ -21,12 +24,16 @@ pub fn stale() -> Vec<String> {
         let hashes =
             files.filter_map(|path| Some((path, format!("{:x}", Sha256::digest(fs::read(web.join(path)).ok()?)))));
         let built_from = fs::read_to_string(web.join(&manifest)).unwrap_or_default();
-        found.extend(changed(&built_from, &hashes.collect(), &lock).iter().map(|name| format!("web/{page}: {name}")));
+        found.extend(
+            changed_inputs(&built_from, &hashes.collect(), &lock).iter().map(|name| format!("web/{page}: {name}")),
+        );
     }
     found
 }
 
-fn changed<'a>(built_from: &'a str, hashes: &BTreeMap<&'a str, String>, lock: &Value) -> Vec<&'a str> {
+/// Returns the files and packages that differ from `built_from`, the content of a `built-from.txt`. `hashes` has the
+/// current hash of each file, and `lock` is the parsed `package-lock.json`.
+fn changed_inputs<'a>(built_from: &'a str, hashes: &BTreeMap<&'a str, String>, lock: &Value) -> Vec<&'a str> {
     let recorded: BTreeMap<&str, &str> = built_from.lines().filter_map(|line| line.rsplit_once(' ')).collect();
     let current = |name: &str| hashes.get(name).map(String::as_str).or(lock["packages"][name]["version"].as_str());
     let names: BTreeSet<&str> = recorded.keys().chain(hashes.keys()).copied().collect();
@@ -40,5 +47,5 @@ fn edited_new_and_removed_files_and_upgraded_packages_are_found() {
     let lock = serde_json::json!({"packages": {
         "kept": {"version": "1.0"}, "upgraded": {"version": "1.1"}, "of another page": {"version": "1.0"},
     }});
-    assert_eq!(changed(built_from, &hashes, &lock), ["edited", "new", "removed", "upgraded"]);
+    assert_eq!(changed_inputs(built_from, &hashes, &lock), ["edited", "new", "removed", "upgraded"]);
 }

@@ -24,12 +24,8 @@ impl Api {
         self.post_expect_ok("/user/token", &body).await
     }
 
-    /// Revokes a user's tokens and closes the user's connections, for one device type or for all if `device_flag` is
-    /// `None`.
-    ///
-    /// # Errors
-    ///
-    /// Returns an [`ApiError`] if the request fails.
+    /// Revokes a user's tokens and closes the user's connections. `device_flag` selects one device type (0 app, 1 web,
+    /// 2 PC), and `None` selects all.
     pub async fn sign_out(&self, uid: &str, device_flag: Option<u8>) -> Result<(), ApiError> {
         let flag = device_flag.map_or(-1, i32::from);
         self.post_expect_ok("/user/device_quit", &json!({ "uid": uid, "device_flag": flag })).await
@@ -50,8 +46,8 @@ impl Api {
 
 /// Channels and their members.
 impl Api {
-    /// Creates a group with the given members. If the group exists, this adds the members and clears its
-    /// [`ChannelFlags`].
+    /// Creates a group with the given members. If the group already exists, this method adds the members and clears the
+    /// group's [`ChannelFlags`].
     ///
     /// # Errors
     ///
@@ -60,7 +56,7 @@ impl Api {
         self.post_expect_ok("/channel", &with_channel(channel, &json!({ "subscribers": members }))).await
     }
 
-    /// Replaces all flags of a channel. With a person channel, the flags apply to that user.
+    /// Replaces all flags of a channel. If `channel` is `Channel::person(uid)`, the flags apply to the user `uid`.
     ///
     /// # Errors
     ///
@@ -149,7 +145,8 @@ impl Api {
         self.send_with(from, draft, SendOptions::default()).await
     }
 
-    /// Sends a message like [`send`](Api::send), optionally with a permission check or to only some members of a group.
+    /// Sends a message like [`send`](Api::send). `options` can enable a permission check, or restrict the message to
+    /// some members of a group.
     ///
     /// # Errors
     ///
@@ -198,6 +195,8 @@ impl Api {
         range: HistoryRange,
         limit: u32,
     ) -> Result<Page, ApiError> {
+        // `pull_mode` 0 reads toward older messages and 1 toward newer ones. A `start` of 0 selects the newest
+        // messages, so seq 0 needs special handling.
         let (start, pull_mode) = match range {
             HistoryRange::Newest => (0, 0),
             HistoryRange::From(seq) => (seq.max(1), 1),

@@ -1,7 +1,7 @@
 //! An async client for the server's HTTP API, which backends use to manage accounts, channels, messages and
 //! conversations.
 //!
-//! This module has the HTTP transport and the error type. The typed methods are in `calls`.
+//! This module contains the HTTP transport and the error type. The methods for individual routes are in `calls.rs`.
 
 mod calls;
 mod types;
@@ -33,8 +33,8 @@ use crate::limits::{RESPONSE_BYTES_MAX, RESPONSE_IDLE_TIMEOUT};
 pub enum ApiError {
     /// The request could not be built, for example because the address or the token is invalid.
     Request(String),
-    /// The connection failed, broke or timed out. The server may or may not have executed the request. All methods of
-    /// [`Api`] are safe to retry.
+    /// The connection failed, broke or timed out. The server may or may not have executed the request. The typed
+    /// methods of [`Api`] are safe to retry, except that a message that is not stored may be delivered twice.
     Unreachable(String),
     /// The response does not have the expected format, or is too large.
     Malformed(&'static str),
@@ -72,12 +72,12 @@ impl std::error::Error for ApiError {}
 /// ```
 #[derive(Clone, Debug)]
 pub struct Api {
-    /// The HTTP client, or the error from the TLS setup, which every request then returns.
+    /// The HTTP client. If the TLS setup failed, this holds the error, and every request fails with it.
     http: Result<Client<HttpsConnector<HttpConnector>, Full<Bytes>>, String>,
     /// The base URL, with a scheme and without a trailing slash.
-    addr: String,
-    /// The manager token. Empty if none is sent.
-    token: String,
+    base_url: String,
+    /// The manager token, which authorizes requests to the HTTP API. Empty if none is sent.
+    manager_token: String,
 }
 
 impl Api {
@@ -89,19 +89,19 @@ impl Api {
     #[must_use]
     pub fn new(addr: &str) -> Api {
         let scheme = if addr.contains("://") { "" } else { "http://" };
-        let addr = format!("{scheme}{}", addr.trim_end_matches('/'));
+        let base_url = format!("{scheme}{}", addr.trim_end_matches('/'));
         let mut tcp = HttpConnector::new();
         tcp.set_nodelay(true);
         tcp.enforce_http(false);
-        let http =
-            tls_config(&addr).map(|tls| Client::builder(TokioExecutor::new()).build(HttpsConnector::from((tcp, tls))));
-        Api { http, addr, token: String::new() }
+        let http = tls_config(&base_url)
+            .map(|tls| Client::builder(TokioExecutor::new()).build(HttpsConnector::from((tcp, tls))));
+        Api { http, base_url, manager_token: String::new() }
     }
 
     /// Sets the manager token to send with each request, for servers that require one.
     #[must_use]
     pub fn with_manager_token(mut self, token: &str) -> Api {
-        token.clone_into(&mut self.token);
+        token.clone_into(&mut self.manager_token);
         self
     }
 
@@ -132,7 +132,8 @@ impl Api {
         parse_json(&self.post(path, body).await?)
     }
 
-    /// Sends a POST request to a route that returns only a `status` field, which is 200 or a reason code.
+    /// Sends a POST request to a route whose response has only a `status` field. The field is 200 on success, and a
+    /// reason code otherwise.
     async fn post_expect_ok(&self, path: &str, body: &Value) -> Result<(), ApiError> {
         let response: Value = self.post_json(path, body).await?;
         match response["status"].as_u64() {
@@ -143,14 +144,14 @@ impl Api {
     }
 
     async fn call(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, ApiError> {
-        let uri: Uri = format!("{}{path}", self.addr)
+        let uri: Uri = format!("{}{path}", self.base_url)
             .parse()
-            .map_err(|_| ApiError::Request(format!("invalid URL: {}{path}", self.addr)))?;
+            .map_err(|_| ApiError::Request(format!("invalid URL: {}{path}", self.base_url)))?;
         let mut request = Request::new(Full::new(body));
         (*request.method_mut(), *request.uri_mut()) = (method, uri);
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        if !self.token.is_empty() {
-            let token = HeaderValue::from_str(&self.token);
+        if !self.manager_token.is_empty() {
+            let token = HeaderValue::from_str(&self.manager_token);
             let token = token
                 .map_err(|_| ApiError::Request("the manager token is not a valid HTTP header value".to_owned()))?;
             request.headers_mut().insert("token", token);
@@ -190,6 +191,7 @@ async fn read_body(response: Response<Incoming>) -> Result<Bytes, ApiError> {
     let mut body = response.into_body();
     let mut buffer = Vec::new();
     while let Some(frame) = with_timeout(body.frame()).await? {
+        // A frame without data holds HTTP trailers, which are ignored.
         let Ok(data) = frame.map_err(|e| ApiError::Unreachable(describe_error(&e)))?.into_data() else { continue };
         if buffer.len() + data.len() > RESPONSE_BYTES_MAX {
             return Err(ApiError::Malformed("body is larger than 64 MiB"));

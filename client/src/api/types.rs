@@ -15,8 +15,8 @@ pub struct Token {
     pub token: String,
     /// The device type: 0 app, 1 web, 2 PC. A user has one token per device type.
     pub device_flag: u8,
-    /// Whether a login with this token closes the user's other connections of the same device type (the master device
-    /// level).
+    /// Whether the device gets the master level. If so, a login with this token closes the user's other connections of
+    /// the same device type.
     pub master: bool,
 }
 
@@ -27,9 +27,10 @@ pub struct ChannelFlags {
     pub ban: bool,
     /// Whether the channel is disbanded. It rejects new messages, but its history can still be read.
     pub disband: bool,
-    /// Whether only the backend may send.
+    /// For a group, whether only the backend may send to it. For a person channel, whether that user is banned from
+    /// sending.
     pub send_ban: bool,
-    /// Whether the user accepts messages only from users on the allow list. Applies to person channels.
+    /// Whether the user accepts messages only from users on the allow list. Applies only to person channels.
     pub allow_list_only: bool,
 }
 
@@ -99,8 +100,8 @@ pub(super) struct MessageJson {
 }
 
 impl MessageJson {
-    /// Converts to a `Message` in `channel`. The response's own channel ID is ignored, because in a person channel it
-    /// names the recipient, who may be the reader rather than the other user.
+    /// Converts to a `Message` in `channel`. The channel ID in the response is ignored. In a person channel, that ID
+    /// names the recipient, who may be the reader, but `Message::channel` must name the other user.
     pub fn into_message(self, channel: &Channel) -> Message {
         Message {
             channel: channel.clone(),
@@ -147,11 +148,13 @@ pub(super) struct SendResultJson {
     pub message_id: i64,
     #[serde(default)]
     pub message_seq: u64,
-    /// The reason code. Defaults to success, because other servers respond before they know the result and omit it.
+    /// The reason code. Defaults to success, because upstream WuKongIM may respond before it knows the result and then
+    /// omits this field.
     #[serde(default = "default_reason")]
     pub reason: u8,
 }
 
+/// Returns the value of `ReasonCode::SUCCESS`.
 fn default_reason() -> u8 {
     1
 }

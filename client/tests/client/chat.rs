@@ -38,7 +38,8 @@ async fn send_returns_receipt_or_rejection() {
     assert!(matches!(refused, SendError::Refused(ReasonCode::IN_BLACKLIST)) && !refused.is_transient(), "{refused}");
 }
 
-/// If the connection breaks between SEND and SENDACK, the client cannot know whether the message was stored.
+/// If the connection breaks between SEND and SENDACK, the client cannot know whether the message was stored. It resends
+/// the message with the same `client_msg_no`, so that the server can detect a duplicate.
 #[tokio::test]
 async fn unacked_message_is_resent_with_same_client_msg_no() {
     let listener = FakeServer::listen().await;
@@ -60,7 +61,8 @@ async fn unacked_message_is_resent_with_same_client_msg_no() {
     assert!(matches!(inbox.next().await, Some(Notification::Connected)));
 }
 
-/// If the application crashes while it processes a message, the server must be able to redeliver that message.
+/// If the application crashes while it processes a message, the server must be able to redeliver that message. The
+/// client therefore sends the RECVACK only when the application requests the next message.
 #[tokio::test]
 async fn message_is_acked_only_after_application_processes_it() {
     let listener = FakeServer::listen().await;
@@ -138,7 +140,7 @@ async fn full_inbox_reports_missed_messages() {
     }
     assert!(matches!(inbox.next().await, Some(Notification::Missed)));
 
-    // Dropped messages are also reported if the client ends afterward.
+    // The inbox also reports dropped messages if the session ends after the overflow.
     for id in 1..=INBOX_MAX as i64 + 5 {
         server.deliver(10_000 + id, "x").await;
     }
@@ -160,7 +162,8 @@ async fn dropping_client_closes_connection() {
     assert!(server.next().await.is_none());
 }
 
-/// After a system error the message may be stored, so a retry with a new draft could create a duplicate.
+/// After a system error, the message may or may not be stored. A retry with a new `Draft` would have a new
+/// `client_msg_no` and could create a duplicate, so the error contains the original draft.
 #[tokio::test]
 async fn unknown_send_outcome_returns_original_draft() {
     let listener = FakeServer::listen().await;
@@ -179,7 +182,8 @@ async fn unknown_send_outcome_returns_original_draft() {
     }
 }
 
-/// Two clients of the same user must not replace each other's connection.
+/// Two clients of the same user need different device IDs. Otherwise each login would replace the other client's
+/// connection.
 #[tokio::test]
 async fn device_id_is_unique_per_client_and_survives_reconnect() {
     let listener = FakeServer::listen().await;

@@ -1,7 +1,16 @@
 //! API requests that the HTTP layer passes to a shard, and their responses.
 //!
 //! The HTTP layer only parses and formats; the core makes all decisions. A request that is being executed is a *call*.
-//! Section numbers refer to docs/spec/http-api.md.
+//! References such as "http-api 8.1" name a section of a file in docs/spec.
+//!
+//! The requests use these concepts:
+//!
+//! - A channel has three *lists* of users (member list, deny list and allow list) and a [`ChannelRecord`] with its
+//!   flags.
+//! - A *command* is a message for the client application, not for the user. It has the `sync_once` flag.
+//! - An *event* updates a message that was already sent, for example to stream a bot's reply. The events of a message
+//!   are grouped into independent streams called *lanes*.
+//! - A message's *stream session* is a stored row with its sender and id, so that events can omit both.
 
 mod forward;
 pub mod hooks;
@@ -29,8 +38,9 @@ use wukong_store::lists::{ChannelFlags, ChannelRecord, ListKind};
 /// An API request.
 ///
 /// A channel id has one of two forms. The *client form* is the id as a user writes it, for example the other user's uid
-/// for a person channel. The *stored form* is the same for all users, for example `alice@bob`. An id is in client form
-/// if the request also has a `login_uid`, `uid` or `from_uid`, and in stored form otherwise.
+/// for a person channel. The *stored form* is the same for all users, for example `alice@bob`. Unless a field says
+/// otherwise, an id is in client form if the request also has a `login_uid`, `uid` or `from_uid`. All other ids are in
+/// stored form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ApiRequest {
     /// Stores the login token of a device type (`POST /user/token`, http-api 8.1).
@@ -44,7 +54,8 @@ pub enum ApiRequest {
         /// The device level: 0 slave, 1 master.
         device_level: u8,
     },
-    /// Removes the tokens of some device types and closes their connections (`POST /user/device_quit`, http-api 8.2).
+    /// Removes a user's tokens for the given device types and closes the connections of those devices
+    /// (`POST /user/device_quit`, http-api 8.2).
     QuitDevices {
         /// The user to log out.
         uid: Text,
@@ -55,9 +66,10 @@ pub enum ApiRequest {
     ///
     /// The request goes to the shard that owns the connection. The connection may already be closed.
     CloseConn {
-        /// The connection to close. Node 0 in its address means this process.
+        /// The connection to close. If the node id in `conn.shard` is 0, the connection belongs to this process.
         conn: ConnRef,
-        /// If `true`, sends DISCONNECT with reason 12 and closes after 2 s. If `false`, closes immediately.
+        /// If `true`, sends DISCONNECT with reason 12 (`CONNECT_KICK`) and closes after 2 s. If `false`, closes
+        /// immediately.
         kick: bool,
     },
     /// Lists the connections of some users (`POST /user/onlinestatus`, http-api 8.3). Returns [`ApiResponse::Online`].
@@ -88,14 +100,14 @@ pub enum ApiRequest {
         /// The payload of each message, 1 to `limits::PAYLOAD_MAX` bytes.
         payload: Bytes,
     },
-    /// Appends messages that another server stored (`POST /message/import`, http-api 21.6).
+    /// Appends messages that were exported from another server (`POST /message/import`, http-api 21.6).
     Import {
         /// The channel to append to.
         channel: ChannelKey,
         /// The next messages of the channel, in seq order. A message with id 0 gets a new id.
         messages: Vec<Record>,
     },
-    /// Creates or overwrites a channel's record (`POST /channel` and `/channel/info`, http-api 6.1 and 6.2). Members
+    /// Creates or overwrites a [`ChannelRecord`] (`POST /channel` and `/channel/info`, http-api 6.1 and 6.2). Members
     /// are changed separately, with [`Self::ChangeList`].
     SetChannel {
         /// The channel to create or update.
@@ -103,7 +115,8 @@ pub enum ApiRequest {
         /// The new values of all flags.
         flags: ChannelFlags,
     },
-    /// Marks a channel as disbanded (`POST /channel/delete`, http-api 6.3). Does not create a record if there is none.
+    /// Marks a channel as disbanded (`POST /channel/delete`, http-api 6.3). If the channel has no [`ChannelRecord`],
+    /// none is created.
     Disband {
         /// The channel to disband.
         channel: ChannelKey,
@@ -140,8 +153,8 @@ pub enum ApiRequest {
     /// Looks up individual messages (`POST /messages`, `POST /message` and `GET /message/byclientmsgno`, http-api 4.5
     /// to 4.7).
     ///
-    /// Returns [`ApiResponse::Messages`] with the matches in the order of the three lists. Missing messages are
-    /// omitted.
+    /// Returns [`ApiResponse::Messages`] with the matches in request order: first those of `seqs`, then `ids`, then
+    /// `client_msg_nos`. Missing messages are omitted.
     FindMessages {
         /// The channel, and the user for whom it is read.
         locator: ChannelLocator,
@@ -155,7 +168,7 @@ pub enum ApiRequest {
     /// Reads a channel's newest message and last seq (`GET /channel/last_message` and `/channel/max_message_seq`,
     /// http-api 4.10 and 4.9).
     ///
-    /// Returns [`ApiResponse::Messages`] with at most one message, and with the last seq in `end`.
+    /// Returns [`ApiResponse::Messages`] with at most one message. [`MessagePage::end`] holds the last seq.
     LastMessage {
         /// The channel, and the user for whom it is read.
         locator: ChannelLocator,
@@ -251,7 +264,8 @@ pub enum ApiRequest {
 
 /// A message that a backend sends through the API (http-api 4.1).
 ///
-/// Unless `check` is set, the message is sent as the system device: the channel's flags apply, but its lists do not.
+/// Unless `check` is set, the message is sent with the privileges of the system device. The channel's flags (such as a
+/// ban) still apply, but its member list, deny list and allow list do not.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SendRequest {
     /// The sender. Empty means the system uid.
@@ -260,14 +274,14 @@ pub struct SendRequest {
     pub channel_id: Text,
     /// The channel type. 0 if `channel_id` is empty.
     pub channel_type: u8,
-    /// Without `channel_id`, the exact recipients of a command. With `channel_id`, the message's audience: the message
-    /// is stored in the channel's log but hidden from other users.
+    /// If `channel_id` is empty, the exact recipients of a command. Otherwise the message's audience: the message is
+    /// stored in the channel's log but hidden from all other members.
     pub subscribers: Vec<Text>,
     /// The header flags, such as `no_persist` and `sync_once`.
     pub flags: Flags,
     /// The setting bits, as in a SEND frame.
     pub setting: Setting,
-    /// The sender's deduplication key. If empty, it is derived from the message id.
+    /// The sender's deduplication key. If empty, the server derives one from the message id.
     pub client_msg_no: Text,
     /// The lifetime of the message in seconds. 0 means that it never expires.
     pub expire: u32,
@@ -275,12 +289,13 @@ pub struct SendRequest {
     pub topic: Text,
     /// The message body, 1 to `limits::PAYLOAD_MAX` bytes.
     pub payload: Bytes,
-    /// If `true`, the response waits for the outcome. If `false`, it is sent immediately, with seq 0 and reason 1.
+    /// If `true`, the response waits for the outcome. If `false`, the server responds immediately, with seq 0 and
+    /// reason 1 (success).
     pub wait: bool,
-    /// If `true`, the message is checked like a SEND from `from_uid`: the user's permissions and the interceptors
-    /// apply.
+    /// If `true`, the message is checked like a SEND from `from_uid`. The user's permissions apply, and so do the
+    /// interceptors (hooks that can reject a message).
     pub check: bool,
-    /// Whether a plugin sent the message.
+    /// Whether a plugin sent the message. Such messages are not delivered to bots, which prevents reply loops.
     pub from_plugin: bool,
 }
 
@@ -291,8 +306,8 @@ pub struct EventRequest {
     pub channel_id: Text,
     /// The channel type.
     pub channel_type: u8,
-    /// The sender of the message. If empty, it is taken from the message's stream session, or else it is the system
-    /// uid.
+    /// The sender of the message. If empty, the sender is taken from the message's stream session. If there is no
+    /// session either, the sender is the system uid.
     pub from_uid: Text,
     /// The id of the message. If 0, it is taken from the message's stream session.
     pub message_id: i64,
@@ -316,7 +331,7 @@ pub struct EventRequest {
 /// A query for the event lanes of a message (http-api 5.3).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventSync {
-    /// The user from whose side `channel_id` is written. May be empty if `channel_id` is in stored form.
+    /// The user from whose point of view `channel_id` is written. May be empty if `channel_id` is in stored form.
     pub from_uid: Text,
     /// The channel id, in client form, or in stored form if `from_uid` is empty.
     pub channel_id: Text,
@@ -326,15 +341,16 @@ pub struct EventSync {
     pub client_msg_no: Text,
     /// The key of the lane to read. Empty means all lanes.
     pub event_key: Text,
-    /// Only lanes whose last event has a higher seq are returned.
+    /// The query returns only lanes whose last event has a seq above this value.
     pub after_seq: u64,
     /// The maximum number of lanes. 0 means 200, and values above 2000 mean 2000.
     pub limit: u32,
     /// Whether to include lanes whose last event is private or restricted.
     pub include_private: bool,
-    /// The id of the message with which the lanes will be shown, or 0 if a backend makes the request.
+    /// The id of the message with which the lanes will be shown, or 0 to return the lanes without a check.
     ///
-    /// If it is not 0, lanes are omitted when they belong to another message that has an audience.
+    /// Lanes are looked up by `client_msg_no`, which several messages can share. If this id is not 0 and the lanes
+    /// belong to a different message that has an audience, they are omitted.
     pub for_message_id: i64,
 }
 
@@ -400,7 +416,8 @@ pub struct ConversationSync {
     /// If positive, only messages above the user's read cursor are returned, except in channels with a nonzero seq in
     /// `last_seqs`.
     pub version: i64,
-    /// The last message that the client has of each channel, as (channel id in client form, channel type, seq).
+    /// The seq of the last message that the client has received in each channel, as (channel id in client form, channel
+    /// type, seq).
     pub last_seqs: Vec<(Text, u8, u64)>,
     /// The maximum number of recent messages per conversation. If less than 1, the result is empty.
     pub msg_count: i64,
@@ -445,10 +462,10 @@ pub enum ApiResponse {
     /// The channels that a user may search, in stored form. Each comes with the seq up to which its messages are hidden
     /// from the user.
     Readable(Vec<(ChannelKey, u64)>),
-    /// A channel's record, or `None` if the channel has no record.
+    /// The channel's flags and list sizes, or `None` if the channel has no [`ChannelRecord`].
     Channel(Option<Box<ChannelRecord>>),
-    /// Commands, each with its channel in stored form, and their events. The commands of each channel are in ascending
-    /// seq order.
+    /// The commands, each with its channel in stored form, and the events of those commands. The commands of each
+    /// channel are in ascending seq order.
     Commands(Vec<(ChannelKey, Record)>, Events),
     /// The outcome of [`ApiRequest::AppendEvent`].
     Event(EventResponse),
@@ -462,7 +479,7 @@ pub enum ApiResponse {
 
 /// The events of each message that has or may have events, by message id (http-api 5.4).
 ///
-/// Lane text that is still in memory takes precedence over the stored text.
+/// If a lane has newer text that exists only in memory, the entry contains that text instead of the stored text.
 pub type Events = BTreeMap<i64, Box<MessageEvents>>;
 
 /// Returns the total size of messages and their events, in bytes.
@@ -489,11 +506,12 @@ impl ApiResponse {
 /// The outcome of appending an event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventResponse {
-    /// The sender of the message, also if the request omitted it.
+    /// The sender of the message, even if the request omitted it.
     pub from_uid: Text,
     /// The key of the lane that received the event.
     pub event_key: Text,
-    /// The seq of the event. A delta reports the seq of the last stored event of its lane.
+    /// The seq of the event. Text deltas are not stored and have no seq of their own, so for a delta this is the seq of
+    /// the lane's last stored event.
     pub seq: u64,
     /// The status of the lane after the event.
     pub status: LaneStatus,
@@ -517,8 +535,8 @@ pub struct SendResult {
     pub seq: u64,
     /// The request's `client_msg_no`, or the one that the server generated.
     pub client_msg_no: Text,
-    /// The result code. `SystemError` means that the message may have been stored. Any other failure means that it was
-    /// not.
+    /// The result code. `SYSTEM_ERROR` means that the message may have been stored. Any other failure means that the
+    /// message was not stored.
     pub reason: ReasonCode,
 }
 
@@ -541,9 +559,9 @@ pub struct MessagePage {
     pub end: u64,
     /// Whether the read stopped at a limit, so that more messages may match.
     pub more: bool,
-    /// All messages up to this seq are deleted. May be 0 if the page lies above all deleted messages.
+    /// All messages up to this seq are deleted. May be 0 if the read did not reach any deleted message.
     pub deleted_to: u64,
-    /// The channel id in stored form, from which the message objects of the HTTP response are built (http-api 2.7).
+    /// The channel id in stored form. The HTTP layer needs it to format the messages (http-api 2.7).
     pub channel_id: Text,
     /// The channel type.
     pub channel_type: u8,
@@ -558,7 +576,7 @@ pub struct MessagePage {
 pub struct Conversation {
     /// The channel id in client form: the other user's uid for a person channel.
     pub channel_id: Text,
-    /// The channel id in stored form, from which the message objects of the HTTP response are built.
+    /// The channel id in stored form. The HTTP layer needs it to format the messages.
     pub stored_id: Text,
     /// The channel type.
     pub channel_type: u8,
@@ -613,13 +631,14 @@ impl ApiRequest {
         }
     }
 
-    /// Returns an upper bound on the bytes of messages that the request holds in memory, in its response and its reads.
+    /// Returns an upper bound on the memory, in bytes, that messages occupy while this request executes. The bound
+    /// covers the response and the storage reads in flight.
     #[must_use]
     pub fn bytes_max(&self) -> usize {
         let page_bytes_max = limits::SYNC_BYTES_MAX as usize + limits::PAYLOAD_MAX;
         let page_bytes = |count: usize| limits::PAYLOAD_MAX.saturating_mul(count).min(page_bytes_max);
         match self {
-            // The factor 2 leaves the same amount of memory for the messages' events.
+            // The factor 2 reserves as much memory for the messages' events as for the messages themselves.
             Self::MessageSync(query) if query.limit > 0 => {
                 2 * page_bytes(usize::try_from(query.limit).unwrap_or(usize::MAX))
             }
@@ -638,7 +657,8 @@ impl ApiRequest {
         }
     }
 
-    /// Returns the local shard that must receive the request, which is the shard that owns the request's key.
+    /// Returns the local shard that must receive the request. For most requests, this is the shard that the request's
+    /// slot maps to.
     ///
     /// In a cluster, that shard forwards the request to the slot's leader.
     #[must_use]
@@ -650,7 +670,8 @@ impl ApiRequest {
         }
     }
 
-    /// Returns the slot that the request's key hashes to, or slot 0 if the request has no key.
+    /// Returns the request's slot, or slot 0 if the request has none. For most requests, this is the slot that the uid
+    /// or channel id hashes to.
     fn slot(&self, slots: u16) -> SlotId {
         let key_slot = |key: &str| slot_of(key, slots);
         let channel_slot =
@@ -688,7 +709,7 @@ impl ApiRequest {
             Self::FindMessages { locator, .. } | Self::LastMessage { locator } => {
                 channel_slot(&locator.login_uid, &locator.channel_id, locator.channel_type)
             }
-            // The stream session is stored in the slot of the client-form channel id.
+            // The stream session is stored in the slot that the client form of the channel id hashes to.
             Self::AppendEvent(e) => key_slot(&e.channel_id),
             Self::EventSync(q) => channel_slot(&q.from_uid, &q.channel_id, q.channel_type),
             Self::MessageSync(q) => channel_slot(&q.login_uid, &q.channel_id, q.channel_type),

@@ -17,6 +17,9 @@ use wukong_raft::config::Replica;
 use wukong_store::cluster::ClusterState;
 
 /// The settings of a shard. All shards of a node have the same values, except for `shard`.
+///
+/// A setting that "does not affect results" may change performance or memory use, but not what the server stores or
+/// returns.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ShardConfig {
     /// The id of this node.
@@ -43,49 +46,53 @@ pub struct ShardConfig {
     /// The maximum total size of this shard's client output buffers, in bytes. Above it, the connection with the
     /// largest buffer is closed. Defaults to `limits::OUTPUT_BUFFER_TOTAL_MAX`.
     pub output_buffer_max: usize,
-    /// The limit on the payload bytes of unacknowledged RECVs, summed over all connections. Above it, each connection
-    /// is limited to an equal share. Defaults to `limits::UNACKED_TOTAL_BYTES_MAX`.
+    /// The limit on the payload bytes of unacknowledged RECVs, summed over all connections. When the sum exceeds it,
+    /// each connection is limited to an equal share of this value. Defaults to `limits::UNACKED_TOTAL_BYTES_MAX`.
     pub unacked_max: usize,
-    /// The maximum number of clean rows that each slot caches. It does not affect results (decisions A4).
+    /// The maximum number of clean rows in each slot's row cache (the overlay). It does not affect results (decisions
+    /// A4).
     pub overlay_rows_max: usize,
     /// The maximum number of channels in memory. Defaults to `limits::CHANNELS_MAX`.
     pub channels_max: usize,
     /// The size of the cache of recent message keys for deduplication, in bytes. It does not affect results.
     pub dedup_bytes_max: usize,
-    /// All nodes of the cluster with their store ids, including this node. Empty means a standalone node.
+    /// All nodes of the cluster, including this node, each with the id of its data directory. Empty means a standalone
+    /// node.
     pub replicas: Vec<Replica>,
-    /// The cluster id. Frames from another cluster are dropped.
+    /// The cluster id. Frames from nodes of another cluster are dropped.
     pub cluster: u128,
-    /// The cluster state that this node expects in the cluster slot. `None` means that there is no cluster slot.
+    /// The cluster state that this node expects to find in the cluster slot (see [`Self::cluster_slot`]). `None` means
+    /// that there is no cluster slot.
     pub state: Option<ClusterState>,
     /// The maximum number of [`Work`](crate::shard_msg::Work) messages in flight to one shard. It must be at least
     /// `limits::CONNS_PER_UID`, and does not affect results.
     pub shard_msg_credit: usize,
-    /// The maximum bytes of shard messages in one frame. It does not affect results. Defaults to
-    /// `limits::SHARD_LINK_FRAGMENT_BYTES`.
+    /// The maximum number of bytes of shard messages in one frame to another node. A larger batch is sent in fragments.
+    /// It does not affect results. Defaults to `limits::SHARD_LINK_FRAGMENT_BYTES`.
     pub fragment_bytes_max: usize,
-    /// Simulator setting: encodes and decodes one in this many local shard messages, to test the codec. 0 disables it.
-    /// It does not affect results.
+    /// Simulator setting: if this is `n`, every `n`th local shard message is encoded and decoded, to test the codec. 0
+    /// disables the test. It does not affect results.
     pub shard_msg_encode_every: u32,
     /// Simulator setting: emits an observation whenever a remote shard message is sent or received.
     pub trace_shard_msgs: bool,
     /// The number of applied entries that a slot retains in its log.
     pub slot_log_suffix: u64,
-    /// The maximum number of entries that a slot retains for lagging members. A member that lags further needs a
+    /// The maximum number of log entries that a slot retains for lagging replicas. A replica that lags further needs a
     /// snapshot.
     pub slot_log_max: u64,
-    /// The bytes of log data queued for a peer at which replication to that peer pauses. It does not affect results.
+    /// Replication to a peer pauses when this many bytes of log data are queued for that peer. It does not affect
+    /// results.
     pub link_pause_bytes: usize,
-    /// The interval between anti-entropy scans, which compare quiesced channels with the other members of a slot.
-    /// Defaults to `limits::ANTI_ENTROPY_INTERVAL`.
+    /// The interval between anti-entropy scans, which compare the logs of quiesced (idle) channels across the replicas
+    /// of a slot. Defaults to `limits::ANTI_ENTROPY_INTERVAL`.
     pub anti_entropy_interval: Duration,
-    /// The delay before an anti-entropy scan after a leader change or a peer's reconnection. Defaults to
-    /// `limits::ANTI_ENTROPY_INITIAL_DELAY`.
+    /// The minimum delay before an anti-entropy scan after a process start, a leader change or a peer's reconnection.
+    /// Defaults to `limits::ANTI_ENTROPY_INITIAL_DELAY`.
     pub anti_entropy_delay: Duration,
     /// Timeouts that tests may shorten.
     pub timeouts: ShardTimeouts,
     /// The minimum time for which the rows of a deleted message are retained, so that a resend is recognized as a
-    /// duplicate. `None` disables pruning.
+    /// duplicate. `None` means that the rows are never pruned.
     pub prune_delay: Option<Duration>,
     /// The size of a connection's output buffer, in bytes, at which the connection counts as lagging. Defaults to
     /// `limits::OUTBOUND_LAGGING_BYTES`.
@@ -93,8 +100,8 @@ pub struct ShardConfig {
     /// The size of a connection's output buffer, in bytes, above which the connection is closed. Defaults to
     /// `limits::OUTBOUND_BYTES_MAX`.
     pub outbound_max: usize,
-    /// The maximum number of messages that a lagging connection may miss while its client does not read. Defaults to
-    /// `limits::MISSED_MESSAGES_MAX`.
+    /// The maximum number of messages that a connection may miss once it has been lagging for
+    /// `limits::LAGGING_TIMEOUT`. Above it, the connection is closed. Defaults to `limits::MISSED_MESSAGES_MAX`.
     pub missed_max: usize,
     /// The maximum number of conversations in one response. Defaults to `limits::CONVERSATIONS_MAX`.
     pub conversations_max: u32,
@@ -161,12 +168,14 @@ impl ShardConfig {
     #[must_use]
     pub fn hosts(&self, slot: SlotId) -> bool {
         let on_all_nodes = self.is_standalone() || self.cluster_slot() == Some(slot);
-        shard_of(slot, self.shards) == self.shard && (on_all_nodes || self.ring(slot).any(|r| r.node == self.node))
+        shard_of(slot, self.shards) == self.shard
+            && (on_all_nodes || self.voters_by_preference(slot).any(|r| r.node == self.node))
     }
 
     /// Returns the cluster slot, which replicates the cluster state, or `None` if there is no such slot.
     ///
-    /// Its id follows the ids of the slots that keys hash to. It has no route, users or channels.
+    /// The ordinary slots have the ids `0..slots`, and the cluster slot has the id `slots`. It has no route, users or
+    /// channels.
     #[must_use]
     pub fn cluster_slot(&self) -> Option<SlotId> {
         self.state.as_ref().map(|_| SlotId(self.slots))
@@ -175,7 +184,9 @@ impl ShardConfig {
     /// Returns the non-voting replicas of a slot. Only the cluster slot has any.
     #[must_use]
     pub fn learners(&self, slot: SlotId) -> Vec<Replica> {
-        let is_learner = |r: &Replica| self.cluster_slot() == Some(slot) && !self.ring(slot).any(|voter| voter == *r);
+        let is_learner = |r: &Replica| {
+            self.cluster_slot() == Some(slot) && !self.voters_by_preference(slot).any(|voter| voter == *r)
+        };
         self.replicas.iter().copied().filter(is_learner).collect()
     }
 
@@ -186,13 +197,14 @@ impl ShardConfig {
         self.replicas.len() <= 1
     }
 
-    /// Returns the voters of a slot and of its channels, sorted by node id. `store` is the store id of this node.
+    /// Returns the voters of a slot and of its channels, sorted by node id. `store` is the id of this node's data
+    /// directory.
     #[must_use]
     pub fn voters(&self, slot: SlotId, store: StoreId) -> Vec<Replica> {
         if self.replicas.is_empty() {
             return alloc::vec![Replica { node: self.node, store }];
         }
-        let mut voters: Vec<Replica> = self.ring(slot).collect();
+        let mut voters: Vec<Replica> = self.voters_by_preference(slot).collect();
         voters.sort_unstable_by_key(|r| r.node);
         voters
     }
@@ -200,17 +212,18 @@ impl ShardConfig {
     /// Returns the replica that leads the slot in a healthy cluster, or `None` if `replicas` is empty.
     #[must_use]
     pub fn preferred_leader(&self, slot: SlotId) -> Option<Replica> {
-        self.ring(slot).next()
+        self.voters_by_preference(slot).next()
     }
 
     /// Returns the voters of a slot, starting with the preferred leader.
     ///
     /// With the nodes sorted by id, slot `s` is placed on nodes `s`, `s + 1` and `s + 2`, modulo the number of nodes.
     /// The voters of the cluster slot are the first 1, 3 or 5 nodes.
-    fn ring(&self, slot: SlotId) -> impl Iterator<Item = Replica> {
+    fn voters_by_preference(&self, slot: SlotId) -> impl Iterator<Item = Replica> {
         let mut nodes = self.replicas.clone();
         nodes.sort_unstable_by_key(|r| r.node);
         if self.cluster_slot() == Some(slot) {
+            // The largest odd number that does not exceed the number of nodes.
             let voter_count = nodes.len().saturating_sub(1) | 1;
             return nodes.into_iter().take(voter_count.min(limits::CLUSTER_VOTERS_MAX));
         }
@@ -219,18 +232,21 @@ impl ShardConfig {
     }
 }
 
-/// The timeouts of a shard that tests may shorten. Other limits rely on the defaults as upper bounds.
+/// The timeouts of a shard that tests may shorten. They must not exceed their defaults, because other limits depend on
+/// those values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardTimeouts {
     /// The time from a rejected login until the server closes the connection.
     pub refused_close: Duration,
     /// The time from a kick until the server closes the connection.
     pub kick_close: Duration,
-    /// The time from a new master token until the server closes the connections of that device type.
+    /// The time from replacing the token of a master device until the server closes the user's connections of that
+    /// device type.
     pub token_kick_close: Duration,
-    /// The time after which a SEND without an outcome fails with SystemError. It must be equal on all nodes.
+    /// The time after which a SEND without an outcome fails with `SYSTEM_ERROR`. It must be equal on all nodes.
     pub send: Duration,
-    /// The time for which a slot's preferred leader must be eligible before leadership is transferred to it.
+    /// The time for which a slot's preferred leader must be connected and caught up before leadership is transferred
+    /// back to it.
     pub rebalance: Duration,
 }
 
@@ -252,15 +268,15 @@ impl Default for ShardTimeouts {
 pub struct BootInfo {
     /// The unique id of the data directory.
     pub store: StoreId,
-    /// The incarnation of this process. The runtime increments and syncs it before it creates the shard
-    /// (cluster-and-raft P8).
+    /// The incarnation of this process, which counts the process starts on the data directory. The runtime increments
+    /// the number and syncs it to disk before it creates the shard (cluster-and-raft P8).
     pub incarnation: Incarnation,
 }
 
-/// The kind of timer behind the deadline that `poll_timeout` returns.
+/// The kind of timer that set the deadline that `StateMachine::poll_timeout` returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum TimerKind {
-    /// The run queue is not empty, so the deadline is now.
+    /// The shard has work that is ready to run, so the deadline is the current time.
     Run,
     /// A timer of connections, forwarded SENDs or presence.
     Conn,
@@ -272,7 +288,7 @@ pub enum TimerKind {
     Slot,
     /// A timer of the links to other nodes: frames are waiting for credit, or credit must be returned.
     Link,
-    /// A timer of API calls, leader requests or hook calls.
+    /// A timer of API calls, requests to slot leaders or hook calls.
     Call,
     /// A timer of the graceful shutdown.
     Shutdown,
@@ -330,7 +346,7 @@ pub struct UserLimits {
     pub messages: u32,
     /// The maximum payload bytes per second.
     pub bytes: u64,
-    /// The maximum number of channels per second in which the user sends the first message.
+    /// The maximum number of new chats per second. A new chat is a channel whose first message is from this user.
     pub new_chats: u32,
     /// The burst size in seconds: after an idle period, this many seconds' worth of each rate may be used at once.
     pub burst: u32,

@@ -53,7 +53,8 @@ pub enum Input {
         /// The data, which may end in the middle of a frame.
         bytes: Bytes,
     },
-    /// The runtime passed buffered output to the kernel. This returns write credit to the connection.
+    /// The runtime passed buffered output to the kernel. The shard subtracts these bytes from the size of the
+    /// connection's output buffer, which it tracks for backpressure.
     ConnDrained {
         /// The connection whose output was written.
         conn: ConnId,
@@ -99,7 +100,7 @@ pub enum Input {
     PeerFrame {
         /// The node at the other end of the link.
         node: NodeId,
-        /// The incarnation of the process that the link was opened to.
+        /// The incarnation of that node's process when the link was opened.
         incarnation: Incarnation,
         /// The encoded frame.
         frame: Bytes,
@@ -125,13 +126,14 @@ pub enum Input {
     },
     /// Replaces the hook configuration.
     Hooks(Box<HookConfig>),
-    /// Replaces the limits. If the user rates change, the rate limiters are reset, so throttling from a rate that was
-    /// far too low ends immediately.
+    /// Replaces the limits. If the per-user rates change, the rate limiters are reset. This immediately unblocks users
+    /// who were throttled by a rate that was set far too low.
     Limits(ShardLimits),
     /// A message from another shard of this node.
     ///
-    /// It is not recorded, because replaying the sender produces it again. It must remain the last variant: serde
-    /// numbers the variants after a skipped one differently when it serializes and when it deserializes.
+    /// This input is not recorded, because replaying the sending shard produces it again. It must remain the last
+    /// variant. If another variant followed a skipped one, serde would give it different numbers when serializing and
+    /// deserializing.
     #[serde(skip)]
     ShardMsg {
         /// The sending shard.
@@ -142,8 +144,8 @@ pub enum Input {
 }
 
 impl Input {
-    /// Returns whether this input must wait while `wants_input()` is `false`. Completions, credits, shard messages and
-    /// deadlines never wait.
+    /// Returns whether the runtime must delay this input while `StateMachine::wants_input` returns `false`. All other
+    /// inputs, such as completions, shard messages and deadlines, are never delayed.
     #[must_use]
     pub const fn is_new_work(&self) -> bool {
         matches!(self, Self::ConnReceived { .. } | Self::Call { .. } | Self::ConnOpened { .. })

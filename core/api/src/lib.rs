@@ -1,8 +1,8 @@
 //! The interface of a shard: its [`Input`] and [`Output`], its configuration, API requests, and messages to other
 //! shards.
 //!
-//! The state machines behind this interface are in `wukong-core`. A crate that only exchanges values with a shard
-//! depends on this crate instead, so that a change to a state machine does not recompile it. The lower layers
+//! The implementation of the shard is in `wukong-core`. A crate that only exchanges values with a shard should depend
+//! on this crate instead, so that it is not recompiled when the implementation changes. The lower layers
 //! (`wukong-base`, `wukong-store`, `wukong-raft`) are re-exported.
 #![no_std]
 #![forbid(unsafe_code)]

@@ -58,7 +58,8 @@ pub enum Observation {
         /// The error of the failed write.
         fault: StoreFault,
     },
-    /// A replica detected a broken Raft invariant. An operator must check the disks of the slot's members.
+    /// A replica detected a broken Raft invariant. An operator must check the disks of the nodes that replicate the
+    /// slot.
     RaftAlarm {
         /// The affected slot.
         slot: SlotId,
@@ -100,27 +101,28 @@ pub enum Observation {
         /// The storage error.
         fault: StoreFault,
     },
-    /// The calls of a feed started to fail, or succeed again.
+    /// The hook calls of a feed started to fail, or recovered. A feed delivers one kind of event to one hook receiver.
     FeedHealthChanged {
         /// The affected feed.
         feed: Feed,
         /// The error, or empty if the feed has recovered.
         error: Text,
     },
-    /// The calls to an interceptor started to fail, or succeed again.
+    /// The calls to an interceptor started to fail, or recovered. An interceptor is a hook receiver that can reject
+    /// messages or logins.
     InterceptorHealthChanged {
         /// The affected interceptor.
         receiver: Receiver,
         /// The error, or empty if the interceptor has recovered.
         error: Text,
     },
-    /// Hook items were moved to a dead letter.
+    /// The shard stopped retrying some hook events and stored them as a dead letter.
     DeadLetter {
-        /// The feed that could not deliver the items.
+        /// The feed that could not deliver the events.
         feed: Feed,
         /// The reason why delivery was abandoned.
         cause: DeadLetterCause,
-        /// The number of items in the dead letter.
+        /// The number of events in the dead letter.
         items: u64,
     },
     /// A slot's replica on this shard stopped because of an unrecoverable error, such as a corrupt row.
@@ -132,7 +134,7 @@ pub enum Observation {
     },
 }
 
-/// Identifies a shard message between two nodes, as the sender or the receiver saw it.
+/// Identifies a shard message between two nodes, as the sending or the receiving shard observed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardMsgTrace {
     /// The sending shard.

@@ -81,7 +81,7 @@ pub enum Output {
     PeerFrame {
         /// The receiving node. The frame's header names the shard.
         to: NodeId,
-        /// The stream of the link that carries the frame.
+        /// The traffic class, which selects the stream of the link that carries the frame.
         class: LinkClass,
         /// The encoded frame.
         frame: Bytes,
@@ -126,7 +126,7 @@ pub enum Destination {
 }
 
 impl Output {
-    /// Returns the destination within which this output must keep its order.
+    /// Returns the destination of this output. The runtime must execute the outputs for one destination in order.
     #[must_use]
     pub const fn destination(&self) -> Destination {
         match self {

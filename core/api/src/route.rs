@@ -1,15 +1,15 @@
 //! A shard's routing table: the known leader of each slot.
 //!
-//! A shard that starts or stops serving a slot notifies all shards of all linked nodes. It also announces its slots to
-//! each newly linked node. The table may be stale; a shard that receives a request for a slot that it does not serve
-//! says so in its response.
+//! When a shard starts or stops leading a slot, it notifies all shards of all connected nodes. It also announces its
+//! slots to each node that connects later. The table may still be stale. A shard that receives a request for a slot
+//! that it does not lead says so in its response.
 
 use crate::config::ShardConfig;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{Epoch, ShardAddr, SlotId, shard_of};
 
-/// The newest known epoch of a slot, and the shard that serves the slot.
+/// The newest known epoch of a slot, and the shard that leads the slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Route {
     /// The epoch in which `leader` leads the slot.
@@ -24,7 +24,7 @@ pub struct Routes {
     by_slot: Vec<Route>,
     /// The number of changes to each slot's route (wrapping).
     versions: Vec<u32>,
-    /// Whether a route has changed since the state machines were last notified.
+    /// Whether a route has changed since the last call to `clear_changed`.
     changed: bool,
 }
 
@@ -89,7 +89,8 @@ impl Routes {
         self.changed
     }
 
-    /// Records that the state machines have been notified of all route changes.
+    /// Resets [`Self::has_changed`]. The shard calls this when it handles the route changes, for example by rerouting
+    /// pending requests.
     pub const fn clear_changed(&mut self) {
         self.changed = false;
     }

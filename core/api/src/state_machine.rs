@@ -12,7 +12,7 @@ use crate::time::{Instant, Now};
 use crate::timeline::TimelineSnapshot;
 use alloc::vec::Vec;
 
-/// The sans-IO interface of a shard, as the reactor uses it.
+/// The sans-IO interface of a shard, as the runtime's event loop (the reactor) uses it.
 pub trait StateMachine: Send + 'static {
     /// Processes one input at the time `now`. The caller then drains [`Self::poll_output`].
     fn handle(&mut self, now: Now, input: Input);
@@ -22,10 +22,10 @@ pub trait StateMachine: Send + 'static {
     fn poll_timeout(&self) -> Option<Instant>;
     /// Returns whether the shard accepts new work (see [`Input::is_new_work`]).
     fn wants_input(&self) -> bool;
-    /// Returns the maximum number of bytes of this connection to pass in one input.
+    /// Returns the maximum number of bytes to read from this connection and pass in one input.
     ///
-    /// 0 means that the data must stay in the socket for now. Any other value below `usize::MAX` means that the
-    /// connection is not authenticated.
+    /// 0 means that the data must stay in the socket for now, and `usize::MAX` means no limit. Any other value means
+    /// that the connection is not authenticated.
     fn read_capacity(&self, conn: ConnId) -> usize;
     /// Returns whether to read from this connection. If `false`, the data must stay in the socket for now.
     fn wants_bytes(&self, conn: ConnId) -> bool {
@@ -35,11 +35,13 @@ pub trait StateMachine: Send + 'static {
     fn oldest_unauthenticated(&self) -> Option<ConnId> {
         None
     }
-    /// Returns whether the shard is ready, has stopped, or does not match its cluster.
+    /// Returns whether the shard is ready, whether it has stopped, and whether its configuration conflicts with the
+    /// cluster's.
     fn state(&self) -> LifecycleState;
     /// Returns the current values of the shard's metrics.
     fn metrics(&self) -> MetricsSnapshot;
-    /// Returns the timeline steps from the given position on, or `None` if the shard keeps no timeline.
+    /// Returns part of the shard's timeline (its log of recent steps, for diagnostics), or `None` if the timeline is
+    /// disabled. `_from` is the byte position to start at: 0 or the [`TimelineSnapshot::end`] of an earlier snapshot.
     fn timeline(&self, _from: u64) -> Option<TimelineSnapshot> {
         None
     }
@@ -51,7 +53,8 @@ pub trait StateMachine: Send + 'static {
     fn slot_reports(&self) -> Vec<SlotReport> {
         Vec::new()
     }
-    /// Returns the status of the cluster slot, or `None` if this shard does not host it.
+    /// Returns the status of the cluster slot (the Raft group that stores the cluster state), or `None` if this shard
+    /// does not host it.
     fn cluster(&self) -> Option<ClusterReport> {
         None
     }
@@ -80,14 +83,14 @@ pub struct MetricsSnapshot {
     pub counters: Vec<(&'static str, u64)>,
     /// Gauges, as (stable name, value).
     pub gauges: Vec<(&'static str, u64)>,
-    /// The counters of the Raft links to other nodes, as (stable name, value). Empty before the first frame.
+    /// The counters of the Raft links to other nodes, as (stable name, value). Empty until the first frame is sent.
     pub links: Vec<(&'static str, u64)>,
     /// The shard's histograms.
     pub histograms: Histograms,
 }
 
-/// Executes the storage effects of a shard. A completion that is not returned immediately arrives through the shard's
-/// inbox.
+/// Executes the storage effects of a shard. Unless a method returns the completion directly, the shard receives it
+/// later as an [`Input::Completed`].
 pub trait Store: Send + 'static {
     /// Starts writing a batch. The completion carries the id `op`.
     fn persist(&mut self, op: OpId, batch: WriteBatch, class: PersistClass);

@@ -59,18 +59,18 @@ pub struct SlotReport {
     pub leader: NodeId,
     /// The leader's epoch.
     pub epoch: Epoch,
-    /// The index of the last committed entry in the slot's own log.
+    /// The index of the last committed entry in the slot's Raft log. The slot's channels have separate logs.
     pub committed: u64,
     /// The voting members of the slot.
     pub voters: Vec<NodeId>,
-    /// The voters that could not take over the leadership, because they are unresponsive or lag far behind the slot's
-    /// log.
+    /// The voters that cannot currently take over the leadership, because they are unresponsive or their logs are far
+    /// behind the leader's.
     pub behind: Vec<NodeId>,
     /// The target of a leadership transfer in progress, if any.
     pub moving_to: Option<NodeId>,
 }
 
-/// The status of the cluster slot, as one node sees it.
+/// The status of the cluster slot (the Raft group that stores the cluster state), as one node sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterReport {
     /// The leader of the cluster slot, or `None` if it is unknown.

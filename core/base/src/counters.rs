@@ -1,7 +1,8 @@
 //! Per-shard event counters.
 //!
 //! The runtime exports each field of [`Counters`] as the Prometheus counter `wukongim_<field>_total`, so the field
-//! names are public and must stay stable.
+//! names are public and must stay stable. docs/reference/glossary.md defines terms such as push, credit, lease and
+//! quiesce.
 
 /// Declares a struct of `u64` counters, with an `iter` method that yields the name and value of each counter.
 #[macro_export]
@@ -39,13 +40,13 @@ counters! {
     connects_retried,
     /// Presence resyncs started, in which a shard reports its connections to a slot leader.
     presence_resyncs,
-    /// Presence registries rebuilt by a new slot leader.
+    /// Presence registries (the lists of a slot's connections) rebuilt by a new slot leader.
     registries_rebuilt,
-    /// Presence resyncs that timed out before every linked shard had reported its connections.
+    /// Presence resyncs that timed out before every reachable shard had reported its connections.
     presence_resyncs_timed_out,
     /// Connections registered again during a presence resync.
     connections_reregistered,
-    /// Connections closed because an earlier presence registry was rebuilt without them.
+    /// Connections closed because a presence registry was once rebuilt without them, so they may have missed messages.
     connections_missed_by_registry,
     /// Connections closed because their node could not reach a quorum or the leader of the user's slot.
     connections_partitioned,
@@ -53,7 +54,7 @@ counters! {
     connections_too_many,
     /// Connections closed because their IP address exceeded the connection rate limit.
     connections_over_address_rate,
-    /// Unauthenticated connections closed because their IP address had too many of them.
+    /// Unauthenticated connections closed because their IP address had too many unauthenticated connections.
     connections_over_address_unauthenticated,
     /// Failed logins whose response was delayed because their IP address had too many failures.
     logins_delayed,
@@ -61,7 +62,7 @@ counters! {
     logins_too_large,
     /// SEND frames received from clients.
     sends,
-    /// Requests to the user's slot leader to refresh a connection's cached send ban.
+    /// Requests to the user's slot leader to check again whether a connected user is banned from sending.
     send_ban_lookups,
     /// Messages from clients and API calls routed to their channel, excluding retries.
     sends_routed,
@@ -75,7 +76,8 @@ counters! {
     sends_after_gap,
     /// Routed messages whose outcome remained unknown.
     sends_outcome_unknown,
-    /// Messages rejected because the target slot had too many buffered messages or no credit.
+    /// Messages rejected because the target slot had too many buffered messages, or its leader's shard had no credit
+    /// left.
     forwards_refused,
     /// SENDACK frames that reported success.
     sendacks_success,
@@ -97,15 +99,15 @@ counters! {
     events_dropped,
     /// RECVACK frames received from clients.
     recvacks,
-    /// Pushes sent to another node (cluster only).
+    /// Pushes (batches of messages for the recipients' slots) sent to another node (cluster only).
     pushes_remote,
     /// Pushes that could not be sent to every recipient slot immediately (cluster only).
     pushes_deferred,
     /// Pushes scheduled to be sent to a slot again (cluster only).
     pushes_retried,
-    /// Reads of the channel log to reload a pending push (cluster only).
+    /// Reads of the channel log to reload the messages of a pending push (cluster only).
     pushes_from_log,
-    /// Pushes of transient messages that were abandoned, so some recipients may have missed them (cluster only).
+    /// Abandoned pushes of messages that are not stored; some recipients may have missed these messages (cluster only).
     pushes_abandoned,
     /// Pushes that this shard did not accept because slot leadership had moved (cluster only).
     pushes_refused,
@@ -125,21 +127,21 @@ counters! {
     late_completions,
     /// Shard messages sent to other shards of the same node.
     shard_msgs_out,
-    /// Times that a producer had to wait for credit before sending work to a shard.
+    /// Times that a sender of work messages had to wait for credit from the target shard.
     shard_msgs_credit_waits,
     /// Requests to slot leaders, excluding retries (cluster only).
     leader_requests,
-    /// Attempts of leader requests that went to another node.
+    /// Attempts of leader requests that were sent to another node.
     leader_requests_forwarded,
-    /// Attempts of API calls that went to a slot leader on another node.
+    /// Attempts of API calls that were sent to a slot leader on another node.
     calls_forwarded,
-    /// Attempts of leader requests after the first attempt.
+    /// Retries of leader requests.
     leader_requests_retried,
     /// Attempts of leader requests rejected because the slot has a different leader.
     leader_requests_moved,
     /// Attempts of leader requests rejected by a shard that knew no leader for the slot.
     leader_requests_without_leader,
-    /// Leader requests that failed as busy and had no effect.
+    /// Leader requests that failed with a busy error and had no effect.
     leader_requests_busy,
     /// Leader requests that were abandoned with an unknown outcome.
     leader_requests_outcome_unknown,
@@ -151,7 +153,8 @@ counters! {
     disk_refusals,
     /// Batches of replicated entries dropped because of low disk space or a full write queue; the leader resends them.
     entries_deferred,
-    /// Client frames ignored, plus outgoing frames that could not be encoded in the client's protocol version.
+    /// Frames from clients that were ignored, plus outgoing frames that could not be encoded in the client's protocol
+    /// version.
     frames_ignored,
     /// Protocol violations by clients.
     violations,
@@ -163,9 +166,9 @@ counters! {
     channels_evicted,
     /// Reads of a quiesced channel served from storage without waking its Raft group (cluster only).
     reads_quiesced,
-    /// Requests to other voters for channel head rows, sent to confirm quiesced reads.
+    /// Requests that ask other voters where the logs of quiesced channels end, sent to confirm reads of these channels.
     head_requests,
-    /// Quiesced reads that no quorum confirmed and that fell back to a Raft read.
+    /// Reads of a quiesced channel that no quorum confirmed, and that therefore fell back to a Raft read.
     reads_unconfirmed,
     /// Local channel logs made obsolete because their channel generation was deleted.
     generations_ended,
@@ -181,17 +184,20 @@ counters! {
     slots_transferred,
     /// Slot leadership transfers that failed or were abandoned.
     slot_transfers_failed,
-    /// Times that a slot transfer proceeded although API calls, SENDs or leader requests were still in flight.
+    /// Times that a slot's leadership transfer proceeded although API calls, SENDs or leader requests were still in
+    /// flight.
     slot_drains_timed_out,
-    /// Outbox entries completed, which means that all membership rows of a list change were written.
+    /// Outbox entries completed. Each means that a change of a channel's member list was written to the membership rows
+    /// of all affected users.
     outbox_completed,
-    /// Times that a shard requested or renewed a cache lease.
+    /// Times that a shard requested or renewed a lease, which allows it to use cached data of a node's slots.
     lease_renewals,
-    /// Times that a state machine had to wait for a cache lease.
+    /// Times that an operation had to wait for a lease.
     lease_waits,
     /// Lease requests ignored because the shard could not confirm that it still leads its slots.
     leases_withheld,
-    /// Changes that waited for leases to expire because a node did not acknowledge the cache invalidation.
+    /// Changes of cached data that waited for leases to expire, because a node did not acknowledge the cache
+    /// invalidation.
     lease_expiry_waits,
     /// Slot snapshots that a leader started to send.
     snapshots_started,
@@ -199,11 +205,11 @@ counters! {
     snapshots_restored,
     /// Anti-entropy scans started; each compares the quiesced channels of one slot across its replicas.
     anti_entropy_scans,
-    /// Replicas whose digests differed from the leader's in an anti-entropy scan.
+    /// Replicas whose checksums differed from the leader's in an anti-entropy scan.
     anti_entropy_mismatches,
     /// Channels woken for repair by anti-entropy.
     anti_entropy_channels_woken,
-    /// RECV frames sent without retry tracking because the connection had too many unacknowledged messages.
+    /// RECV frames that were sent but will not be retried, because the connection had too many unacknowledged messages.
     untracked_recvs,
     /// Times that a connection started lagging because its output buffer was over the threshold.
     connections_lagged,
@@ -217,7 +223,8 @@ counters! {
     lagging_unreadable,
     /// Connections on another node closed because the push queue for that node was full.
     lagging_owner_queue_full,
-    /// Connections closed because the total of all output buffers was over the limit and theirs was the largest.
+    /// Connections closed because they had the largest output buffer when the total of all output buffers was over the
+    /// limit.
     connections_over_output_buffer,
     /// Times that reading from a connection was paused because its user exceeded a rate limit.
     connections_paused,
@@ -225,6 +232,6 @@ counters! {
     recvs_missed,
     /// Withheld messages delivered to connections during catch-up.
     recvs_caught_up,
-    /// Transient messages dropped because the connection was lagging.
+    /// Transient (not stored) messages dropped because the connection was lagging.
     recvs_dropped,
 }

@@ -8,7 +8,7 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 use wukong_proto::{ReasonCode, Text};
 
-/// A failed storage operation. After a failed write, the shard acknowledges nothing more.
+/// A failed storage operation. After a failed write, the shard acknowledges no further writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum StoreFault {
     /// An IO error occurred, or the outcome of a sync is unknown.
@@ -67,10 +67,11 @@ pub enum Refusal {
     Busy,
     /// A storage operation failed.
     Store(StoreFault),
-    /// The lane (event key) has already ended: it is closed, failed or canceled.
+    /// The lane has already ended: it is closed, failed or canceled. A lane is one stream of updates to a message,
+    /// identified by an event key.
     StreamClosed,
-    /// The text accumulated from the lane's deltas was lost in a restart or dropped after being idle. The caller must
-    /// send a snapshot.
+    /// The text accumulated from the lane's delta events was lost in a restart, or was dropped because the lane was
+    /// idle. The caller must send a snapshot event with the full text.
     StreamLost,
     /// The message or the shard has reached its limit for stream data.
     StreamFull,
@@ -91,7 +92,8 @@ impl Refusal {
 pub enum LoginError {
     /// The token does not match the token registered for the device.
     WrongToken,
-    /// The client sent a token, but none is registered for its device flag. Holds that device flag.
+    /// The client sent a token, but none is registered for its device flag (the device type: app, web or PC). Holds
+    /// that device flag.
     NoTokenRegistered(u8),
     /// The token is registered for a different device flag of the same user.
     WrongDeviceFlag {
@@ -182,9 +184,9 @@ pub enum CloseReason {
     SlowReader,
     /// The total size of all output buffers exceeded the limit, and this connection had the largest buffer.
     OutputBufferFull,
-    /// The connection missed messages that could not be delivered later.
+    /// The connection missed messages, for example because its client read too slowly, and cannot catch up on them.
     Lagging,
-    /// The connection was partitioned from its user's authority and may have missed messages.
+    /// The connection's node lost contact with the leader of the user's slot, so the client may have missed messages.
     Partitioned,
     /// A connection limit was reached.
     TooMany,

@@ -50,8 +50,8 @@ impl Histogram {
 
 /// Returns the microseconds that have elapsed since a SEND with this `deadline` was decoded.
 ///
-/// The start time is derived from the deadline because the deadline already travels with the SEND. Also, the start time
-/// itself could be earlier than the zero point of another node's monotonic clock.
+/// The start time is `deadline - send_timeout`. The SEND does not carry the start time itself, because that time could
+/// be earlier than the zero point of another node's monotonic clock.
 pub fn since_send(now: Instant, deadline: Instant, send_timeout: Duration) -> u32 {
     let elapsed = (now + send_timeout).since(deadline);
     u32::try_from(elapsed.as_micros()).unwrap_or(u32::MAX)
@@ -96,7 +96,7 @@ impl FrameBytes {
 pub struct Histograms {
     /// Latency from a client's SEND to its SENDACK, whether it reports success or an error.
     pub sendack: Histogram,
-    /// Latency from a SEND or API call to each RECV, excluding retries.
+    /// Latency from a SEND or API call to each RECV that delivers the message. Retried RECVs are not counted.
     pub recv: Histogram,
     /// The number of rejected messages from clients and backends, by reason code.
     pub sends_refused: BTreeMap<u8, u64>,
@@ -112,7 +112,7 @@ impl Histograms {
         }
     }
 
-    /// Adds the values of another shard to this one.
+    /// Adds the histograms and counts of another shard to `self`.
     pub fn add(&mut self, other: &Self) {
         self.sendack.add(&other.sendack);
         self.recv.add(&other.recv);

@@ -1,6 +1,7 @@
 //! Types that every other crate of the server shares: ids, time, errors, limits, counters and the seeded RNG.
 //!
-//! This crate is the lowest layer of the sans-IO core. It has no state machines and depends only on `wukong-proto`.
+//! This crate is the lowest layer of the sans-IO core. It contains no server logic, and `wukong-proto` is the only
+//! workspace crate that it depends on.
 #![no_std]
 #![forbid(unsafe_code)]
 #![deny(clippy::alloc_instead_of_core, clippy::std_instead_of_alloc, clippy::std_instead_of_core)]

@@ -3,6 +3,12 @@
 //! Each constant states what it bounds and, where relevant, what happens when the bound is reached (decisions A6). Some
 //! constants are only defaults for `ShardConfig` or [`PageSizes`](crate::page_sizes::PageSizes). Compile-time
 //! assertions at the end of the file check the relations between the constants.
+//!
+//! Many comments refer to the path of a message. A client's SEND arrives at the *owner*, the shard that holds the
+//! socket. The owner forwards it to the *channel authority*, which stores the message. That shard sends a *push* (a
+//! batch of messages) to the *user authority* of each recipient, which passes it to the owners of the recipient's
+//! connections. A *transient* message takes the same path but is not stored. A shard needs *credit* to send such work
+//! to another shard. docs/reference/glossary.md defines the other general terms.
 
 use core::time::Duration;
 
@@ -13,7 +19,8 @@ const MIB: usize = 1024 * KIB;
 
 /// Time within which a new connection must send a complete CONNECT. Otherwise it is closed.
 pub const FIRST_FRAME_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time within which a received CONNECT must be decided. Otherwise the connection is closed without a CONNACK.
+/// Time within which a received CONNECT must be accepted or rejected. Otherwise the connection is closed without a
+/// CONNACK.
 pub const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time that a client has to disconnect by itself after its login was rejected.
 pub const REFUSED_CLOSE_DELAY: Duration = Duration::from_secs(5);
@@ -25,13 +32,13 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(180);
 pub const KICK_CLOSE_DELAY: Duration = Duration::from_secs(2);
 /// Delay before the connection of a banned user is closed. It is zero, so no further input of that user is accepted.
 pub const BAN_CLOSE_DELAY: Duration = Duration::ZERO;
-/// Delay before a connection is closed because the token of its master device was replaced (semantics 3.3.1).
+/// Delay before a connection is closed after a token update for a master device has kicked it (semantics 3.3.1).
 pub const TOKEN_KICK_CLOSE_DELAY: Duration = Duration::from_secs(10);
 /// Time that a graceful shutdown has to finish in-flight commits.
 pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 /// Time that connections closed at the end of [`SHUTDOWN_GRACE`] have to read their remaining output.
 pub const SHUTDOWN_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Maximum number of channels that the shutdown flush writes in one batch.
+/// Maximum number of channels per write batch of the shutdown flush, which stores the channels' head rows.
 pub const SHUTDOWN_FLUSH_BATCH: u32 = 4_096;
 /// Delay before the shutdown flush revisits channels that were still distributing messages.
 pub const SHUTDOWN_FLUSH_INTERVAL: Duration = Duration::from_millis(20);
@@ -40,9 +47,10 @@ pub const SHUTDOWN_FLUSH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Maximum number of undecoded inbound bytes per connection. Above it, the connection is closed.
 pub const INBOUND_BYTES_MAX: usize = MIB + 64 * KIB;
-/// Maximum size in bytes of a frame or JSON document before the CONNACK is sent. A larger one closes the connection.
+/// Maximum size in bytes of an inbound frame or JSON document before the CONNACK is sent. A larger one closes the
+/// connection.
 ///
-/// This is also the read size until the CONNACK.
+/// Before the CONNACK, this is also the maximum size of one read from the socket.
 pub const UNAUTHENTICATED_BYTES_MAX: usize = 4 * KIB;
 /// Maximum number of bytes buffered while a CONNECT is being processed. Above it, the connection is closed.
 ///
@@ -50,10 +58,10 @@ pub const UNAUTHENTICATED_BYTES_MAX: usize = 4 * KIB;
 pub const AUTH_BUFFER_BYTES_MAX: usize = 2 * UNAUTHENTICATED_BYTES_MAX;
 /// Maximum size in bytes of one connection's output buffer. Above it, the connection is closed.
 pub const OUTBOUND_BYTES_MAX: usize = 4 * MIB;
-/// Output buffer size in bytes at which a connection starts lagging.
+/// Output buffer size in bytes at which a connection counts as *lagging*.
 ///
-/// Stored messages for a lagging connection are recorded as missed instead of being written. They are read again and
-/// delivered when the buffer has drained to half of this size.
+/// Stored messages for a lagging connection are recorded as *missed* instead of being written to the buffer. When the
+/// buffer has drained to half of this size, *catch-up* reads them from the log and delivers them.
 pub const OUTBOUND_LAGGING_BYTES: usize = 2 * MIB;
 /// Maximum total size in bytes of all output buffers of a node. Above it, the connection with the largest buffer is
 /// closed.
@@ -63,14 +71,16 @@ pub const LAGGING_CONNS_MAX: usize = 1_000;
 /// Maximum number of missed messages of a connection that has been lagging for [`LAGGING_TIMEOUT`]. Above it, the
 /// connection is closed and the client has to sync.
 pub const MISSED_MESSAGES_MAX: usize = 1_024;
-/// Multiplier of [`MISSED_MESSAGES_MAX`] for a client that is still reading. Each missed message takes 24 bytes.
+/// Multiplier of [`MISSED_MESSAGES_MAX`] for a connection that has been lagging for less than [`LAGGING_TIMEOUT`]. Each
+/// missed message takes 24 bytes.
 ///
-/// The product is larger than the redelivery burst after a crash, for a client that kept up before the crash.
+/// After a server crash, messages are redelivered in a burst. The multiplied limit exceeds that burst for a client that
+/// kept up before the crash.
 pub const MISSED_READING_FACTOR: usize = 16;
-/// Time after which a lagging client no longer counts as reading. At 100 KB/s, it takes about this long to drain half
-/// of [`OUTBOUND_LAGGING_BYTES`].
+/// Time after which the server assumes that a lagging client has stopped reading. At 100 KB/s, it takes about this long
+/// to drain half of [`OUTBOUND_LAGGING_BYTES`].
 pub const LAGGING_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of missed messages in one catch-up read. A read is also limited to a quarter of
+/// Maximum number of missed messages in one catch-up read. The size of a read is also limited to a quarter of
 /// [`OUTBOUND_LAGGING_BYTES`].
 pub const CATCH_UP_PAGE: usize = 64;
 /// Number of consecutive failed catch-up reads after which the connection is closed.
@@ -78,11 +88,13 @@ pub const CATCH_UP_PAGE: usize = 64;
 /// A read fails if the channel is not being served or the store cannot read it. It is retried every
 /// [`READ_RETRY_INTERVAL`].
 pub const CATCH_UP_ATTEMPTS_MAX: u8 = 20;
-/// Maximum number of bytes preallocated for the next write batch.
+/// Maximum number of bytes preallocated for the next storage write batch.
 pub const BATCH_RESERVE_MAX: usize = 256 * KIB;
-/// Size in bytes of the buffers from which outbound frames are split off.
+/// Minimum size in bytes of a shared encoding buffer. Small frames and log records are split off such a buffer, which
+/// saves one allocation each.
 pub const FRAME_CHUNK_BYTES: usize = 8 * KIB;
-/// Maximum size in bytes of a plaintext payload, on every entry path. A larger one gets SENDACK `NotAllowSend`.
+/// Maximum size in bytes of a plaintext payload, whether it comes from a client or from the API. A larger one gets
+/// SENDACK `NotAllowSend`.
 ///
 /// With this limit, an encrypted RECV fits in the 1 MiB that clients accept.
 pub const PAYLOAD_MAX: usize = 700 * KIB;
@@ -96,7 +108,8 @@ pub const CLIENT_MSG_NO_MAX: usize = 255;
 pub const TOKEN_MAX: usize = 2_560;
 /// Maximum length in bytes of a device id. A longer one gets CONNACK `AuthFail`.
 pub const DEVICE_ID_MAX: usize = 1_024;
-/// Size in bytes of one block of the timeline's ring buffer. The timeline overwrites a whole block at a time.
+/// Size in bytes of one block of the timeline, the ring buffer of recent message and connection events. The timeline
+/// overwrites a whole block at a time.
 pub const TIMELINE_BLOCK_BYTES: usize = 64 * 1024;
 /// Length in bytes to which strings in the timeline are truncated. Among valid identifiers, only a device id can be
 /// longer.
@@ -111,73 +124,77 @@ pub const TIMELINE_OFFLINE_UIDS_MAX: usize = 100;
 /// Default rate limit in messages per second for one user, across all of the user's connections. Above it, the
 /// connections are read more slowly.
 ///
-/// The value is twice the rate needed by a backend account that writes to all users.
+/// The value is twice the rate needed by a backend account that sends messages to all users.
 pub const USER_MESSAGES_PER_SECOND: u32 = 2_000;
 /// Default rate limit in payload bytes per second for one user. Above it, the user's connections are read more slowly.
 pub const USER_BYTES_PER_SECOND: u64 = 8 * MIB as u64;
 /// Default rate limit in new chats per second for one user. Above it, the user's connections are read more slowly.
 ///
-/// A new chat is a channel whose first message is from this user. That message costs several times as much as any
-/// other.
+/// A new chat is a channel whose first message is from this user. Processing a first message is several times as
+/// expensive as processing any later one.
 pub const USER_NEW_CHATS_PER_SECOND: u32 = 100;
-/// Number of online recipients for which a group message is charged as one extra message. This reflects the cost of the
-/// fan-out.
+/// For rate limiting, a group message counts as one extra message per this many online recipients. This reflects the
+/// cost of the fan-out.
 pub const RECIPIENTS_PER_RATE_UNIT: u32 = 16;
 /// Maximum number of PINGs per second on one connection. Above it, the connection is read more slowly. Clients normally
 /// send one per minute.
 pub const PINGS_PER_SECOND: u32 = 100;
-/// Default burst allowance of each per-user rate limit, in seconds' worth of its rate.
+/// Default burst allowance of each per-user rate limit. The allowance is the rate multiplied by this many seconds.
 pub const USER_BURST_SECONDS: u32 = 5;
-/// Maximum number of offline users whose rate limiter is retained because it has not refilled yet. Above it, the
-/// limiters that are closest to full are dropped.
+/// Maximum number of offline users whose rate limiter (a token bucket) is retained because it has not refilled yet.
+/// Above it, the buckets that are closest to full are dropped.
 pub const RATE_LIMIT_OFFLINE_USERS_MAX: usize = 65_536;
-/// Maximum length of one read pause of a rate-limited connection. After each pause, one message is let through.
+/// Maximum length of one read pause of a rate-limited connection. After each pause, one SEND is let through.
 ///
-/// This keeps the frames that wait behind that message, including PINGs, within the timeouts of clients.
+/// PINGs and other frames wait behind the SENDs. The limit ensures that they are handled before the client times out.
 pub const RATE_LIMIT_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Number of usage reports per second from a connection that sends exactly at the rate limit.
 ///
-/// A connection reports to its user's authority whenever it has used 1/N of the per-second quota, where N is this
-/// value.
+/// A connection reports its usage to the user authority whenever it has used 1/N of the per-second quota, where N is
+/// this value.
 pub const RATE_REPORTS_PER_SECOND: u64 = 100;
 
 // Routing of SENDs and distribution of messages
 
 /// Maximum number of bytes of buffered SENDs per shard. Above it, a SEND gets SENDACK `RateLimit`.
 ///
-/// The limit applies separately to SENDs that wait for the sender's handler chain and to SENDs that are retained for a
-/// retry.
+/// The limit applies separately to two buffers: SENDs that wait for the owner's checks of the sender, and forwarded
+/// SENDs that are retained for a retry.
 pub const SENDS_BUFFERED_BYTES_MAX: usize = 128 * MIB;
-/// Maximum number of bytes buffered per slot for SENDs that have no credit at the remote leader. Above it, such a SEND
-/// gets SENDACK `RateLimit`.
+/// Maximum number of bytes of SENDs buffered per slot while no credit is available for the slot's remote leader. Above
+/// it, a SEND to that slot gets SENDACK `RateLimit`.
 pub const FORWARD_BURST_BYTES: usize = PENDING_ACK_BYTES_MAX;
-/// Minimum delay before a SEND that a leader returned is sent to the same leader again.
+/// Minimum delay before the owner resends a SEND to a leader that returned it unprocessed or with an unknown outcome.
 pub const FORWARD_BACKOFF: Duration = Duration::from_millis(50);
 /// Time to wait for a former leader that is still linked to report the outcome of in-flight SENDs. After it, their
 /// outcome is unknown.
 pub const FORWARD_GRACE: Duration = Duration::from_millis(200);
-/// Time for which a channel authority remembers a gap, that is, a SEND that it did not accept. After it, the owner no
-/// longer retries that SEND.
-pub const SEND_GAP_TTL: Duration = Duration::from_secs(SEND_TIMEOUT.as_secs() + 1);
-/// Maximum number of gaps that a shard records per [`SEND_GAP_TTL`]. Above it, only the first SEND of each attempt is
-/// accepted.
-pub const SEND_GAPS_MAX: usize = 262_144;
-/// Number of recent messages whose origin connection a shard remembers in a cluster.
+/// Time for which a channel authority remembers a *gap*, that is, a SEND that it did not accept. To preserve their
+/// order, it also rejects the SENDs that follow the gap.
 ///
-/// If a new leader redelivers an older message, the connection that sent it may receive it.
+/// The value exceeds [`SEND_TIMEOUT`], so the owner has stopped retrying the SEND when the gap is forgotten.
+pub const SEND_GAP_TTL: Duration = Duration::from_secs(SEND_TIMEOUT.as_secs() + 1);
+/// Maximum number of gaps that a shard records per [`SEND_GAP_TTL`]. Above it, the shard cannot tell which SENDs follow
+/// a gap, so it accepts only the first SEND of each forwarding attempt.
+pub const SEND_GAPS_MAX: usize = 262_144;
+/// Number of recent messages for which a shard in a cluster remembers the *origin*, the connection that sent the
+/// message.
+///
+/// A message is not delivered to its origin. But if a new leader redelivers a message whose origin was forgotten, that
+/// connection may receive its own message.
 pub const ORIGINS_MAX: usize = 65_536;
 /// Maximum number of SENDs waiting in one channel. Above it, a SEND gets SENDACK `RateLimit`.
 pub const CHANNEL_QUEUE_MAX: usize = 1_000;
 /// Maximum number of pushes in flight to the push queues of one shard. At the limit, channels pause their distribution.
 pub const PUSHES_MAX: usize = 4_096;
-/// Number of push queues per shard.
+/// Number of push queues per shard. Recipients are assigned to the queues by a hash of their uid.
 pub const PUSH_QUEUES: usize = 64;
 /// Maximum number of events processed from one queue before the next queue runs.
 pub const DRAIN_EVENTS_MAX: usize = 100;
 /// Maximum number of events that one call to `Shard::handle` processes before it returns to the runtime.
 pub const TURN_EVENTS_MAX: usize = 256;
-/// Number of runnable state machines plus loopback messages at which a shard stops accepting new work until it has
-/// caught up.
+/// Backlog at which a shard stops accepting input until it has caught up. The backlog is the length of the shard's run
+/// queue plus the number of messages that the shard has sent to itself.
 pub const RUN_QUEUE_THRESHOLD: usize = 65_536;
 /// Maximum number of messages per channel that wait to be pushed. At the limit, the channel rejects SENDs with
 /// `RateLimit`.
@@ -186,8 +203,8 @@ pub const OUTGOING_ENTRIES_MAX: usize = 4_096;
 pub const PUSH_ENTRIES_MAX: usize = 64;
 /// Maximum number of pending pushes per channel in a cluster. At the limit, new pushes wait.
 ///
-/// A push is pending until every recipient slot has accepted it. Consecutive pushes in the same state are merged and
-/// count as one.
+/// A push is pending until the slots of all its recipients have accepted it. Consecutive pushes in the same state are
+/// merged and count as one.
 pub const PENDING_PUSHES_MAX: usize = 16_384;
 /// Maximum number of message bytes that the pending pushes of a channel hold in memory. At the limit, new pushes wait.
 pub const PENDING_PUSH_BYTES_MAX: usize = 8 * MIB;
@@ -198,40 +215,40 @@ pub const PENDING_OFFLINE_UIDS_MAX: usize = 1 << 20;
 pub const PENDING_PUSH_EVICT_BYTES: usize = MIB;
 /// Time after which the stored messages of a pending push are evicted from memory.
 ///
-/// While new pushes are waiting, transient messages are also abandoned after this time.
+/// If the channel has reached a limit on its pending pushes, transient messages are also dropped after this time.
 pub const PENDING_PUSH_MEMORY_TTL: Duration = Duration::from_millis(700);
-/// Maximum number of origin connections remembered for a merged range of pending pushes. Later messages of the range
-/// may be delivered to the connection that sent them.
+/// Maximum number of origin connections remembered for pending pushes that were merged into one. A message beyond the
+/// limit may be delivered to the connection that sent it.
 pub const PENDING_ORIGINS_MAX: usize = 16_384;
-/// Interval at which a channel is checked while a slot has missed one of its pushes.
+/// Interval at which a channel's pending pushes are checked while some slot has not accepted one of them.
 pub const PENDING_PUSH_TICK: Duration = Duration::from_millis(100);
 /// Time for which a transient message waits for a slot that accepts no pushes. After it, the push is abandoned.
 pub const TRANSIENT_PUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time to wait for push acks from the former leader of a slot.
 pub const PUSH_ACK_GRACE: Duration = Duration::from_millis(200);
-/// Interval at which a user authority confirms its pushes with the connection owners and the slot's voters. Pushes
-/// younger than this are repeated after a failover.
+/// Interval at which a user authority checks that the owners have received its pushes and that it still leads the slot.
+/// It acknowledges a push only after this check, so the most recent pushes are repeated after a failover.
 pub const PUSH_ACCEPT_INTERVAL: Duration = Duration::from_millis(25);
-/// Maximum number of unacknowledged pushes that are checked after every response. With more, they are checked once per
-/// [`PUSH_ACCEPT_INTERVAL`].
+/// Maximum number of unacknowledged pushes that a user authority rechecks after every response from an owner. If there
+/// are more, it checks them only once per [`PUSH_ACCEPT_INTERVAL`].
 pub const PUSH_ACCEPT_EAGER_MAX: usize = 2_048;
-/// Maximum size in bytes of a push that is sent to a remote owner recipient by recipient. A larger push is sent message
-/// by message, so that each message crosses the link only once.
+/// Maximum size in bytes of a push that is sent to a remote owner grouped by recipient. A larger push is grouped by
+/// message, so that each message crosses the link only once.
 pub const PUSH_BY_RECIPIENT_BYTES_MAX: usize = 64 * KIB;
-/// Maximum number of bytes of pushes per shard that wait for a presence resync without holding credit. Further pushes
-/// keep their credit, which applies backpressure.
+/// Maximum number of bytes of pushes per shard that return their credit while they wait for a presence resync (see
+/// [`PRESENCE_RESYNC_PAGE`]). Further pushes keep their credit, which applies backpressure.
 pub const RESYNC_PUSH_BYTES_MAX: usize = 32 * MIB;
-/// Maximum number of bytes of pushes queued for one remote shard. Further pushes use [`OWNER_RESERVE_BYTES`]; if that
-/// fails, their target connections are closed.
+/// Maximum number of bytes of pushes queued for one remote owner. Further pushes use [`OWNER_RESERVE_BYTES`]. If a push
+/// does not fit there either, its target connections are closed.
 pub const OWNER_QUEUE_BYTES: usize = 64 * MIB;
 /// Extra capacity in bytes above [`OWNER_QUEUE_BYTES`], so that a flood in one channel does not disconnect the
 /// recipients of other channels.
 pub const OWNER_RESERVE_BYTES: usize = 32 * MIB;
 /// Maximum number of bytes of [`OWNER_RESERVE_BYTES`] that one channel may use.
 pub const OWNER_RESERVE_CHANNEL_BYTES: usize = 256 * KIB;
-/// Maximum number of bytes per shard of unsent commands that have no channel, including their recipient lists. Above
-/// it, such a command is rejected with `RateLimit`.
-pub const UNPUSHED_BYTES_MAX: usize = 32 * MIB;
+/// Maximum number of bytes per shard of unsent commands that are addressed to a list of users instead of a channel,
+/// including these lists. Above it, such a command is rejected with `RateLimit`.
+pub const UNSENT_PUSH_BYTES_MAX: usize = 32 * MIB;
 
 // Permission caches and leases
 
@@ -241,25 +258,27 @@ pub const SENDER_CACHE_MAX: usize = 4_096;
 /// Maximum number of channel members that are cached, and that are read in one page. A larger member list is read page
 /// by page for every push.
 pub const MEMBERS_PAGE: u32 = 512;
-/// Number of hash buckets that track changes to users' lists. A collision costs only one extra request.
+/// Number of hash buckets whose version numbers track changes to users' allow and deny lists. A change invalidates the
+/// cached permission checks of all users in the bucket, so a collision costs only one extra request.
 pub const CONTACT_CACHE_VERSION_BUCKETS: usize = 1_024;
-/// Time for which cached data of a node's slots stays valid, measured from when the lease request was sent (semantics
-/// 4.6.9).
+/// Time for which a shard may use data that it cached from a node's slots (semantics 4.6.9). The lease starts when the
+/// shard sends the lease request.
 pub const LEASE_DURATION: Duration = Duration::from_secs(1);
 /// Interval at which a lease is renewed while it is in use.
 pub const LEASE_RENEW_INTERVAL: Duration = Duration::from_millis(250);
-/// Time after which the granting leader treats a lease as expired. It exceeds [`LEASE_DURATION`] to allow for a slower
-/// clock at the holder.
+/// Time after which the granting leader treats a lease as expired. It exceeds [`LEASE_DURATION`] because the clock of
+/// the lease holder may be slower.
 pub const LEASE_EXPIRY: Duration = Duration::from_millis(1_050);
-/// Maximum age of the last heartbeat that a quorum acknowledged. With an older one, a leader grants no leases.
+/// Maximum age of the last heartbeat that a quorum acknowledged. If that heartbeat is older, the leader grants no
+/// leases.
 pub const LEASE_QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time after a slot election by which all leases granted by former leaders have expired.
 pub const LEASE_EXPIRY_AFTER_ELECTION: Duration = Duration::from_millis(3_500);
-/// Maximum number of channels that one user's messages may be opening concurrently on a shard. The user's other
-/// channels wait.
+/// Maximum number of channels that a shard loads concurrently for the messages of one user. The user's other channels
+/// wait.
 pub const CHANNEL_OPENS_PER_USER: usize = 32;
 /// Maximum number of deduplication lookups in flight per channel. At the limit, the channel's queue waits.
-pub const PARKED_LOADS_MAX: usize = 16;
+pub const DEDUP_LOOKUPS_MAX: usize = 16;
 
 // Appends, replication and leadership
 
@@ -271,11 +290,12 @@ pub const APPEND_BYTES_MAX: usize = MIB;
 pub const ENTRY_OVERHEAD: usize = 256;
 /// Maximum number of bytes waiting for the disk, across all shards of a node.
 ///
-/// A shard that exceeds its equal share rejects writes; SENDs get `RateLimit`. Work that was already accepted can still
-/// double the amount. The storage layer terminates the process at four times this limit.
+/// Each shard gets an equal share. A shard that exceeds its share rejects writes; SENDs get `RateLimit`. Work that was
+/// already accepted can still raise the total to twice this limit. The storage layer terminates the process at four
+/// times this limit.
 pub const WRITE_QUEUE_BYTES_MAX: usize = 256 * MIB;
-/// Number of bytes that all shards together may write after disk space has run low, before they stop accepting channel
-/// entries from other nodes.
+/// Number of bytes that all shards together may write after disk space has run low. After that, they stop accepting
+/// channel log entries from other nodes.
 pub const LOW_SPACE_ENTRIES_BYTES: u64 = 32 * MIB as u64;
 /// Fixed size in bytes that each write batch counts toward [`WRITE_QUEUE_BYTES_MAX`] in addition to its rows.
 pub const WRITE_OVERHEAD: usize = KIB;
@@ -286,7 +306,7 @@ pub const SLOT_TAIL_BYTES: usize = MIB;
 /// Number of bytes of committed entries that a channel leader caches for its followers. Older entries are read from
 /// disk.
 pub const CHANNEL_TAIL_BYTES: usize = 64 * KIB;
-/// Maximum number of epoch markers in the log of one Raft group. Each marker takes an election. A group with more
+/// Maximum number of epoch markers in the log of one Raft group. Each new leader adds one marker. A group with more
 /// markers stops.
 pub const EPOCH_MARKERS_MAX: u32 = 65_536;
 /// Maximum total size in bytes of the epoch marker rows of one Raft group.
@@ -302,34 +322,37 @@ pub const DIRTY_PAGE: u32 = 256;
 pub const DIRTY_ACTIVATION_BATCH: usize = 40;
 /// Delay before each batch of [`DIRTY_ACTIVATION_BATCH`] channels. This gives 2,000 channels per second.
 pub const DIRTY_ACTIVATION_INTERVAL: Duration = Duration::from_millis(20);
-/// Maximum number of entry bytes sent to a follower that has accepted nothing for a long time. At least one entry is
-/// sent.
+/// Maximum number of entry bytes per message to a follower that has accepted nothing for a long time. At least one
+/// entry is sent.
 pub const PROBE_BYTES: usize = 4 * KIB;
 /// Maximum number of concurrent channel log reads per shard for lagging followers. Each read returns up to 1 MiB.
 pub const LOG_READS_MAX: u32 = 16;
-/// Number of channels led by a shard that are notified in one batch when a peer comes back up.
+/// Number of channels that are notified in one batch when a peer comes back up. Only channels that the shard leads are
+/// notified.
 pub const PEER_UP_PAGE: u32 = 256;
 /// Delay between two batches of [`PEER_UP_PAGE`] channels. This gives 12,800 channels per second.
 pub const PEER_UP_PAGE_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of voters of a slot and of its channels, if the cluster has that many nodes.
 pub const REPLICAS: usize = 3;
-/// Maximum number of voters of the cluster slot. The other nodes are learners.
+/// Maximum number of voters of the cluster slot, the Raft group that stores cluster-wide state. The other nodes are
+/// learners.
 pub const CLUSTER_VOTERS_MAX: usize = 5;
-/// Delay between the campaigns of successive followers after their link to the leader broke.
+/// Delay between the start of one follower's campaign and the next follower's, after their links to the leader broke.
 pub const ELECTION_STAGGER: Duration = Duration::from_millis(50);
-/// Delay from startup until the preferred node of a slot campaigns. It is short enough that this node campaigns before
-/// the nodes that started at the same time.
+/// Delay from startup until the preferred leader of a slot starts an election. It is short enough that this node
+/// campaigns before other nodes that started at the same time.
 pub const PREFERRED_ELECTION_DELAY: Duration = Duration::from_millis(750);
-/// Time without contact after which a follower is not eligible as the target of a slot transfer.
+/// Time without contact after which a follower is not eligible as the target of a slot transfer (a transfer of the
+/// slot's leadership).
 pub const SUCCESSOR_CONTACT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Maximum time for each drain phase of a slot transfer. The phases wait for API calls, for SENDs and for other leader
-/// requests.
+/// Maximum time for each drain phase of a slot transfer. The three phases wait for the completion of API calls, of
+/// SENDs and of other requests to the leader.
 pub const TRANSFER_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time that the target of a slot transfer has to start serving after the slot was drained.
 pub const TRANSFER_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval at which the progress of a slot transfer is checked.
 pub const TRANSFER_TICK: Duration = Duration::from_millis(10);
-/// Part of [`SHUTDOWN_GRACE`] that is used to transfer slots while clients stay connected.
+/// Part of [`SHUTDOWN_GRACE`] that is used to transfer slots to other nodes while clients stay connected.
 pub const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for which the preferred node of a slot must be linked and caught up before the slot is transferred back to it.
 pub const BALANCE_DELAY: Duration = Duration::from_secs(5);
@@ -348,11 +371,12 @@ pub const BALANCE_LAG_MAX: u64 = 1_024;
 /// (cluster-and-raft 4.19).
 pub const ANTI_ENTROPY_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Minimum delay before an anti-entropy scan after a process start, a new link or a leader change. The actual delay is
-/// up to twice as long. By then, channels that were active have quiesced again.
+/// up to twice as long. It gives active channels time to quiesce again.
 pub const ANTI_ENTROPY_INITIAL_DELAY: Duration = Duration::from_secs(30);
 /// Maximum number of nodes with which a cluster can be bootstrapped.
 pub const BOOTSTRAP_NODES_MAX: usize = 7;
-/// Time without contact after which the bootstrap node drops a joining node, so that another node can replace it.
+/// Time without contact after which the node that bootstraps a cluster gives up on a joining node, so that another node
+/// can join instead.
 pub const BOOTSTRAP_NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of digests (hash buckets) per slot in an anti-entropy scan.
 pub const ANTI_ENTROPY_BUCKETS: usize = 1_024;
@@ -366,14 +390,15 @@ pub const ANTI_ENTROPY_RESPONSE_ROWS: usize = 256;
 pub const ANTI_ENTROPY_REQUESTS_MAX: usize = 64;
 /// Time to wait for an anti-entropy response. A replica that does not respond is skipped until the next scan.
 pub const ANTI_ENTROPY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Delay added to an anti-entropy scan for each channel that it wakes. This gives 500 channels per second.
+/// Delay added to an anti-entropy scan for each channel that it wakes for repair. This gives 500 channels per second.
 pub const ANTI_ENTROPY_WAKE_INTERVAL: Duration = Duration::from_millis(2);
 
 // Deletion and channel activation
 
 /// Maximum number of rows of a deleted log that are purged in one step. Other reads and writes run between the steps.
 pub const PURGE_ROWS: u32 = 256;
-/// Maximum number of messages that one deletion step examines, and of rows that it reads in one page.
+/// Maximum number of messages that one deletion step examines. The same limit applies to the rows that the step reads
+/// in one page.
 pub const DELETE_PAGE: usize = 1_024;
 /// Maximum number of deleted seq ranges in one log, not counting a range at the start of the log. Above it, a deletion
 /// is rejected.
@@ -389,7 +414,7 @@ pub const HEAD_INTERVAL_ENTRIES: u64 = 256;
 
 // Requests in flight
 
-/// Time within which the owner of a connection must acknowledge a SEND. After it, the SEND gets SENDACK `SystemError`.
+/// Time within which the owner must send the SENDACK for a SEND. After it, the SEND gets SENDACK `SystemError`.
 pub const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of payload bytes of SENDs without a SENDACK per connection. At the limit, reading pauses.
 pub const PENDING_ACK_BYTES_MAX: usize = 4 * MIB;
@@ -399,12 +424,13 @@ pub const PENDING_ACKS_MAX: usize = 512;
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of API calls in flight per shard. Further calls are rejected with `Busy`.
 pub const CALLS_MAX: usize = 4_096;
-/// Timeout of a request to a slot leader, including all attempts. A forwarded API call is such a request.
+/// Timeout of a *leader request* (a shard's request to a slot leader), including all attempts. A forwarded API call is
+/// such a request.
 pub const LEADER_REQUEST_TIMEOUT: Duration = CALL_TIMEOUT;
 /// Maximum number of leader requests per shard, counted separately for outbound and inbound requests. Further requests
 /// are rejected with `Busy`.
 pub const LEADER_REQUESTS_MAX: usize = 131_072;
-/// Maximum number of leader requests in flight per outbound queue. Further requests wait at the requester.
+/// Maximum number of leader requests in flight per request queue of the requester. Further requests wait in that queue.
 pub const LEADER_REQUESTS_IN_FLIGHT_MAX: usize = 1_024;
 /// Maximum number of redirects that a leader request follows. After one more, it fails with `Busy`.
 pub const LEADER_REDIRECTS_MAX: u32 = 2;
@@ -416,7 +442,8 @@ pub const LOADS_MAX: usize = 256;
 /// Maximum number of keys in one load.
 pub const LOAD_KEYS_MAX: usize = 4_096;
 
-/// Default credit for work messages in flight to one shard. Without credit, new work waits at its producer.
+/// Default number of credits for one target shard, that is, the number of work messages that may be in flight to it.
+/// Without credit, new work waits at its producer.
 pub const SHARD_MSG_CREDIT: usize = 8_192;
 
 // RECV retries
@@ -424,8 +451,8 @@ pub const SHARD_MSG_CREDIT: usize = 8_192;
 /// Maximum number of payload bytes of RECVs without a RECVACK per connection. Further RECVs are sent without retry
 /// tracking.
 pub const UNACKED_BYTES_MAX: usize = 4 * MIB;
-/// Total payload bytes of RECVs without a RECVACK per shard above which each connection is limited to an equal share of
-/// this value.
+/// Threshold for the total payload bytes of RECVs without a RECVACK per shard. Above it, each connection is limited to
+/// an equal share of this value.
 pub const UNACKED_TOTAL_BYTES_MAX: usize = 128 * MIB;
 /// Maximum number of RECVs without a RECVACK per connection. Further RECVs are sent without retry tracking (semantics
 /// 5.7.4).
@@ -460,22 +487,25 @@ pub const ADDRESS_UNAUTHENTICATED_MAX: u32 = 10_000;
 /// Maximum number of logins per shard that are waiting for storage reads. Above it, the connection is closed and the
 /// client reconnects.
 pub const LOGINS_MAX: usize = 16_384;
-/// Maximum number of connections in one presence resync message.
+/// Maximum number of connections in one presence resync message. In a *presence resync*, the owners report their
+/// connections to a new slot leader.
 pub const PRESENCE_RESYNC_PAGE: usize = 512;
 /// Time for which a new slot leader waits for the presence resyncs of linked nodes. After it, the leader continues
 /// without them.
 pub const PRESENCE_RESYNC_TIMEOUT: Duration = Duration::from_secs(2);
-/// Delay before presence watermarks that the slot did not accept are proposed again.
+/// Delay before a slot leader proposes its `PresenceWatermarks` again after the proposal failed. The watermarks
+/// identify connections that may have missed a push or a kick.
 pub const PRESENCE_WATERMARKS_BACKOFF: Duration = Duration::from_millis(100);
 /// Time after which connections are closed if their node cannot reach a quorum, or the leader of their user's slot.
 pub const PARTITION_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time over which the closes after a partition are spread, so that the other nodes do not receive all logins at once.
+/// Time over which the closing of connections is spread after a partition, so that their clients do not all log in to
+/// the other nodes at once.
 pub const PARTITION_CLOSE_JITTER: Duration = Duration::from_secs(2);
-/// Sustained rate of failed logins, as an interval, that one IP address may have at a node before the responses are
-/// delayed.
+/// Average interval between failed logins that one IP address is allowed at a node. If failures are more frequent, the
+/// responses are delayed.
 pub const FAILED_LOGIN_INTERVAL: Duration = Duration::from_secs(1);
-/// Time by which failed logins may run ahead of [`FAILED_LOGIN_INTERVAL`]. This allows a burst of ten; the responses to
-/// further failures are delayed.
+/// Burst allowance for failed logins, as a time. It lets nine failures follow the first one without waiting for
+/// [`FAILED_LOGIN_INTERVAL`]. The responses to further failures are delayed.
 pub const FAILED_LOGIN_BURST_WINDOW: Duration = Duration::from_secs(9);
 /// Maximum delay of the response to a failed login. Clients time out after 5 s.
 pub const FAILED_LOGIN_DELAY_MAX: Duration = Duration::from_secs(4);
@@ -487,7 +517,7 @@ pub const ADDRESSES_MAX: usize = 65_536;
 
 /// Delay before a channel repeats its request to write the membership rows of its participants.
 pub const MEMBERSHIP_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum time by which `distributed` in the stored head row may lag behind the value in memory.
+/// Maximum time by which the `distributed` watermark in the stored head row may lag behind the value in memory.
 pub const HEAD_FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 /// Idle time after which a channel leader quiesces (cluster-and-raft 4.19).
 pub const QUIESCE_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -495,10 +525,11 @@ pub const QUIESCE_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const EVICT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of channels in one request for another voter's head rows.
 pub const HEAD_REQUEST_CHANNELS_MAX: usize = LOAD_KEYS_MAX / 2;
-/// Maximum number of head row requests that a shard serves concurrently. The response to a further request reports none
-/// of its channels as quiesced.
+/// Maximum number of head row requests that a shard serves concurrently. For a further request, the shard responds that
+/// none of the requested channels is quiesced.
 pub const HEAD_REQUESTS_MAX: usize = 4_096;
-/// Time for which a quiesced read waits for the head rows of other voters. After it, the channel is activated.
+/// Time for which a read of a quiesced channel waits for the head rows of other voters, which confirm that the local
+/// log is current. After it, the channel is activated instead.
 pub const HEAD_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of channels examined to find one to evict when a shard is at [`CHANNELS_MAX`].
 pub const EVICT_SCAN_MAX: usize = 64;
@@ -510,13 +541,16 @@ pub const DEDUP_BYTES_MAX: usize = 64 * MIB;
 
 // Clocks and message ids
 
-/// Largest difference in milliseconds between the steady clock and the wall clock that counts as a rounding error. A
-/// larger difference is stored with the message.
+/// Largest difference in milliseconds between the [steady clock](crate::time::SteadyClock) and the wall clock that
+/// counts as a rounding error. A larger difference is stored with each new message.
 pub const CLOCK_ROUNDING_MS: u64 = 10;
-/// Maximum time in milliseconds by which the wall clock may be behind a channel's last message while new messages reuse
-/// that message's timestamp. With a larger difference, one of the clocks was wrong, and timestamps go backward.
+/// Maximum clock skew in milliseconds that is hidden in message timestamps.
+///
+/// If the wall clock is behind the timestamp of a channel's last message by at most this much, new messages reuse that
+/// timestamp. A larger difference means that one of the clocks was wrong, so timestamps are allowed to go backward.
 pub const CLOCK_SKEW_MAX_MS: u64 = 5 * 60 * 1_000;
-/// Length in milliseconds of one reserved block of message ids (semantics 4.9.1).
+/// Time span in milliseconds that one reserved block of message ids covers. Message ids contain a timestamp (semantics
+/// 4.9.1).
 pub const ID_BLOCK_MS: u64 = 1_000;
 
 // Slots
@@ -530,7 +564,7 @@ pub const SLOT_LOG_SUFFIX: u64 = 10_000;
 pub const SLOT_PAGE_BYTES: u32 = MIB as u32;
 /// Maximum number of entries that a slot retains for lagging replicas. A replica that lags further needs a snapshot.
 pub const SLOT_LOG_MAX: u64 = 50_000;
-/// Multiplier of the retained log length for a replica that was sent a snapshot and has not caught up yet.
+/// Multiplier of [`SLOT_LOG_MAX`] for a replica that was sent a snapshot and has not caught up yet.
 pub const SNAPSHOT_CATCH_UP_FACTOR: u64 = 20;
 /// Maximum size in bytes of a snapshot chunk. A chunk always has at least one row.
 pub const SNAPSHOT_CHUNK_BYTES: usize = MIB / 2;
@@ -549,7 +583,7 @@ pub const CONFIRM_ROUNDS_MAX: usize = 4;
 pub const READ_SET_MAX: usize = 4_096;
 /// Delay before a failed storage read is retried.
 pub const READ_RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum number of clean rows that a slot's overlay caches.
+/// Maximum number of clean (already durable) rows that a slot caches in its overlay.
 pub const OVERLAY_ROWS_MAX: usize = 4_096;
 /// Maximum size in bytes of a row that the overlay caches while the row is neither pinned nor dirty.
 pub const OVERLAY_ROW_BYTES_MAX: usize = KIB;
@@ -562,8 +596,11 @@ pub const EVENT_NAME_MAX: usize = 255;
 pub const EVENT_PAYLOAD_MAX: usize = 256 * KIB;
 /// Maximum length in bytes of an event's error text. A longer one is rejected as `Invalid`.
 pub const EVENT_ERROR_MAX: usize = KIB;
-/// Maximum total size in bytes of the lane snapshots of one message, stored or in memory. An event that exceeds it is
-/// rejected.
+/// Maximum total size in bytes of the lane snapshots of one message, stored or in memory. An event that would exceed it
+/// is rejected.
+///
+/// A *lane* is one stream of updates to a message. Its *snapshot* is its full content, and a *delta* is an event that
+/// appends to it.
 pub const EVENT_SNAPSHOT_BYTES_MAX: usize = 512 * KIB;
 /// Maximum number of lanes per message, not counting the lane that finishes the message. An event that would open
 /// another lane is rejected.
@@ -615,8 +652,8 @@ pub const CONVERSATION_BYTES_MAX: usize = 32 * MIB;
 /// Above it, only the most recent conversations are returned. A call that lists its conversations explicitly is
 /// rejected instead.
 pub const CONVERSATION_NEWEST_BYTES: usize = 64 * MIB;
-/// Maximum number of uids in one change to a channel's list. A larger call is rejected; the caller can split it into
-/// several calls.
+/// Maximum number of uids in one change to a channel's member, allow or deny list. A larger call is rejected; the
+/// caller can split it into several calls.
 pub const LIST_CHANGE_MAX: usize = 100_000;
 /// Maximum number of uids in one slot command.
 pub const COMMAND_UIDS_MAX: usize = 1_000;
@@ -625,12 +662,13 @@ pub const COMMAND_UIDS_MAX: usize = 1_000;
 pub const OUTBOX_IN_FLIGHT_MAX: usize = 64;
 /// Maximum number of outbox entries that a new slot leader reads in one page.
 pub const OUTBOX_PAGE: u32 = 256;
-/// Maximum size in bytes of one page of outbox entries, or of rows of an obsolete list.
+/// Maximum size in bytes of one page of outbox entries, or of one page of rows of a replaced or deleted member, allow
+/// or deny list.
 pub const OUTBOX_PAGE_BYTES: u32 = 8 * MIB as u32;
-/// Maximum delay before membership rows that a slot rejected are requested again.
+/// Maximum delay before the outbox retries a write of membership rows that the target slot rejected.
 pub const OUTBOX_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of rows of an obsolete list that are removed in one step. Other reads and writes run between the
-/// steps.
+/// Maximum number of rows of a replaced or deleted member, allow or deny list that are removed in one step. Other reads
+/// and writes run between the steps.
 pub const SWEEP_ROWS: u32 = 256;
 /// Maximum time that an API call waits for membership rows to be written. The rows are still written after the call has
 /// returned.
@@ -654,8 +692,8 @@ pub const AUDIENCE_MAX: usize = 1_000;
 pub const AUDIENCE_PAGE: u32 = 1_024;
 /// Byte limit of one read of the audience index. [`AUDIENCE_PAGE`] rows fit even with uids of maximum length.
 pub const AUDIENCE_PAGE_BYTES: u32 = AUDIENCE_PAGE * (UID_MAX as u32 + 32);
-/// Maximum number of consecutive hidden messages that are read together with the messages around them. A longer run is
-/// skipped with a separate load.
+/// Maximum number of consecutive hidden messages (those whose audience excludes the viewer) that are read together with
+/// the messages around them. A longer run is not read, and the read continues after it in a separate load.
 pub const HIDDEN_READ_MAX: u32 = 16;
 /// Maximum number of recipients of one batch send.
 pub const SEND_BATCH_MAX: usize = 1_000;
@@ -663,7 +701,8 @@ pub const SEND_BATCH_MAX: usize = 1_000;
 pub const IMPORT_MESSAGES_MAX: usize = 500;
 /// Maximum total size in bytes of the payloads in one import call.
 pub const IMPORT_BYTES_MAX: usize = 4 * MIB;
-/// Maximum time in milliseconds by which the clock of the source server of an import may be ahead.
+/// Maximum time in milliseconds by which the clock of the server that exported the messages may be ahead of the local
+/// clock.
 pub const IMPORT_CLOCK_SKEW_MAX_MS: u64 = 5_000;
 /// Number of messages per channel that `/conversation/syncByChannels` returns if the caller gives no count.
 pub const SYNC_BY_CHANNELS_MESSAGES_DEFAULT: i64 = 15;
@@ -671,14 +710,14 @@ pub const SYNC_BY_CHANNELS_MESSAGES_DEFAULT: i64 = 15;
 pub const COMMANDS_DEFAULT: u32 = 200;
 /// Maximum number of commands that `/message/sync` returns.
 pub const COMMANDS_MAX: u32 = 10_000;
-/// Maximum number of channels for which one `/message/sync` records the returned commands. Commands of further channels
-/// are returned again after the acknowledgment.
+/// Maximum number of channels for which one `/message/sync` records which commands it returned. The client's
+/// acknowledgment covers only these channels, so the commands of further channels are returned again.
 pub const COMMAND_SYNC_CHANNELS_MAX: usize = 4_000;
 /// Maximum number of conversations in one response. If the user has more, the most recent ones are returned.
 pub const CONVERSATIONS_MAX: u32 = 10_000;
 /// Maximum offset of a page of conversations. Pages beyond it are empty.
 pub const CONVERSATIONS_PAGED_MAX: usize = 100_000;
-/// Maximum number of a user's rows, or of system accounts, that are read in one page.
+/// Maximum number of rows that are read in one page from a user's rows or from the list of system accounts.
 pub const ROWS_PAGE: u32 = 2_048;
 /// Maximum number of channels that one API call reads concurrently. Its other channels wait.
 pub const CALL_READS_MAX: usize = 256;
@@ -695,9 +734,10 @@ pub const RECV_OVERHEAD_MAX: usize = 64 * KIB;
 
 // Links between nodes
 
-/// Flow control window in bytes for Control frames to one shard of a peer (cluster-and-raft 4.21).
+/// Flow control window in bytes for Control frames to one shard of a peer (cluster-and-raft 4.21). Control, Data and
+/// Bulk are the [link classes](crate::ids::LinkClass) of Raft traffic.
 ///
-/// The windows bound how much a slow peer has to buffer. Control traffic never fills this one: idle groups use about
+/// The windows bound how much a slow peer has to buffer. Control traffic never fills its window: idle groups use about
 /// 100 bytes per heartbeat, and a fence of 10,000 channels uses 1 MiB.
 pub const LINK_CONTROL_WINDOW: usize = 4 * MIB;
 /// Flow control window in bytes for Data frames to one shard of a peer.
@@ -710,8 +750,8 @@ pub const LINK_DATA_WINDOW: usize = 8 * MIB;
 pub const LINK_BULK_WINDOW: usize = 2 * MIB;
 /// Maximum estimated number of Control bytes waiting for credit. Above it, the link counts as broken and is reset.
 ///
-/// The queue fits one message from every channel of a shard. With a smaller queue, a burst from all channels would
-/// overflow the next link too.
+/// The queue can hold one message from every channel of a shard. With a smaller queue, a burst from all channels would
+/// reset the link and then overflow the queue of the new link too.
 pub const LINK_CONTROL_QUEUE_MAX: usize = CHANNELS_MAX * 256;
 /// Maximum estimated number of Data bytes waiting for credit. Above it, the oldest items are dropped. Leaders have only
 /// one response in flight per group and follower.
@@ -723,11 +763,12 @@ pub const LINK_DATA_PAUSE_BYTES: usize = 4 * MIB;
 pub const LINK_BULK_QUEUE_MAX: usize = 4 * MIB;
 /// Frame size in bytes at which no more items are added to a frame.
 pub const LINK_FRAME_BYTES: usize = 4 * MIB;
-/// Maximum encoded size in bytes of one item. A larger item is dropped.
+/// Maximum encoded size in bytes of one item (a message in a link frame). A larger item is dropped.
 ///
 /// A fetch response (1 MiB, or one entry) fits with its header. A snapshot chunk must fit too.
 pub const LINK_ITEM_MAX: usize = 3 * MIB / 2;
-/// Control credit in bytes that the packed heartbeats and fetches of one step may need. With less credit, they wait.
+/// Control credit in bytes that is required to send the pending heartbeats and fetches, which are packed together. With
+/// less credit, they wait.
 pub const LINK_PACK_BYTES: usize = 256 * KIB;
 /// Time without new credit, while items are waiting, after which a link counts as broken and is reset.
 pub const LINK_STALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -738,14 +779,14 @@ pub const LINK_CHANNEL_ID_MAX: usize = 512;
 pub const SHARD_LINK_WINDOW: usize = 16 * MIB;
 /// Maximum number of bytes of shard messages in one frame. A larger batch is sent in fragments.
 pub const SHARD_LINK_FRAGMENT_BYTES: usize = MIB;
-/// Maximum number of bytes per work class that a shard queues for one peer. Each shard of the peer gets an equal share.
-/// When its share is full, that shard has no credit.
+/// Maximum number of bytes that a shard queues for one peer, per class of work (such as logins or SENDs). Each shard of
+/// the peer gets an equal share. When the share of a target shard is full, no credit is available for that shard.
 pub const SHARD_LINK_WORK_BYTES: usize = 16 * MIB;
-/// Maximum number of bytes queued for a peer after adding a leader request or its response. A request or response that
+/// Limit in bytes on the queue for a peer when a leader request or its response is added. A request or response that
 /// would exceed it is rejected.
 pub const SHARD_LINK_REQUEST_BYTES: usize = 112 * MIB;
-/// Size in bytes up to which a request or response is exempt from [`SHARD_LINK_REQUEST_BYTES`], because it may report
-/// the outcome of a write.
+/// Size in bytes up to which a request or response is exempt from [`SHARD_LINK_REQUEST_BYTES`]. A small response may
+/// report the outcome of a write, which must not be lost.
 pub const SHARD_MSG_SMALL_BYTES: usize = KIB;
 /// Maximum number of bytes of all shard messages that a shard queues for a peer. The same limit applies to a peer's
 /// fragments that wait for reassembly. Above it, the link is reset.
@@ -758,7 +799,8 @@ pub const SHARD_LINK_ACK_DELAY: Duration = Duration::from_millis(200);
 pub const SHARD_LINK_CREDIT_DELAY: Duration = Duration::from_millis(20);
 /// Time for which a peer process still counts as running after its link was reset and no new link is up.
 pub const LINK_RESET_GRACE: Duration = Duration::from_secs(1);
-/// Number of preceding deliveries in a batch that are searched for a duplicate. A duplicate is not encoded again.
+/// Number of preceding deliveries in a batch of shard messages that are searched for the same chat message. If one is
+/// found, the batch refers to it instead of encoding the message again.
 pub const SHARD_LINK_DEDUP_WINDOW: usize = 4 * PUSH_ENTRIES_MAX;
 /// Maximum nesting depth of enums in a shard message from a peer. A deeper message resets the link.
 pub const SHARD_MSG_DEPTH_MAX: usize = 32;
@@ -770,7 +812,8 @@ pub const SHARD_MSG_CREDIT_RETURN_MAX: usize = 128 * SHARD_MSG_CREDIT;
 
 // Hooks and interceptors (docs/guide/hooks.md)
 
-/// Default maximum number of items in one call to a receiver that accepts batches.
+/// Default maximum number of items in one call to a receiver that accepts batches. An *item* is one hook event, and a
+/// *receiver* is a webhook, a plugin or the search index.
 pub const HOOK_BATCH: u32 = 100;
 /// Default maximum number of calls in flight per shard to a receiver that accepts one item per call.
 pub const HOOK_CONCURRENCY: u32 = 16;
@@ -778,26 +821,28 @@ pub const HOOK_CONCURRENCY: u32 = 16;
 pub const HOOK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Default upper bound of the backoff after failed hook calls.
 pub const HOOK_BACKOFF_MAX: Duration = Duration::from_secs(10);
-/// Default age above which an item that fails becomes a dead letter.
+/// Default max retry age. If the delivery of an older item fails, the item becomes a dead letter.
 pub const HOOK_RETRY_AGE_MAX: Duration = Duration::from_secs(86_400);
-/// Default time for which stored messages are batched if other messages were reported just before. Operators can
-/// configure up to [`HEAD_FLUSH_INTERVAL`].
+/// Default *batch delay*: the time for which stored messages are collected before they are passed to hooks. It applies
+/// only if other messages were passed just before. Operators can configure up to [`HEAD_FLUSH_INTERVAL`].
 pub const HOOK_BATCH_DELAY: Duration = Duration::from_millis(500);
-/// Number of batching channels per step of the batch delay's scale factor.
+/// Number of channels per step by which the batch delay grows on a busy shard.
 ///
-/// The delay is multiplied by n if a shard has n times this many batching channels and also n times
-/// [`HOOK_BATCH_SCALE_RATE`] messages per second.
+/// The delay is multiplied by n if both conditions hold: n times this many channels are waiting for the delay, and the
+/// shard stores n times [`HOOK_BATCH_SCALE_RATE`] messages per second.
 pub const HOOK_BATCH_SCALE_CHANNELS: usize = 100;
-/// Number of messages per second per step of the batch delay's scale factor. See [`HOOK_BATCH_SCALE_CHANNELS`].
+/// Number of messages per second per step by which the batch delay grows. See [`HOOK_BATCH_SCALE_CHANNELS`].
 pub const HOOK_BATCH_SCALE_RATE: usize = 1_000;
 /// Maximum factor by which the batch delay grows on a busy shard.
 pub const HOOK_BATCH_SCALE_MAX: usize = 5;
-/// Target number of messages in one slice of a scaled batching round. The channels of a slice record their hook tasks
-/// together. Smaller slices would lead to half-empty calls.
+/// Target number of messages in one *slice*. When the batch delay has grown, the waiting channels are split into
+/// slices, and the channels of a slice record their hook tasks together. Smaller slices would lead to half-empty calls.
 pub const HOOK_BATCH_SLICE_MESSAGES: usize = 256;
-/// Short batching delay for urgent work: offline recipients, records of accepted items, and calls that are not full.
+/// Short batching delay for urgent hook work: reporting offline recipients, recording that a receiver accepted items,
+/// and waiting for reads that may fill a call.
 pub const HOOK_LINGER: Duration = Duration::from_millis(5);
-/// Delay of a partial batch after a call with at least [`HOOK_BATCH`] stored messages.
+/// Time for which a call that is not full waits for more items, if the previous call had at least [`HOOK_BATCH`] stored
+/// messages.
 ///
 /// A full call usually ends in the middle of a channel's messages, and the remainder would otherwise need its own call.
 /// The overhead of one call equals the cost of about a hundred messages.
@@ -806,11 +851,11 @@ pub const HOOK_PARTIAL_BATCH_DELAY: Duration = Duration::from_millis(50);
 pub const STATUS_BATCH_DELAY: Duration = Duration::from_millis(100);
 /// Backoff after the first failed hook call. Each further failure doubles it.
 pub const HOOK_BACKOFF_MIN: Duration = Duration::from_millis(25);
-/// Initial backoff of a poison candidate, that is, an item that failed in a call of its own. Each counted failure
-/// doubles it.
+/// Initial backoff of a *poison candidate*, that is, an item that failed when it was the only item in a call. Each
+/// failure that counts toward [`HOOK_POISON_FAILURES_MAX`] doubles the backoff.
 pub const HOOK_POISON_BACKOFF: Duration = Duration::from_millis(250);
-/// Number of failures after which a poison candidate becomes a dead letter. A failure counts only if the receiver
-/// accepted another item since the previous one.
+/// Number of failures after which a poison candidate becomes a dead letter. A failure counts only if the receiver has
+/// accepted another item since the candidate's previous failure.
 pub const HOOK_POISON_FAILURES_MAX: u8 = 5;
 /// Time after startup during which no item is abandoned for exceeding the max retry age, because the receiver may be
 /// starting too.
@@ -830,14 +875,14 @@ pub const HOOK_ITEMS_BYTES: usize = 8 * MIB;
 /// Maximum number of hook tasks in memory per feed and shard. The others wait on disk. Large tasks count more than
 /// once; see [`HOOK_TASK_UNIT_BYTES`].
 pub const HOOK_TASKS_MAX: usize = 32_768;
-/// Number of row bytes for which a hook task counts as one extra task toward [`HOOK_TASKS_MAX`].
+/// A hook task counts as one extra task toward [`HOOK_TASKS_MAX`] for each multiple of this many bytes in its row.
 pub const HOOK_TASK_UNIT_BYTES: usize = 256;
 /// Maximum number of hook rows in one read, or changed by one slot command.
 pub const HOOK_ROWS: usize = 512;
 /// Maximum size in bytes of the hook rows in one read or slot command. At least one row is always included.
 pub const HOOK_ROWS_BYTES: usize = 512 * KIB;
-/// Number of channels that record their hook tasks in one turn. More are used if all channels together would otherwise
-/// take longer than half of [`HOOK_BATCH_DELAY`].
+/// Number of channels that record their hook tasks in one turn. The number is raised if processing all waiting channels
+/// would otherwise take longer than half of the batch delay.
 pub const HOOK_CHANNELS_PER_TURN: usize = 32;
 /// Maximum number of recently appended log rows that a shard caches for its feeds.
 pub const RECENT_CACHE_ROWS: usize = 131_072;
@@ -845,11 +890,11 @@ pub const RECENT_CACHE_ROWS: usize = 131_072;
 pub const RECENT_CACHE_BYTES: usize = 32 * MIB;
 /// Maximum number of recipients in one `msg.offline` event.
 pub const OFFLINE_RECIPIENTS_MAX: usize = 512;
-/// Maximum number of unrecorded offline recipient lists per channel. At the limit, the channel's pushes wait until the
-/// lists are stored.
+/// Maximum number of lists of offline recipients per channel that are not stored as hook tasks yet. At the limit, the
+/// channel's pushes wait until the lists are stored.
 pub const OFFLINE_LISTS_MAX: usize = 1_024;
-/// Maximum number of status lines of one user that wait for a receiver. Above it, the oldest line that is superseded by
-/// a later line with the same device flag is dropped.
+/// Maximum number of online status changes (status lines) of one user that wait for a receiver. Above it, the oldest
+/// line is dropped, except that the last line for each device flag is always kept.
 pub const STATUS_LINES_MAX: usize = 1_024;
 /// Time for which the `msg.offline` event of a transient message is retried.
 pub const HOOK_TRANSIENT_RETRY_AGE_MAX: Duration = Duration::from_secs(60);
@@ -893,10 +938,11 @@ const _: () = {
         SHARD_LINK_FRAGMENT_BYTES + KIB <= FRAME_MAX
             && SHARD_LINK_ACK_DELAY.as_millis() * 10 <= SHARD_LINK_STALL_TIMEOUT.as_millis()
     );
-    // A fetch row takes at most 97 bytes, and both the heartbeat pack and the fetch pack may be full.
+    // A fetch takes at most 97 bytes in a pack. Both the pack of heartbeats and the pack of fetches may be full.
     assert!(2 * (PACK_ROWS_MAX * (97 + 1) + KIB) <= LINK_PACK_BYTES);
     assert!(APPEND_BYTES_MAX + 256 * KIB <= LINK_ITEM_MAX);
-    // A message's events row, or an entry with all of its lane snapshots, must not be larger than any other entry.
+    // The row with a message's events, and a log entry with all lane snapshots of a message, must fit in one append
+    // batch.
     let names =
         (EVENT_LANES_MAX + 1) * (4 * EVENT_NAME_MAX + EVENT_ERROR_MAX + 64) + EVENT_IDS_MAX * (EVENT_NAME_MAX + 16);
     assert!(EVENT_SNAPSHOT_BYTES_MAX + names <= APPEND_BYTES_MAX);
@@ -908,6 +954,7 @@ const _: () = {
 };
 
 const _: () = {
+    // PKCS#7 padding adds 1 to 16 bytes, and base64 then turns every 3 bytes into 4.
     let ciphertext = 16 * (PAYLOAD_MAX / 16 + 1);
     assert!(4 * ciphertext.div_ceil(3) + RECV_OVERHEAD_MAX <= wukong_proto::FRAME_BODY_MAX);
     assert!(PAYLOAD_MAX < INBOUND_BYTES_MAX && INBOUND_BYTES_MAX < OUTBOUND_BYTES_MAX);

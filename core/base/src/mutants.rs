@@ -1,4 +1,5 @@
 //! Deliberate bugs (mutants) for `make mutants`. Each mutant breaks one rule, and the simulator must detect it.
+//! docs/reference/glossary.md defines the terms in their descriptions.
 //!
 //! Without the `mutants` feature, every check for a mutant is `false` at compile time.
 //!
@@ -16,11 +17,12 @@
 //! }
 //! ```
 //!
-//! A Raft replica calls the equivalent methods on its `config`, and a channel's controller calls them on itself.
-//! `make tidy` rejects any other form.
+//! `make tidy` rejects any other form. Instead of `ctx`, a Raft replica uses its `config`, and a channel's `Controller`
+//! uses `self`.
 //!
-//! A mutant that is in none of the lists below shows up too rarely in random simulation runs. It has a dedicated test
-//! in `core/tests/core/cluster/` instead.
+//! The arrays [`Mutant::SINGLE_NODE`], [`Mutant::CLUSTER`] and [`Mutant::RETENTION`] list the mutants that random
+//! simulation runs detect. Any other [`Mutant`] has an effect too rarely for that, and has a dedicated test instead,
+//! usually in `core/tests/core/cluster/`.
 
 /// A deliberate bug in a shard. Each variant describes the wrong behavior.
 ///
@@ -29,7 +31,7 @@
 pub enum Mutant {
     /// An append counts as durable as soon as its write starts.
     AckOnPersistStart,
-    /// The waiters of a write batch are completed when the previous batch completes.
+    /// The operations that wait for a write batch are completed as soon as the previous batch completes.
     WaitersCompletedByPreviousBatch,
     /// Stored deduplication rows are not consulted, so a resend after a restart or an eviction counts as a new message.
     DedupTailNotRebuilt,
@@ -45,11 +47,12 @@ pub enum Mutant {
     RecvToOrigin,
     /// A user's `whitelist_only` flag applies only if allow lists are enabled globally.
     WhitelistOnlyNeedsGlobalSetting,
-    /// An API message with `check` is accepted although its sender is banned.
+    /// An API message that requests permission checks (`check`) is accepted although its sender is banned.
     CheckedSendIgnoresBan,
-    /// A message with an audience is pushed to all members, together with a preceding message that has no audience.
+    /// A message with an audience is pushed to all members if it shares a push with a preceding message that has no
+    /// audience.
     AudienceMessagePushedToAll,
-    /// A message with an audience does not trigger a write of the head row.
+    /// A message with an audience does not trigger an immediate write of the head row.
     AudienceHeadWriteDelayed,
     /// The events of a message with an audience are sent to all members.
     EventsIgnoreAudience,
@@ -63,13 +66,13 @@ pub enum Mutant {
     TruncateKeepsAudience,
     /// A RECVACK does not remove its message from the retry queue.
     RecvackIgnored,
-    /// `distributed` advances when a push is sent instead of when it is accepted.
+    /// The `distributed` watermark advances when a push is sent instead of when it is accepted.
     DistributedOnSend,
-    /// A push is dropped if its target has no credit.
+    /// A push is dropped if no credit is available for its target shard.
     PushDroppedWithoutCredit,
     /// A loaded row is used although a newer version was applied and evicted during the load.
     StaleLoadAfterEviction,
-    /// A rejected leader request is resent to the same shard without limit.
+    /// A request that a former slot leader rejected is resent to that shard without limit.
     RedirectLoop,
     /// A node shuts down without transferring its slots.
     ShutdownWithoutTransfer,
@@ -81,9 +84,10 @@ pub enum Mutant {
     OnlyLocalDirtyChannelsRecovered,
     /// A deduplication key found in the log is cached although its entry is not committed.
     UncommittedDedupKeyCached,
-    /// A channel leader that does not lead the slot pushes to the members in its local replica of the slot.
+    /// A channel leader that does not lead the channel's slot pushes messages anyway, using the member list in its
+    /// local replica of the slot.
     NonColocatedLeaderPushes,
-    /// A leader request whose leader is lost is neither retried nor rejected.
+    /// A request to a slot leader is neither retried nor rejected when that leader is lost.
     LeaderRequestLost,
     /// A slot leader serves a read without confirming its leadership.
     UnconfirmedRead,
@@ -93,7 +97,7 @@ pub enum Mutant {
     TruncateKeepsDedupRows,
     /// A follower does not write deduplication rows.
     FollowerIndexMissing,
-    /// A reloaded replica does not rebuild its set of senders from the entries after the head row.
+    /// A reloaded replica does not rebuild each sender's last seq from the entries after the head row.
     SendersNotRebuilt,
     /// A leader keeps its pending acks after losing leadership, and sends them when any entry commits at their index.
     PendingAckSurvivesLeadershipLoss,
@@ -107,17 +111,17 @@ pub enum Mutant {
     RetriesOutOfOrder,
     /// A SEND is accepted although an earlier SEND was not accepted and may still be retried.
     SendAcceptedAfterGap,
-    /// SENDs queued behind one that got `RateLimit` are retried again and again.
+    /// SENDs that are queued behind a SEND rejected with `RateLimit` are retried without limit.
     RetryLoopAfterRateLimit,
     /// A new leader does not redeliver messages that were committed but not distributed.
     RedeliverySkipped,
-    /// An owner accepts deliveries from a former leader of the user's slot.
+    /// The owner of a connection accepts deliveries from a former leader of the user's slot.
     OldAuthorityDelivers,
     /// A push is acknowledged before the owners of the target connections have received it.
     AcceptedBeforeOwner,
     /// While one slot accepts no pushes, a channel stops pushing to all other slots.
     BlockedSlotStallsAllPushes,
-    /// Pushes do not wait for the presence resync.
+    /// A new slot leader delivers pushes before the owners have reported their connections (the presence resync).
     PushSkipsResyncWait,
     /// A push that cannot be sent to a slot immediately is never sent to that slot.
     DeferredPushLost,
@@ -131,7 +135,7 @@ pub enum Mutant {
     SnapshotNewerThanBase,
     /// Only the first chunk of a slot snapshot is stored.
     SnapshotFirstChunkOnly,
-    /// The bootstrap node assumes that every joining node has made its join promise.
+    /// The node that bootstraps a cluster assumes that every joining node has promised to join.
     ///
     /// No shards exist during bootstrap, so `core/store/tests/store/bootstrap.rs` detects this mutant.
     BootstrapWithoutJoinPromise,
@@ -141,7 +145,8 @@ pub enum Mutant {
     ClusterSlotSkipsLearners,
     /// A node serves without checking its configuration against the stored cluster state.
     ServesWithoutAdmission,
-    /// A replica keeps using its old log after the channel was deleted and recreated (M30).
+    /// A replica keeps using its old log after the channel was deleted and recreated. See also
+    /// [`RaftMutant::GenerationShared`].
     OldGenerationLogReused,
     /// A change is acknowledged while a node that has not invalidated its cache still holds a lease.
     ChangeAckedBeforeLeaseExpiry,
@@ -149,7 +154,7 @@ pub enum Mutant {
     NewLeaderSkipsLeaseWait,
     /// A lease between two nodes starts when the response arrives instead of when the request was sent.
     NodeLeaseStartsAtResponse,
-    /// A quiesced read is served although no quorum has the same head row.
+    /// A read of a quiesced channel is served although no quorum has the same head row.
     QuiescedReadWithoutQuorum,
     /// After a restart, a node trusts its local rows of a channel that its previous incarnation led.
     StaleLocalReadAfterRestart,
@@ -163,7 +168,7 @@ pub enum Mutant {
     CommandAckUsesGlobalMaxSeq,
     /// A login kicks the user's other connections regardless of their device flag.
     KickIgnoresDeviceFlag,
-    /// A channel's sender cache is not invalidated when its lists change.
+    /// A channel's cache of sender permissions is not invalidated when its member, allow or deny list changes.
     SenderCacheNotInvalidated,
     /// A command is stored in the channel's chat log instead of its command channel.
     CommandInChatLog,
@@ -185,19 +190,20 @@ pub enum Mutant {
     BatchSendSkipsLast,
     /// A transient (`no_persist`) message is stored.
     TransientMessageStored,
-    /// A list replacement takes effect after its first command instead of its last.
+    /// A list replacement that takes several slot commands becomes visible after the first command instead of the last.
     ListReplaceNotAtomic,
-    /// The first command for a user is recorded as already acknowledged.
+    /// The first command message for a user is recorded as already acknowledged.
     FirstCommandSkipped,
     /// A change of a user's send ban does not reach the user's open connections.
     SendBanStale,
-    /// The cached contact check of a sender is not invalidated when the recipient's lists change.
+    /// A sender's cached permission for a person channel is not invalidated when the recipient's allow or deny list
+    /// changes.
     ContactCacheNotInvalidated,
     /// Logging out does not clear the token.
     LogoutKeepsToken,
     /// A deleted conversation shows the messages from before its deletion.
     DeletedConversationShowsHistory,
-    /// Only the shard of slot 0 learns of new system accounts.
+    /// Only the shard that hosts slot 0 learns of new system accounts.
     SystemUidsReachOneShard,
     /// A channel in memory keeps appending although disk space is low.
     LowSpaceIgnored,
@@ -209,7 +215,7 @@ pub enum Mutant {
     CatchUpNotStartedOnDrain,
     /// Messages are written to a connection regardless of the size of its output buffer.
     LaggingThresholdIgnored,
-    /// Shutdown does not flush the head rows, which record the distributed messages.
+    /// Shutdown does not flush the head rows, which record which messages were distributed.
     HeadsNotFlushedOnShutdown,
     /// Former members can still read a channel after its member list was replaced.
     FormerMembersRead,
@@ -217,8 +223,8 @@ pub enum Mutant {
     RateLimitIgnored,
     /// A rate limit pause that has reached its maximum length never ends.
     RateLimitPauseNeverEnds,
-    /// A throttle notification that arrives after a pause has expired removes the pause without resuming the
-    /// connection.
+    /// A rate limit update that arrives after a pause has expired removes the pause but does not resume reading from
+    /// the connection.
     RateLimitResumeLost,
     /// The limit on the total size of all output buffers is not enforced.
     OutputBufferUnbounded,
@@ -228,7 +234,7 @@ pub enum Mutant {
     DeltaAddedTwice,
     /// Deltas are accepted after their lane has ended.
     DeltaAcceptedAfterLaneEnd,
-    /// A lane whose text was lost ends with an empty snapshot.
+    /// A lane whose buffered text was lost is stored with empty content when it ends.
     LostLaneStoredAsEmpty,
     /// The first delta of a lane is acknowledged before the lane is known to be open.
     DeltaAckedBeforeLaneCheck,
@@ -258,11 +264,12 @@ pub enum Mutant {
     StatusFlapsOnFailover,
     /// A presence resync reports no connections to the new slot leader.
     PresenceResyncSkipped,
-    /// A rebuilt registry keeps the older of two mutually exclusive connections.
+    /// When a new slot leader rebuilds its registry of connections, it keeps the older of two mutually exclusive
+    /// connections.
     OlderLoginWins,
-    /// A connection that was missing from an earlier registry is registered again as if it had missed no messages.
+    /// A connection that an earlier slot leader did not know is registered as if it had missed no messages.
     PresenceWatermarksIgnored,
-    /// A slot leader checks a login without confirming its leadership.
+    /// A slot leader checks a login token without confirming that it is still the leader.
     UnconfirmedToken,
     /// A partitioned node keeps its clients connected.
     PartitionedNodeKeepsClients,
@@ -274,13 +281,13 @@ pub enum Mutant {
     RecvRetryTimerNotArmed,
     /// Catch-up stops at a page in which all messages have expired.
     CatchUpStopsAtExpired,
-    /// A row that a login failed to read stays pinned in memory forever.
+    /// A row that could not be read for a login stays pinned in memory forever.
     UnreadableLoginRowLeak,
     /// A failed deduplication lookup still counts as in flight.
     FailedDedupLookupLeak,
     /// The deduplication key of a rejected message stays pending.
     RejectedDedupKeyLeak,
-    /// The bytes of messages that a channel rejects because it cannot serve still count as queued.
+    /// The bytes of messages that an unavailable channel rejects still count as queued.
     ReadyBytesLeak,
     /// A duplicate of an uncommitted message is checked once and then dropped without an ack.
     UncommittedDuplicateLost,
@@ -296,7 +303,7 @@ pub enum Mutant {
     PageLostWithoutCredit,
     /// Redelivery after a crash skips the first message of each page.
     RedeliveryPageSkipsFirst,
-    /// A contact check that has to be retried later is never retried.
+    /// A permission check for a person channel is never retried if it cannot be made immediately.
     ContactCheckNotRetried,
     /// The shutdown flush skips the first channel after each batch.
     ShutdownFlushSkipsChannel,
@@ -306,15 +313,15 @@ pub enum Mutant {
     StreamBytesLeak,
     /// The timer that removes idle streams is not rearmed.
     IdleStreamNotSwept,
-    /// Only the first page of a slot's outbox is read after a start.
+    /// Only the first page of a slot's outbox is read after the slot starts.
     OutboxFirstPageOnly,
-    /// The removal of an obsolete list is abandoned if its rows cannot be read.
+    /// The removal of a replaced or deleted member, allow or deny list is abandoned if its rows cannot be read.
     SweepAbandonedOnReadError,
     /// Paging through the dirty channels skips one channel at each page boundary.
     DirtyPageSkipsFirst,
     /// The call timeout timer is armed when a call arrives, but not rearmed for the remaining calls.
     CallTimerNotRearmed,
-    /// A list change skips one uid between two slot commands.
+    /// A list change that takes several slot commands skips one uid between two commands.
     ListEditSkipsOne,
     /// Each page of conversations after the first starts one conversation too late.
     ConversationsPageSkipsFirst,
@@ -328,7 +335,7 @@ pub enum Mutant {
     FailedLoadLeak,
     /// Shutdown closes connections that still have SENDs without a SENDACK.
     ShutdownDropsPendingAcks,
-    /// A channel stops if the first read of its redelivery backlog fails.
+    /// A channel stops if the first read of the messages that it must redeliver fails.
     RedeliveryReadErrorStopsChannel,
     /// The credit for snapshot chunks is never returned.
     BulkCreditLeak,
@@ -340,7 +347,8 @@ pub enum Mutant {
     FragmentLost,
     /// The items of a hook call are recorded as delivered when the call starts.
     HookCursorAdvancedBeforeResult,
-    /// When a failed hook call is split, the half that the receiver accepts is retried with the rest.
+    /// When a failed hook call is split in two, the half that the receiver accepts is retried together with the other
+    /// half.
     AcceptedHookItemsRetried,
     /// An interceptor's result is applied to the oldest waiting message instead of its own message.
     VerdictAppliedToWrongMessage,
@@ -348,9 +356,10 @@ pub enum Mutant {
     DistributedBeforeHookTasks,
     /// Feed cursors are not stored, so redelivery after a crash creates duplicate hook tasks.
     HookTasksDuplicatedAfterCrash,
-    /// Failures of a poison candidate count although the receiver accepts no other items either.
+    /// Failures of a poison candidate (a hook item that fails on its own) count toward making it a dead letter,
+    /// although the receiver accepts no other items either.
     OutageMakesDeadLetters,
-    /// A feed delivers nothing else while it has a poison candidate.
+    /// A feed delivers no other items while one item keeps failing.
     PoisonBlocksFeed,
     /// Only the first page of the stored hook tasks is read.
     HookTasksFirstPageOnly,
@@ -372,7 +381,7 @@ pub enum Mutant {
     BotsNotifiedBeforeSystemUids,
     /// A channel in memory is not notified that some of its messages were deleted.
     ActiveChannelShowsDeleted,
-    /// A quiesced read ignores deletions.
+    /// A read of a quiesced channel ignores deletions.
     QuiescedReadShowsDeleted,
     /// A lookup returns deleted messages.
     FindReturnsDeleted,
@@ -400,7 +409,7 @@ pub enum Mutant {
     PruneRemovesNewerDedupKey,
     /// Unfinished pruning is not resumed after a restart.
     PruneNotResumedAfterRestart,
-    /// Deletions that arrive in a snapshot are never pruned.
+    /// Deleted messages are never pruned if the replica learns of their deletion from a snapshot.
     SnapshotNotPruned,
     /// A follower that needs pruned messages receives no tombstones.
     TombstonesNotSent,
@@ -428,7 +437,8 @@ impl Mutant {
         Self::TombstonesNotSent,
     ];
 
-    /// The mutants that are detected only with several nodes, except those that the tests in `core/tests/` detect.
+    /// The mutants that are detected only by simulation runs with several nodes. Mutants with a dedicated test in
+    /// `core/tests/` are not listed.
     pub const CLUSTER: [Self; 25] = [
         Self::TruncateKeepsDedupRows,
         Self::TruncateKeepsAudience,
@@ -630,11 +640,11 @@ pub enum RaftMutant {
     LeaveJointEarly,
     /// M21: The configuration is changed before the leader has committed its epoch.
     ConfigBeforeEpochCommitted,
-    /// M22: The leader's lease stays valid after a leadership transfer was requested.
+    /// M22: The leader's read lease stays valid after a leadership transfer was requested.
     LeaseAfterTransfer,
-    /// M23: The lease starts when the heartbeat ack arrives instead of when the heartbeat was sent.
+    /// M23: The read lease starts when the heartbeat ack arrives instead of when the heartbeat was sent.
     LeaseFromArrival,
-    /// M24: A replica grants votes immediately after it starts.
+    /// M24: A replica grants votes immediately after it starts, while a leader may still hold a read lease.
     NoBootStickiness,
     /// M25: A leader never checks that a quorum is still active.
     NoCheckQuorum,
@@ -642,7 +652,7 @@ pub enum RaftMutant {
     CandidateIgnoresWinner,
     /// M27: Proposals that were paused for a handover are never resumed.
     TransferStuck,
-    /// M28: A failed log read leaks the follower's fetch credit.
+    /// M28: A failed log read for a follower stays pending forever, so the follower receives no more entries.
     CreditLeak,
     /// M29: A removed voter is not sent the entry that removes it.
     RemovedNotServed,
@@ -656,7 +666,7 @@ pub enum RaftMutant {
     WakeStorm,
     /// M38: A failed sync is treated as successful.
     SyncErrorIgnored,
-    /// M39: The higher epoch in a rejected pre-vote is ignored.
+    /// M39: A replica ignores the higher epoch in a response that rejects its pre-vote.
     PreVoteRefusalIgnored,
 }
 

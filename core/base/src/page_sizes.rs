@@ -2,6 +2,8 @@
 //!
 //! Results must not depend on these sizes: code that processes one page is responsible for continuing with the next. To
 //! test this, the simulator uses sizes as small as two, so that every list, log and queue crosses page boundaries.
+//!
+//! Each size has a default in [`limits`], where it is described in more detail.
 
 use crate::limits;
 use serde::{Deserialize, Serialize};
@@ -29,7 +31,7 @@ macro_rules! page_sizes {
 }
 
 page_sizes! {
-    /// Rows of a user, or system accounts, per read.
+    /// Rows per read, either from a user's rows or from the list of system accounts.
     rows = limits::ROWS_PAGE,
     /// Channel members per read. This is also the largest member list that is cached.
     members = limits::MEMBERS_PAGE,
@@ -53,33 +55,33 @@ page_sizes! {
     scan_bytes = limits::SCAN_PAGE_BYTES,
     /// Audience index rows per read.
     audience = limits::AUDIENCE_PAGE,
-    /// Consecutive hidden messages that are read together with the messages around them.
+    /// Consecutive messages hidden from the viewer that are read together with the messages around them.
     hidden = limits::HIDDEN_READ_MAX,
     /// Channels that one API call reads concurrently.
     call_reads = limits::CALL_READS_MAX,
     /// Channels that one API call reads concurrently before it knows how many bytes a channel returns.
     call_reads_initial = limits::CALL_READS_INITIAL,
-    /// Channels that one user may be opening concurrently.
+    /// Channels that a shard loads concurrently for the messages of one user.
     channel_opens = limits::CHANNEL_OPENS_PER_USER,
     /// Senders per channel whose permissions are cached.
     senders = limits::SENDER_CACHE_MAX,
     /// Deduplication lookups in flight per channel.
-    parked = limits::PARKED_LOADS_MAX,
-    /// Loads in flight per shard.
+    parked = limits::DEDUP_LOOKUPS_MAX,
+    /// Loads (batches of storage reads) in flight per shard.
     loads = limits::LOADS_MAX,
     /// Keys per load.
     load_keys = limits::LOAD_KEYS_MAX,
-    /// Uids per slot command that changes a list.
+    /// Uids per slot command that changes a member, allow or deny list.
     command_uids = limits::COMMAND_UIDS_MAX,
     /// Entries per read of a slot log while the slot is loading.
     slot_log = limits::SLOT_LOG_PAGE,
-    /// Dirty channels per read by a new slot leader.
+    /// Dirty channels (channels that may have unfinished work) per read by a new slot leader.
     dirty = limits::DIRTY_PAGE,
     /// Outbox entries per read by a new slot leader.
     outbox = limits::OUTBOX_PAGE,
     /// Outbox entries in flight per shard.
     outbox_in_flight = limits::OUTBOX_IN_FLIGHT_MAX,
-    /// Rows of an obsolete list removed per step.
+    /// Rows of a replaced or deleted member, allow or deny list that are removed per step.
     sweep = limits::SWEEP_ROWS,
     /// Rows of a deleted log purged per step.
     purge = limits::PURGE_ROWS,
@@ -95,9 +97,9 @@ page_sizes! {
     hook_rows = limits::HOOK_ROWS,
     /// Hook tasks in memory per feed.
     hook_tasks = limits::HOOK_TASKS_MAX,
-    /// Channels that record their hook tasks in one turn. More are used if very many channels are waiting.
+    /// Channels that record their hook tasks in one turn. The number is raised if very many channels are waiting.
     hook_channels = limits::HOOK_CHANNELS_PER_TURN,
-    /// Recently appended log rows that a shard caches for its feeds.
+    /// Recently appended log rows that a shard caches for delivery to hooks.
     recent_cache = limits::RECENT_CACHE_ROWS,
     /// Concurrent channel log reads for lagging followers.
     log_reads = limits::LOG_READS_MAX,

@@ -32,14 +32,14 @@ pub struct Assignment {
     pub learners: Vec<Replica>,
     /// The seq up to which the log no longer has to be retained. It is stored but not used yet.
     pub retention_floor: u64,
-    /// Whether the channel is deleted. The row then remains as a tombstone, and all data of this generation and of
-    /// older ones is stale.
+    /// Whether the channel is deleted. This row then remains to record the deletion, and all data of this generation
+    /// and of older ones is stale.
     pub deleted: bool,
     /// An upper bound for the last seq in the logs of deleted generations. A new generation still starts at seq 1
     /// (cluster-and-raft S80).
     pub last_seq: u64,
-    /// Whether this generation has a `Deletions` row. The flag is not sent over links; each node reads it from its own
-    /// replica of the slot.
+    /// Whether this generation has a `Deletions` row, which lists deleted messages. The flag is not sent to other
+    /// nodes; each node reads it from its own replica of the slot.
     pub has_deletions: bool,
 }
 

@@ -1,6 +1,7 @@
 //! Deterministic random numbers for the core.
 //!
-//! The core has no source of entropy. It receives a [`Seed`] as input and forks named ChaCha streams from it.
+//! The core has no source of entropy. It receives a [`Seed`] as input and derives independent, named ChaCha streams
+//! from it.
 
 use rand_chacha::ChaCha12Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
@@ -48,7 +49,9 @@ impl RngStream {
         self.0.fill_bytes(out);
     }
 
-    /// Returns a uniformly distributed number in `0..bound`, using a widening multiplication. `bound` must be positive.
+    /// Returns a random number in `0..bound`. `bound` must be positive.
+    ///
+    /// The method uses a widening multiplication, whose bias is negligible if `bound` is much smaller than 2^64.
     pub fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.u64()) * u128::from(bound)) >> 64) as u64
     }

@@ -1,6 +1,6 @@
 //! Serde support for fields that contain an `Arc`.
 //!
-//! With `#[serde(with = "crate::shared")]`, an `Arc` is serialized as the value that it points to. Sharing is not
+//! With `#[serde(with = "wukong_base::shared")]`, an `Arc` is serialized as the value that it points to. Sharing is not
 //! preserved: deserialization creates a new `Arc` for each value.
 
 use alloc::sync::Arc;

@@ -16,7 +16,7 @@ pub struct Instant(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct WallTime(pub u64);
 
-/// The time of both clocks, read by the runtime when an input arrived.
+/// The monotonic time and the wall clock time, as read by the runtime when an input arrived.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Now {
     /// The monotonic time, used for timers and deadlines.
@@ -58,11 +58,11 @@ impl WallTime {
     }
 }
 
-/// A millisecond clock that follows the wall clock but never goes backward, even across restarts.
+/// A millisecond clock that approximates the wall clock but never goes backward, even across restarts.
 ///
-/// All shards of a process see the same value. The clock starts at the wall time, or at the highest value of earlier
-/// processes if that is later. In the second case, it runs at half speed until the wall time has caught up. Wall clock
-/// jumps after the start do not affect it.
+/// All shards of a process see the same value. The clock starts at the wall time, or at the highest value that it
+/// reached in earlier processes if that is later. In the second case, it runs at half speed until the wall time has
+/// caught up. Wall clock jumps after the start do not affect it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SteadyClock {
     /// The wall time at which the process started, in milliseconds since the Unix epoch.
@@ -72,7 +72,8 @@ pub struct SteadyClock {
 }
 
 impl SteadyClock {
-    /// Starts the clock. `previous_max_ms` is an upper bound for the values of all earlier processes.
+    /// Starts the clock. `previous_max_ms` is an upper bound for the values that the clock reached in earlier
+    /// processes.
     #[must_use]
     pub const fn start(now: Now, previous_max_ms: u64) -> Self {
         let start_wall_ms = now.wall.0.saturating_sub(now.mono.0 / 1_000_000);

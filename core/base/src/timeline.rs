@@ -1,5 +1,5 @@
-//! The timeline: a shard's in-memory record of recent steps of each message and connection, for operators
-//! (docs/operations/monitoring.md).
+//! The timeline: a shard's in-memory history of the recent processing steps of each message and connection. Operators
+//! query it for troubleshooting (docs/operations/monitoring.md).
 //!
 //! Steps are appended to a ring of preallocated blocks. There is no index: a reader takes a [`TimelineSnapshot`], which
 //! shares the full blocks, and scans it on its own thread. No decision depends on the timeline, so a run replays
@@ -24,8 +24,8 @@ pub struct TimelineStep<'a> {
     /// The sender's own id for the message.
     #[serde(borrow)]
     pub client_msg_no: Snippet<'a>,
-    /// The sender for [`StepKind::Sent`] and [`StepKind::Stored`]; otherwise the recipient or the user of the
-    /// connection.
+    /// The uid of the sender for [`StepKind::Sent`] and [`StepKind::Stored`]. For other steps, the uid of the recipient
+    /// or of the connection's user.
     pub uid: Snippet<'a>,
     /// The connection involved, if any.
     pub device: Option<Device<'a>>,
@@ -73,13 +73,13 @@ pub enum StepKind<'a> {
         reason: ReasonCode,
         /// The seq of the message, or 0 if it was not stored.
         seq: u64,
-        /// The id of the stored message, if it differs from this step's id because the message was sent or
-        /// forwarded more than once.
+        /// The id under which the message was stored, if it differs from this step's `message_id`. That happens if the
+        /// message was sent or forwarded more than once.
         stored_as: Option<i64>,
     },
     /// A RECV was queued for the socket.
     Pushed {
-        /// The seq of the message, or 0 for a transient message.
+        /// The seq of the message, or 0 for a transient message (one that is not stored).
         seq: u64,
         /// Whether the RECV repeats one that the client did not acknowledge.
         is_retry: bool,
@@ -95,7 +95,7 @@ pub enum StepKind<'a> {
     },
     /// A hook call that included the message has ended.
     Hook {
-        /// The feed that made the call.
+        /// The receiver and the event kind of the call.
         feed: Feed,
         /// The result of the call for this message.
         outcome: HookOutcome,
@@ -121,11 +121,11 @@ pub enum WithholdReason {
     Expired,
     /// The connection was closing.
     Closing,
-    /// The client reads too slowly. A stored message is delivered later, during catch-up.
+    /// The client reads too slowly. If the message is stored, it is delivered later, when the client catches up.
     Lagging,
 }
 
-/// The result of delivering an item to a hook receiver.
+/// The result of delivering an item (one hook event) to a hook receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HookOutcome {
@@ -133,7 +133,7 @@ pub enum HookOutcome {
     Accepted,
     /// The call failed.
     Failed,
-    /// The item will not be retried. It became a dead letter, or was lost if its message was transient.
+    /// The item will not be retried. It was stored as a dead letter, or was lost if its message was transient.
     Abandoned,
 }
 
@@ -153,7 +153,7 @@ impl<'a> TimelineStep<'a> {
 
 /// A string truncated to [`limits::TIMELINE_TEXT_MAX`] bytes.
 ///
-/// It holds bytes because viewing a [`Text`] as `str` would validate the UTF-8 again.
+/// It holds bytes instead of a `str`, because converting a [`Text`] to `str` would validate the UTF-8 again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct Snippet<'a>(pub &'a [u8]);
 
@@ -205,7 +205,7 @@ pub struct Timeline {
     /// The total size in bytes of all steps that have been overwritten.
     overwritten_bytes: u64,
     /// The time of the newest step that has been overwritten.
-    since: Instant,
+    last_overwritten_at: Instant,
 }
 
 impl Timeline {
@@ -230,10 +230,12 @@ impl Timeline {
         if self.current.record(at, step) {
             return;
         }
+        // A disabled timeline has no blocks, so the step is dropped.
         let Some(mut oldest) = self.full.pop_front() else { return };
         self.overwritten_bytes += oldest.used as u64;
-        self.since = self.since.max(oldest.last_step_at);
-        // `make_mut` allocates only if a reader's snapshot still holds this block.
+        self.last_overwritten_at = self.last_overwritten_at.max(oldest.last_step_at);
+        // Reuse the oldest block's buffer as the new current block. `make_mut` allocates only if a reader's snapshot
+        // still holds that block.
         core::mem::swap(Arc::make_mut(&mut oldest), &mut self.current);
         self.full.push_back(oldest);
         self.current.used = 0;
@@ -243,7 +245,8 @@ impl Timeline {
 
     /// Returns the steps from byte position `from` onward, or `None` if the timeline is disabled.
     ///
-    /// `from` must be 0 or the [`TimelineSnapshot::end`] of an earlier snapshot.
+    /// A position counts all bytes recorded since the timeline was created. `from` must be 0 or the
+    /// [`TimelineSnapshot::end`] of an earlier snapshot.
     #[must_use]
     pub fn snapshot(&self, from: u64) -> Option<TimelineSnapshot> {
         if !self.is_enabled() {
@@ -258,7 +261,12 @@ impl Timeline {
             }
             end += block.used as u64;
         }
-        Some(TimelineSnapshot { blocks, end, since: self.since, truncated: from < self.overwritten_bytes })
+        Some(TimelineSnapshot {
+            blocks,
+            end,
+            since: self.last_overwritten_at,
+            truncated: from < self.overwritten_bytes,
+        })
     }
 }
 
@@ -269,7 +277,8 @@ pub struct TimelineSnapshot {
     blocks: Vec<(Arc<Block>, usize)>,
     /// The byte position after the last step.
     pub end: u64,
-    /// The timeline still had every step recorded after this instant.
+    /// The time of the newest overwritten step. No step recorded after this time had been overwritten when the snapshot
+    /// was taken.
     pub since: Instant,
     /// Whether some steps at or after the requested position had already been overwritten.
     pub truncated: bool,

@@ -1,10 +1,11 @@
 //! A build-only check that `wukong-core`, `wukong-proto` and their dependencies do not link `std`.
 //!
-//! `#![no_std]` does not apply to dependencies, so one default feature can bring in clocks, threads or entropy. This
-//! library defines a panic handler and an allocator. `std` also defines a panic handler, so the build fails with E0152
-//! (duplicate lang item) if any dependency links `std`. This code never runs.
+//! `#![no_std]` does not apply to dependencies, so a default feature of one dependency can bring in clocks, threads or
+//! entropy. This library defines a panic handler and an allocator. `std` also defines a panic handler, so the build
+//! fails with E0152 (duplicate lang item) if any dependency links `std`. This code never runs.
 //!
-//! `scripts/gate.sh` builds it, and with `--self-test` proves that a violation stops the build.
+//! `scripts/gate.sh` builds this library. With `--self-test`, the script also verifies that linking `std` fails the
+//! build.
 #![no_std]
 
 extern crate alloc;

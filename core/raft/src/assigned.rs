@@ -1,8 +1,10 @@
-//! Assigned mode, which channel groups use (cluster-and-raft 4.18, 4.19).
+//! Assigned mode, which the Raft groups of channels use (cluster-and-raft 4.18, 4.19).
 //!
-//! An assigned group holds no elections. The channel's slot chooses the epoch, the leader and the members, and sends
-//! them as an [`Assignment`]. This module applies assignments, hands leadership over to another replica, and quiesces
-//! idle groups so that they need no timers or messages.
+//! An assigned group holds no elections. The channel's slot (another Raft group) chooses the epoch (the Raft term), the
+//! leader and the members, and sends them as an [`Assignment`]. This module applies assignments, performs *handovers*
+//! (planned leader changes), and *quiesces* idle groups so that they need no timers or messages.
+//!
+//! The *application* is the code that drives the [`RaftGroup`]. It may evict a replica from memory and reload it later.
 
 use super::config::{Config, Replica};
 use super::group::{Mode, Op, Output, RaftGroup, Report, Role};
@@ -24,7 +26,8 @@ pub struct Handover {
     ///
     /// Only a newer fetch can complete the handover, because the target may have restarted and lost entries since then.
     pub fetch_at_start: (Incarnation, u64),
-    /// When the handover times out. Once `fenced` is set, when [`Report::NeedElect`] is sent next.
+    /// The time at which the handover times out. Once `fenced` is set, the time at which the next [`Report::NeedElect`]
+    /// is sent.
     pub deadline: Instant,
     /// Whether the leader has sent [`Report::HandoverReady`] and stepped down. It never leads this epoch again.
     pub fenced: bool,
@@ -32,7 +35,7 @@ pub struct Handover {
     pub target_lost: bool,
 }
 
-/// Number of unacknowledged `Quiesce` messages after which the leader considers a peer unreachable.
+/// Number of unacknowledged `Quiesce` messages after which the leader quiesces without waiting for that peer.
 const QUIESCE_ATTEMPTS_MAX: u32 = 5;
 
 /// The part of a replica's state that is specific to assigned mode.
@@ -90,8 +93,8 @@ impl RaftGroup {
                 self.become_leader();
             }
             Some(_) if assigned_to_me && self.role == Role::Leader => self.resend_reports(),
-            // This process led the epoch before, but the application evicted the replica before it quiesced. The epoch
-            // cannot be resumed, so a new one is needed.
+            // The replica is assigned an epoch that it cannot start, typically because this process already led that
+            // epoch and evicted the replica before it quiesced. The epoch cannot be resumed, so a new one is needed.
             Some(_) if assigned_to_me && self.role == Role::Follower && self.assigned.last_led_epoch < a.epoch => {
                 self.report(Report::NeedElect { epoch: a.epoch });
             }
@@ -104,12 +107,13 @@ impl RaftGroup {
             Some((leader, _)) if leader != me && self.role != Role::Leader && self.accept_leader(leader) => {
                 self.fetch()
             }
+            // The assignment has no leader yet, or requires no action from this replica.
             _ => {}
         }
     }
 
-    /// Resumes leadership after this process quiesced, evicted and reloaded the replica. The epoch continues without a
-    /// new epoch marker.
+    /// Resumes leadership after this process quiesced, evicted and reloaded the replica. The epoch continues, so the
+    /// leader appends no new epoch marker (no-op item).
     pub(super) fn on_resume(&mut self, a: Arc<Assignment>) {
         let me = (self.config.me, self.config.incarnation);
         let can_resume = self.config.mode == Mode::Assigned
@@ -129,10 +133,11 @@ impl RaftGroup {
         }
     }
 
-    /// Returns `true` if this replica stepped down for a handover and the link to the target then went down.
+    /// Returns `true` if this replica led the current epoch, started a handover, and then lost the link to the target.
     ///
-    /// A new slot leader does not know about the handover and still considers this replica the leader, so the replica
-    /// must request an election.
+    /// The replica has stepped down in that case, because a leader that has not stepped down discards the handover when
+    /// the link goes down. A new slot leader does not know about the handover and still considers this replica the
+    /// leader, so the replica must ask the slot for a new epoch.
     fn is_fenced_for_lost_target(&self) -> bool {
         self.assigned.last_led_epoch == self.epoch && self.assigned.handover.is_some_and(|h| h.target_lost)
     }
@@ -140,8 +145,8 @@ impl RaftGroup {
     /// Records that the leader's application has distributed the committed entries up to index `upto`, that is, pushed
     /// the messages toward their recipients.
     ///
-    /// The value never decreases and is capped at the commit index. The leader sends it to the followers, and does not
-    /// quiesce until it reaches the commit index.
+    /// The `distributed` index never decreases and is capped at the commit index. The leader sends it to the followers,
+    /// and does not quiesce until it equals the commit index.
     pub fn advance_distributed(&mut self, upto: u64) {
         self.distributed = self.distributed.max(upto.min(self.hw));
     }
@@ -161,7 +166,8 @@ impl RaftGroup {
         }
     }
 
-    /// Adopts the membership of `a`, unless the current assignment is at least as new.
+    /// Adopts `a` and its membership if it is newer than the current assignment. An assignment without a leader is
+    /// replaced by any assignment of the same epoch.
     pub(super) fn install_assignment(&mut self, a: &Arc<Assignment>) {
         let newer = self.assigned.assignment.as_ref().is_none_or(|old| {
             (a.epoch, a.config_version) > (old.epoch, old.config_version)
@@ -183,14 +189,18 @@ impl RaftGroup {
         }
     }
 
-    /// Responds to a fence request (cluster-and-raft 4.4, P3).
+    /// Responds to a fence request, with which the slot leader makes replicas reject older epochs before it chooses a
+    /// new leader (cluster-and-raft 4.4, P3).
     ///
-    /// `send` holds the response until the new epoch is durable. From then on, this replica acknowledges no entries of
-    /// older epochs. `with_fence_state` fills in the fields when the response is released.
+    /// The caller has already adopted the new epoch, and `send` holds the response until that epoch is durable. From
+    /// then on, this replica acknowledges no entries of older epochs. The field values here are placeholders, which
+    /// `with_fence_state` replaces when the response is released.
     pub(super) fn on_fence(&mut self, from: Replica) {
         self.send(from, Message::FenceResp { durable: Position::default(), hw: 0, corrupt: false });
     }
 
+    /// Starts a handover to `target`. Does nothing unless this replica is the leader, `target` is another voter, and no
+    /// handover is in progress.
     pub(super) fn on_handover(&mut self, target: Replica) {
         let valid_target = self.membership().voters.contains(&target) && target != self.config.me;
         if self.config.mode != Mode::Assigned
@@ -207,7 +217,7 @@ impl RaftGroup {
             .and_then(|l| l.progress(target))
             .map_or_else(Default::default, Progress::last_fetch);
         self.assigned.handover = Some(Handover { target, fetch_at_start, deadline, fenced: false, target_lost: false });
-        // Make the target fetch, to learn its current position.
+        // Make the target send a fetch, which reports its current position.
         self.wake_peer(target);
     }
 
@@ -231,7 +241,7 @@ impl RaftGroup {
         }
     }
 
-    /// Expires a handover to `lost_peer` immediately, without waiting for the election timeout.
+    /// If `lost_peer` is the target of the handover, makes the handover time out immediately.
     pub(super) fn abort_handover(&mut self, lost_peer: Replica) {
         if let Some(h) = self.assigned.handover.as_mut().filter(|h| h.target == lost_peer) {
             (h.deadline, h.target_lost) = (self.now, true);
@@ -243,11 +253,14 @@ impl RaftGroup {
         self.assigned.handover.map_or(Instant::NEVER, |h| h.deadline)
     }
 
+    /// Handles the timeout of a handover. A leader that has not stepped down yet abandons the handover and continues to
+    /// lead.
     pub(super) fn tick_handover(&mut self) {
         let Some(h) = self.assigned.handover.filter(|h| self.now >= h.deadline) else { return };
         let epoch = self.epoch;
         if h.fenced {
-            // The slot has not assigned a new leader. A fenced leader must not resume, so request an election.
+            // The slot has not assigned a new leader. A leader that has stepped down must not resume, so ask the slot
+            // for a new epoch.
             let deadline = self.now + self.config.timing.retry_max;
             self.assigned.handover = (self.assigned.last_led_epoch == epoch).then_some(Handover { deadline, ..h });
             if self.assigned.last_led_epoch == epoch {
@@ -286,9 +299,9 @@ impl RaftGroup {
         // Removed members must not prevent the group from quiescing.
         let members = Arc::clone(self.membership());
         self.leader_state_mut().peers.retain(|p| members.is_member(p.peer));
-        let ready = self.can_quiesce();
+        let is_idle = self.can_quiesce();
         let lead = self.leader_state_mut();
-        if !ready {
+        if !is_idle {
             lead.quiesce_attempts = 0;
             lead.quiesce_at = now + timing.quiesce_after;
             return;
@@ -313,9 +326,11 @@ impl RaftGroup {
         }
         let end = self.log.end();
         let Some(lead) = self.leader_state.as_ref() else { return false };
-        let window = self.config.timing.quiesce_after.max(self.config.timing.retry_max * 3);
-        let is_lagging =
-            |p: &super::leader::Progress| p.durable != end && p.last_seen.is_some_and(|at| self.now.since(at) < window);
+        // A peer that has been silent for this long is considered down, and does not prevent quiescing.
+        let silence_timeout = self.config.timing.quiesce_after.max(self.config.timing.retry_max * 3);
+        let is_lagging = |p: &super::leader::Progress| {
+            p.durable != end && p.last_seen.is_some_and(|at| self.now.since(at) < silence_timeout)
+        };
         self.assigned.handover.is_none()
             && lead.epoch_committed
             && self.hw == end.index
@@ -370,6 +385,7 @@ impl RaftGroup {
         }
     }
 
+    /// Handles a `Wake` message: leaves the quiesced state and restarts replication.
     pub(super) fn on_wake(&mut self, from: Replica) {
         self.assigned.quiesced = false;
         if self.role == Role::Leader {
@@ -404,8 +420,8 @@ impl RaftGroup {
 
     /// Leaves the quiesced state and restarts the leader's idle timer.
     ///
-    /// Peers that were lagging when the group quiesced have received nothing since, so `BeginEpoch` is scheduled for
-    /// them.
+    /// Peers that were lagging when the group quiesced have received nothing since then. The leader schedules a
+    /// `BeginEpoch` message for them, which makes them fetch.
     pub(super) fn unquiesce(&mut self) {
         let (now, retry) = (self.now, self.config.timing.retry);
         let was_quiesced = core::mem::take(&mut self.assigned.quiesced);

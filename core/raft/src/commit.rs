@@ -1,4 +1,7 @@
 //! Accepts proposals, advances the leader's commit index and reports proposal outcomes (cluster-and-raft 4.11, 4.12).
+//!
+//! The commit index is called `hw` (high watermark), and an *epoch* is a Raft term. An *epoch marker* is the first log
+//! item of a new leader, like Raft's no-op entry. In *assigned mode*, the slot leader chooses the group's leader.
 
 use super::config::Replica;
 use super::group::{Batch, Mode, Outcome, Output, RaftGroup, Report, Role};
@@ -40,7 +43,7 @@ impl RaftGroup {
         if self.has_peers() {
             return self.membership().quorum_value(|r| self.match_index(r));
         }
-        // The leader tracks a peer for every other member, so without peers it is the only member.
+        // The leader tracks every other member as a peer, so a leader without peers is the only member.
         let own_index = self.match_index(self.config.me);
         debug_assert_eq!(
             own_index,
@@ -62,7 +65,7 @@ impl RaftGroup {
         let Some(lead) = self.leader_state.as_ref() else { return };
         let min_index = self.hw.max(lead.marker_index);
         let min_index = self.config.mutate(RaftMutant::CommitByCount, min_index, self.hw);
-        // After a membership change, the quorum index can be lower than the commit index.
+        // After a membership change, the quorum index can be lower than the commit index. Such an index is ignored.
         let Some(quorum_index) = self.quorum_index().filter(|n| *n >= min_index) else { return };
         let first_commit = !core::mem::replace(&mut self.leader_state_mut().epoch_committed, true);
         let advanced = self.advance_hw(quorum_index.min(self.log.end().index));
@@ -113,8 +116,8 @@ impl RaftGroup {
         let handing_over = self.config.mutate(RaftMutant::HandoverKeepsWriting, handing_over, false);
         let transferring = lead.transfer.is_some() || handing_over;
         let full = lead.uncommitted_bytes >= self.config.bounds.uncommitted_bytes;
-        // An assigned leader does not step down when it loses its quorum. It must reject proposals instead, or they
-        // would queue up indefinitely.
+        // In assigned mode, a leader does not step down when it loses its quorum. It must reject proposals instead, or
+        // they would queue up indefinitely.
         let quorum_lost = self.config.mode == Mode::Assigned
             && self.now.since(lead.waiting_since) > self.config.timing.election_timeout
             && lead.uncommitted_bytes > 0
@@ -122,7 +125,10 @@ impl RaftGroup {
         (transferring || full || quorum_lost).then_some(RefuseKind::Busy)
     }
 
+    /// Appends `batch` to the log, or rejects it. `ctx` is the application's id for the proposal, and is returned with
+    /// the outcome.
     pub(super) fn on_propose(&mut self, ctx: u64, batch: Batch) {
+        // `RefuseKind::Version` also stands for an invalid request.
         let refusal = if batch.is_empty() { Some(RefuseKind::Version) } else { self.proposal_refusal() };
         if let Some(kind) = refusal {
             return self.refuse_proposal(ctx, kind);

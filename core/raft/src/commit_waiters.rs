@@ -5,8 +5,8 @@ use wukong_base::ids::Epoch;
 
 /// A queue of waiters in log order, each tagged with the epoch and index of the entry that it waits for.
 ///
-/// Waiters are released by index only. The application must call [`Self::drain`] when the leader steps down. Otherwise
-/// an entry of a later epoch at the same index could release a waiter.
+/// Waiters are released by index; the epoch is not checked. The application must therefore call [`Self::drain`] when
+/// the leader steps down. Otherwise an entry of a later epoch at the same index could release a waiter.
 #[derive(Clone, Debug)]
 pub struct CommitWaiters<T> {
     queue: VecDeque<(Epoch, u64, T)>,
@@ -19,8 +19,8 @@ impl<T> Default for CommitWaiters<T> {
 }
 
 impl<T> CommitWaiters<T> {
-    /// Adds a waiter for the entry at `index`, appended in `epoch`. `index` must not be lower than that of the last
-    /// waiter.
+    /// Adds a waiter for the entry at `index`, which was appended in `epoch`. `index` must not be lower than the index
+    /// of the previously added waiter.
     pub fn push(&mut self, epoch: Epoch, index: u64, waiter: T) {
         debug_assert!(self.queue.back().is_none_or(|(_, i, _)| *i <= index), "waiters must be pushed in index order");
         self.queue.push_back((epoch, index, waiter));

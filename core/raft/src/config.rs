@@ -21,7 +21,7 @@ pub struct Config {
     pub learners: Vec<Replica>,
 }
 
-/// One membership change of an elected group. Only one change can be in progress at a time.
+/// One membership change of a group that elects its own leader. Only one change can be in progress at a time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConfChange {
     /// Adds a replica that is not yet a member as a learner.
@@ -32,7 +32,8 @@ pub enum ConfChange {
     Promote(Replica),
     /// Removes a voter from the group. The last voter cannot be removed.
     RemoveVoter(Replica),
-    /// Replaces all voters through joint consensus. Each new voter must be a learner that has caught up.
+    /// Replaces the set of voters through joint consensus. Each of the given replicas must already be a voter, or be a
+    /// learner that has caught up.
     ReplaceVoters(Vec<Replica>),
     /// Leaves joint consensus. The current leader proposes this automatically once the joint configuration is
     /// committed.
@@ -152,7 +153,7 @@ impl Config {
     }
 }
 
-/// The configurations of an elected group, from the last committed one to the latest.
+/// The configurations of a group that elects its own leader, from the last committed one to the latest.
 ///
 /// A configuration takes effect as soon as it is appended. The earlier ones are needed to roll back when the log is
 /// truncated.
@@ -203,7 +204,7 @@ impl ConfigHistory {
         self.configs.len() < len_before
     }
 
-    /// Discards the configurations that precede the last one committed at or below `index`.
+    /// Records that the log is committed up to `index`, and discards all committed configurations except the last one.
     pub fn commit_to(&mut self, index: u64) {
         let last = self.configs.iter().rposition(|(at, _)| *at <= index).unwrap_or(0);
         self.configs.drain(..last);

@@ -1,4 +1,6 @@
 //! Leader election: pre-vote, vote and leader stickiness (cluster-and-raft 4.7, 4.8).
+//!
+//! An *epoch* is a Raft term. The *hard state* is the epoch and the vote, which must be durable.
 
 use super::config::Replica;
 use super::group::{Mode, Op, RaftGroup, Role};
@@ -10,9 +12,9 @@ use wukong_base::time::Instant;
 impl RaftGroup {
     /// Returns `true` if this replica may start an election.
     ///
-    /// The replica must be a voter in the active configuration, or in one that a truncation could restore. A replica
-    /// whose removal is not committed yet may have the only log that can win an election. If it did not campaign, the
-    /// group would have no leader.
+    /// The replica must be a voter in the active configuration, or in an earlier one that a log truncation could
+    /// restore. The second case is needed because a replica whose removal is not committed yet may have the only log
+    /// that can win an election. If it did not campaign, the group would have no leader.
     pub(super) fn can_campaign(&self) -> bool {
         self.config.mode == Mode::Elected
             && matches!(self.role, Role::Follower | Role::PreCandidate | Role::Candidate)
@@ -23,8 +25,9 @@ impl RaftGroup {
 
     pub(super) fn reset_election_timer(&mut self) {
         let election_timeout = self.config.timing.election_timeout;
-        let span = election_timeout.as_nanos() as u64 / if self.config.preferred { 2 } else { 1 };
-        let jitter = self.random() % span.max(1);
+        // The preferred leader draws from half of the jitter range, so it tends to campaign first.
+        let jitter_range_ns = election_timeout.as_nanos() as u64 / if self.config.preferred { 2 } else { 1 };
+        let jitter = self.random() % jitter_range_ns.max(1);
         self.election_at = self.now + election_timeout + core::time::Duration::from_nanos(jitter);
     }
 
@@ -39,12 +42,13 @@ impl RaftGroup {
                     && self.follower_state.last_contact.is_some_and(|at| self.now.since(at) < election_timeout)
             }
         };
-        // A heartbeat that this replica acknowledged before it restarted may back a lease that is still valid.
-        let booting = self.config.lease
+        // Before its restart, this replica may have acknowledged a heartbeat that gave the leader a read lease. That
+        // lease may still be valid.
+        let just_started = self.config.lease
             && self.now.since(self.started_at) < election_timeout
             && self.membership().voters.len() > 1;
-        let booting = self.config.mutate(RaftMutant::NoBootStickiness, booting, false);
-        leader_alive || booting
+        let just_started = self.config.mutate(RaftMutant::NoBootStickiness, just_started, false);
+        leader_alive || just_started
     }
 
     /// Returns `true` if a log that ends at `pos` is at least as up-to-date as this replica's log.
@@ -58,8 +62,8 @@ impl RaftGroup {
     /// Starts the pre-vote phase of an election. The epoch does not change yet.
     pub(super) fn pre_campaign(&mut self) {
         if self.self_vote_write.is_some() && self.role == Role::Candidate {
-            // The vote from the previous campaign is not durable yet. The write for a new epoch would only queue behind
-            // it, so keep waiting.
+            // This replica's vote for itself in the previous campaign is not durable yet. A write for a new epoch would
+            // be queued behind that write, so keep waiting.
             return self.reset_election_timer();
         }
         self.role = Role::PreCandidate;
@@ -117,7 +121,7 @@ impl RaftGroup {
             Role::PreCandidate if won => self.campaign(None),
             Role::Candidate if won => self.become_leader(),
             Role::PreCandidate | Role::Candidate if lost => {
-                // Retry when the running election timer expires.
+                // This round is lost. Retry when the running election timer expires.
                 self.role = Role::PreCandidate;
                 self.votes.clear();
             }
@@ -127,10 +131,11 @@ impl RaftGroup {
 
     /// Starts an election: increments the epoch and votes for this replica.
     ///
-    /// The vote is counted and the vote requests are sent only after the hard state is durable (cluster-and-raft 4.4,
-    /// P1).
+    /// This replica's own vote is counted, and the vote requests are sent, only after the hard state is durable
+    /// (cluster-and-raft 4.4, P1). `transfer` is set if the previous leader asked this replica to take over.
     pub(super) fn campaign(&mut self, transfer: Option<TransferToken>) {
-        self.journal.discard(|_| true);
+        // Drop the messages of the old epoch that are still waiting for a write.
+        self.journal.discard_held(|_| true);
         self.epoch = Epoch(self.epoch.0 + 1);
         self.role = Role::Candidate;
         self.leader = None;
@@ -198,9 +203,10 @@ impl RaftGroup {
         }
     }
 
-    /// Records a message from `leader` in the current epoch, and becomes its follower if necessary.
+    /// Records that a message from `leader` arrived in the current epoch, and makes this replica its follower if
+    /// necessary.
     ///
-    /// Returns `false` if the message must be ignored because this replica is a leader or has failed.
+    /// Returns `false` if the message must be ignored because this replica is itself a leader or has the `Failed` role.
     pub(super) fn accept_leader(&mut self, leader: Replica) -> bool {
         match self.role {
             Role::Leader => {

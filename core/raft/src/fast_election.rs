@@ -1,7 +1,8 @@
 //! Starts elections before the election timeout when the leader is known to be gone, and stops campaigning at shutdown
 //! (cluster-and-raft 4.8).
 //!
-//! This module only decides when pre-votes start and rejects some of them, so it does not affect safety.
+//! This module decides only when to start a pre-vote and which pre-vote requests to reject, so it does not affect
+//! safety.
 
 use super::config::Replica;
 use super::group::{Mode, RaftGroup, Role};
@@ -30,14 +31,14 @@ impl CampaignOrder {
 }
 
 impl RaftGroup {
-    /// Schedules an early campaign if `peer` was the leader or no leader is known. Campaigns are staggered in `order`
-    /// to avoid split votes.
+    /// Handles the loss of the link to `peer`. Schedules an early campaign if `peer` was the leader or no leader is
+    /// known. The followers start their campaigns one after another, in `order`, to avoid split votes.
     pub(super) fn on_peer_down(&mut self, peer: Replica, order: CampaignOrder) {
         self.abort_handover(peer);
-        // Leases rely on followers not electing another leader before the election timeout has passed.
+        // Read leases are safe only if the followers elect no other leader before the election timeout has passed.
         let can_campaign_early = self.config.mode == Mode::Elected && !self.config.lease;
-        // The lost peer may also be the candidate that this replica voted for. The typical case is a transfer target
-        // that fails after it has deposed the leader.
+        // If no leader is known, the candidate that this replica voted for takes the leader's place in this check. The
+        // typical case is the target of a leadership transfer that fails after it has deposed the leader.
         let leader_lost = self.leader.or(self.voted_for).is_none_or(|r| r == peer);
         if !can_campaign_early || self.role != Role::Follower || !leader_lost {
             return;
@@ -50,13 +51,15 @@ impl RaftGroup {
         self.schedule_campaign(self.now + limits::ELECTION_STAGGER * earlier_voters.count() as u32);
     }
 
-    /// Returns `true` if this replica should reject the pre-vote request from `other` and campaign itself.
+    /// Returns `true` if this replica should reject the pre-vote request from `other`, whose log ends at `pos`, and
+    /// start its own campaign.
     ///
-    /// When two followers have both lost the leader, exactly one has priority, which avoids a split vote. It is the one
-    /// with the more up-to-date log, or else the first in `CampaignOrder`. This also restarts the campaign of a replica
-    /// that was rejected because it detected the loss before the others did.
+    /// When two followers have both lost the leader, only one of them has priority, which avoids a split vote. The
+    /// follower with the more up-to-date log has priority. If the logs are equal, the first in `CampaignOrder` has it.
+    /// This rule also gives a second chance to a replica whose pre-vote was rejected because it detected the loss
+    /// before the others did.
     ///
-    /// A replica uses its priority only once, so that a replica that cannot win does not block the other.
+    /// A replica uses its priority only once, so that a replica that cannot win does not block the other follower.
     pub(super) fn try_campaign_first(&mut self, other: Replica, pos: Position) -> bool {
         let (me, end, can_campaign) = (self.config.me, self.log.end(), self.can_campaign());
         let has_priority =
@@ -64,11 +67,14 @@ impl RaftGroup {
         self.follower_state.campaign_order.take_if(has_priority).is_some()
     }
 
-    /// Detects a lost leader from a pre-vote request with a higher epoch.
+    /// Detects the loss of the leader from a pre-vote request whose sender is in a higher `epoch` and has a log that
+    /// ends at `pos`.
     ///
-    /// Such a request shows either that its sender is no longer the leader, or that a transfer has deposed this leader
-    /// without its knowledge. The sender does not repeat the request before the election timeout, so learning this
-    /// later would delay the election by that long.
+    /// There are two cases. If the sender is this follower's leader, it has stepped down. If this replica is a leader
+    /// that requested a leadership transfer, the transfer has deposed it without its knowledge.
+    ///
+    /// The sender does not repeat the request before the election timeout. If this replica rejected the request because
+    /// it still believed in the old leader, the election would be delayed by that long.
     pub(super) fn learn_from_pre_vote(&mut self, from: Replica, epoch: Epoch, pos: Position) {
         if self.config.mode != Mode::Elected || self.config.lease || epoch <= self.epoch {
             return;
@@ -80,7 +86,8 @@ impl RaftGroup {
         } else {
             return;
         }
-        // This replica must reject the sender because of its older log, so campaign instead.
+        // The sender's log is less up-to-date, so this replica will reject the request. It starts its own campaign
+        // instead.
         if self.log.end() > pos {
             self.schedule_campaign(self.now);
         }

@@ -1,7 +1,11 @@
 //! The follower's side of log replication (cluster-and-raft 4.10).
 //!
 //! Replication is pull-based. The follower reports its position in a `Fetch`, appends the `Items` that the leader
-//! returns, and truncates its log when the leader responds with `Diverged`.
+//! returns, and truncates its log when the leader responds with `Diverged`. An *item* is a log entry or an epoch
+//! marker, which starts a leader's epoch (Raft term). `hw` is the commit index.
+//!
+//! A replica is *corrupt* if it has lost entries that it acknowledged. It replicates like a follower, but neither votes
+//! nor counts toward a quorum until it has caught up.
 
 use super::config::Replica;
 use super::group::{Alarm, Mode, Op, RaftGroup, Role};
@@ -34,17 +38,17 @@ pub struct FollowerState {
     pub validated: Option<Position>,
     /// When the last message from the leader arrived. `None` if none has, or if the leader is known to be gone.
     pub last_contact: Option<Instant>,
-    /// The order in which followers campaign. Set when the link to the leader goes down, and cleared when a leader
-    /// makes contact or this replica uses its priority.
+    /// The order in which followers campaign. Set when the link to the leader goes down. Cleared when a leader makes
+    /// contact, or when this replica uses its priority over another candidate (see `try_campaign_first`).
     pub campaign_order: Option<super::fast_election::CampaignOrder>,
-    /// Bytes of entries appended since the last time that no write was in flight.
+    /// Number of entry bytes appended since the last moment at which no write was in flight.
     pub unsynced_bytes: usize,
     /// The position that a corrupt replica must have on disk to become a normal follower again. `None` until the leader
     /// has reported its log end.
     pub repair_target: Option<Position>,
     /// Sequence number of the first fetch sent as a corrupt replica, or 0 if none was sent.
     pub repair_fetch_seq: u64,
-    /// The durable epoch when the replica was loaded. A leader of an older epoch cannot set `repair_target`.
+    /// The epoch that was on disk when the replica was loaded. A leader of an older epoch cannot set `repair_target`.
     pub repair_epoch_min: Epoch,
     /// Proposals left over from an earlier leadership. Used only by the `WaiterByIndex` mutant (M13).
     pub orphan_proposals: Vec<Proposal>,
@@ -160,6 +164,8 @@ impl RaftGroup {
         }
     }
 
+    /// Handles `Items` from the leader. `prev` is the position that the items follow, and `fetch_seq` identifies the
+    /// fetch that they respond to.
     pub(super) fn on_items(
         &mut self,
         from: Replica,
@@ -191,7 +197,7 @@ impl RaftGroup {
             }
             return;
         }
-        // A new leader still has the required entries, so cancel any snapshot download.
+        // This leader still has the entries that the replica needs, so cancel any snapshot download.
         self.install = None;
         if self.follower_state.unsynced_bytes > self.config.bounds.unsynced_bytes {
             // Drop the items to bound memory use. They are fetched again when the pending writes complete.
@@ -219,10 +225,11 @@ impl RaftGroup {
         }
     }
 
-    /// Returns `true` if this is an assigned replica with entries that are not known to be committed.
+    /// Returns `true` if the group is in assigned mode (the slot chooses its leader) and this replica has entries that
+    /// are not known to be committed.
     ///
-    /// The replica must keep retrying its fetch. The fetch that acknowledged the entries may have been lost, and
-    /// assigned groups have no periodic heartbeats that would trigger another.
+    /// The replica must then keep retrying its fetch. The fetch that acknowledged the entries may have been lost, and
+    /// assigned groups have no periodic heartbeats that would trigger another fetch.
     fn is_awaiting_commit(&self) -> bool {
         self.config.mode == Mode::Assigned && self.hw < self.log.end().index
     }
@@ -279,6 +286,7 @@ impl RaftGroup {
         self.fetch();
     }
 
+    /// Handles `Diverged`, the response to a fetch from `req_pos`: truncates the log toward `keep` and fetches again.
     pub(super) fn on_diverged(&mut self, from: Replica, req_pos: Position, keep: Position) {
         if !self.accept_leader(from) || req_pos != self.log.end() || self.is_installing() {
             return;
@@ -293,7 +301,7 @@ impl RaftGroup {
         if new_end.index < self.hw || new_end == self.log.end() {
             if self.role != Role::Corrupt {
                 self.alarm(Alarm::TruncateBelowCommit);
-                // Either the leader or this replica has lost committed entries. It is unknown which, so this replica
+                // Either the leader or this replica has lost committed entries. This replica cannot tell which, so it
                 // stops voting and no longer counts toward a quorum.
                 self.role = Role::Corrupt;
                 self.emit_role();
@@ -315,8 +323,8 @@ impl RaftGroup {
         self.tail.truncate(end.index, &mut self.truncated);
         self.config_history.roll_back(end.index);
         self.follower_state.validated = None;
-        // Held fetches report positions that this truncation removes.
-        self.journal.discard(|m| matches!(m.message, Message::Fetch(_)));
+        // Fetches that are waiting for a write to complete report positions that this truncation removes, so drop them.
+        self.journal.discard_held(|m| matches!(m.message, Message::Fetch(_)));
         self.persist([Op::Truncate(end)]);
     }
 
@@ -327,7 +335,8 @@ impl RaftGroup {
                 self.follower_state.retry_at = Instant::NEVER;
                 self.emit_role();
             }
-            // The group no longer needs this replica. If it is added again, the leader will contact it.
+            // This replica was removed from the group, so postpone its next campaign for a long time. If it is added
+            // again, the leader will contact it.
             RefuseKind::Removed if self.config.mode == Mode::Elected => {
                 self.election_at = self.now + self.config.timing.election_timeout * 60;
                 if matches!(self.role, Role::PreCandidate | Role::Candidate) {
@@ -335,7 +344,7 @@ impl RaftGroup {
                 }
                 self.follower_state.retry_at = Instant::NEVER;
             }
-            // The retry timer is already running.
+            // Other refusals need no action, because the retry timer is already running.
             _ => {}
         }
     }

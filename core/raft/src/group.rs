@@ -2,6 +2,9 @@
 //!
 //! This module defines the state and dispatches inputs and messages. Sibling modules implement the handlers, such as
 //! elections, replication and snapshots.
+//!
+//! The *application* is the slot or channel that owns the replica and performs its I/O. An *epoch* is Raft's term. The
+//! *hard state* is the current epoch and the vote in that epoch.
 
 pub use super::io::{Alarm, Batch, Input, Items, Op, Ops, Outcome, Output, Report};
 pub use super::setup::{Bounds, GroupConfig, StoredState, Timing};
@@ -28,7 +31,8 @@ use wukong_base::time::Instant;
 pub enum Mode {
     /// The replicas elect the leader, as in the Raft paper. Slot groups use this mode.
     Elected,
-    /// The slot's state machine assigns the leader after fencing a quorum of replicas. Channel groups use this mode.
+    /// The channel's slot assigns the leader. Before that, the slot *fences* a quorum of replicas: it makes them reject
+    /// older epochs. Channel groups use this mode.
     Assigned,
 }
 
@@ -61,24 +65,27 @@ pub enum Role {
 #[derive(Clone, Debug)]
 pub struct RaftGroup {
     pub(super) role: Role,
-    /// Whether `stop_campaigning` was called.
+    /// Whether [`Self::stop_campaigning`] was called, so that this replica starts no more elections.
     pub(super) campaigning_stopped: bool,
+    /// The fixed settings of this replica. The membership configurations are in `config_history` and `assigned`.
     pub(super) config: Arc<GroupConfig>,
     pub(super) epoch: Epoch,
     pub(super) now: Instant,
     /// The commit index (high watermark).
     pub(super) hw: u64,
-    /// Index up to which the leader's application has distributed the committed entries.
+    /// Index up to which the leader's application has *distributed* the committed entries, that is, pushed them to
+    /// their recipients.
     pub(super) distributed: u64,
     /// `Some` while this replica is the leader.
     pub(super) leader_state: Option<alloc::boxed::Box<LeaderState>>,
     pub(super) log: Log,
     pub(super) journal: Journal,
     pub(super) tail: Tail,
-    /// The pending write of this candidate's vote for itself.
+    /// The in-flight write that stores this candidate's vote for itself. The vote counts only when it is durable.
     pub(super) self_vote_write: Option<WriteToken>,
     /// When the election timer expires.
     pub(super) election_at: Instant,
+    /// The state that only [`Mode::Assigned`] uses.
     pub(super) assigned: AssignedState,
     pub(super) forwarded_reads: ForwardedReads,
     /// Outputs that the application has not polled yet.
@@ -93,7 +100,7 @@ pub struct RaftGroup {
     /// The latest snapshot, which is offered to followers that need compacted entries.
     pub(super) snapshot: Option<Arc<Snapshot>>,
     pub(super) follower_state: FollowerState,
-    /// Responses in the current vote or pre-vote round. `true` means granted.
+    /// The responses in the current vote or pre-vote round. `true` means that the vote was granted.
     pub(super) votes: Vec<(Replica, bool)>,
     pub(super) transfer: Option<super::message::TransferToken>,
     pub(super) started_at: Instant,
@@ -156,11 +163,11 @@ impl RaftGroup {
         group
     }
 
-    /// Sets the sequence number after which this replica's fetches continue.
+    /// Sets the sequence number of this replica's last `Fetch` message. The next fetch uses `seq + 1`.
     ///
-    /// Call this when the same process reloads an evicted replica. Otherwise the numbers restart at 1 and the leader
-    /// ignores the fetches as stale. `seq` must be at least the highest number that this process has sent for the
-    /// group.
+    /// Call this when a process reloads a replica that it had evicted from memory. Otherwise the numbers restart at 1
+    /// and the leader ignores the fetches as stale. `seq` must be at least the highest number that this process has
+    /// sent for the group.
     pub fn set_fetch_seq(&mut self, seq: u64) {
         self.follower_state.fetch_seq = seq;
     }
@@ -257,7 +264,7 @@ impl RaftGroup {
         role_deadline.min(self.forwarded_reads.deadline()).min(self.handover_deadline())
     }
 
-    /// Returns the active membership configuration, which may be uncommitted.
+    /// Returns the active membership configuration. As in Raft, it takes effect before it is committed.
     #[must_use]
     pub fn membership(&self) -> &Arc<Config> {
         match self.config.mode {
@@ -270,6 +277,8 @@ impl RaftGroup {
         if m.to != self.config.me || !self.accept_incarnation(m.from, m.from_incarnation) {
             return;
         }
+        // Pre-vote messages are handled before the epoch check, because they normally do not change the epoch. A
+        // rejection from a higher epoch continues below, so that this replica adopts that epoch.
         match m.message {
             Message::PreVoteReq { next_epoch, pos } => {
                 self.learn_from_pre_vote(m.from, m.epoch, pos);
@@ -285,6 +294,7 @@ impl RaftGroup {
             return;
         }
         if m.epoch > self.epoch {
+            // Leader stickiness: while the leader is alive, reject other candidates and keep the current epoch.
             if let Message::VoteReq { transfer, .. } = m.message
                 && self.has_live_leader()
                 && !self.is_valid_transfer(m.epoch, transfer)
@@ -305,6 +315,7 @@ impl RaftGroup {
     fn dispatch(&mut self, m: Envelope) {
         let from = m.from;
         match m.message {
+            // `on_message` has handled these.
             Message::PreVoteReq { .. } | Message::PreVoteResp { .. } => {}
             Message::VoteReq { pos, .. } => self.on_vote_req(from, pos),
             Message::VoteResp { granted } => self.on_vote_resp(from, granted),
@@ -325,6 +336,7 @@ impl RaftGroup {
             Message::ReadReq { ctx } => self.on_read_req(from, ctx),
             Message::ReadResp { ctx, index } => self.on_read_resp(ctx, index),
             Message::Fence => self.on_fence(from),
+            // This response is for the slot leader that sent the `Fence`, not for the group.
             Message::FenceResp { .. } => {}
             Message::Quiesce { pos, hw } => self.on_quiesce(from, pos, hw),
             Message::QuiesceAck { pos } => self.on_quiesce_ack(from, pos),
@@ -341,7 +353,7 @@ impl RaftGroup {
                 true
             }
             None => {
-                // The list stays small, because only members and joining replicas send messages.
+                // The list needs no size limit, because only members and joining replicas send messages.
                 self.incarnations.push((from, incarnation));
                 true
             }
@@ -375,7 +387,7 @@ impl RaftGroup {
         }
     }
 
-    /// Enters the `Failed` role permanently. After a failed write the contents of the disk are unknown, so the replica
+    /// Enters the `Failed` role permanently. After a failed write, the contents of the disk are unknown, so the replica
     /// must not acknowledge anything.
     fn on_persist_failed(&mut self, token: WriteToken) {
         if self.config.has_mutant(RaftMutant::SyncErrorIgnored) {
@@ -385,7 +397,7 @@ impl RaftGroup {
         self.abandon_forwarded_reads();
         self.role = Role::Failed;
         self.leader = None;
-        self.journal.discard(|_| true);
+        self.journal.discard_held(|_| true);
         self.leader_state = None;
         self.emit_role();
     }
@@ -394,8 +406,8 @@ impl RaftGroup {
     ///
     /// Messages of the new epoch are held until that write is durable (cluster-and-raft 4.4, P6).
     pub(super) fn adopt_epoch(&mut self, epoch: Epoch) {
-        debug_assert!(epoch > self.epoch, "epochs rise");
-        self.journal.discard(|m| m.epoch < epoch);
+        debug_assert!(epoch > self.epoch, "the new epoch must be higher than the current epoch");
+        self.journal.discard_held(|m| m.epoch < epoch);
         if self.role == Role::Leader {
             self.step_down();
         }
@@ -459,8 +471,9 @@ impl RaftGroup {
         }
     }
 
-    /// Fills in a `FenceResp` with the current state, which must be accurate at the time of sending (cluster-and-raft
-    /// 4.4, P3). Other messages are returned unchanged.
+    /// Fills in a `FenceResp` with the replica's current state. Other messages are returned unchanged.
+    ///
+    /// The response may have been held, and it must be accurate when it is actually sent (cluster-and-raft 4.4, P3).
     fn with_fence_state(&self, mut m: Envelope) -> Envelope {
         if let Message::FenceResp { durable, hw, corrupt } = &mut m.message {
             (*durable, *hw) = (self.reported_durable(), self.hw);
@@ -497,8 +510,8 @@ impl RaftGroup {
         if self.config.mode == Mode::Elected {
             self.config_history.commit_to(hw);
         }
-        // Only a leader with peers caches committed entries. An entry can keep the whole network frame that it arrived
-        // in allocated.
+        // Only a leader with peers keeps committed entries in memory, to replicate them. Other replicas drop them,
+        // because an entry can prevent its whole network frame from being freed.
         let has_peers = self.leader_state.as_ref().is_some_and(|l| !l.peers.is_empty());
         self.tail.trim(hw, if has_peers { self.config.bounds.tail_bytes } else { 0 });
         self.out.push_back(Output::Committed { hw });

@@ -1,6 +1,9 @@
 //! The inputs and outputs of a `RaftGroup`.
 //!
-//! They are the interface between a replica and its application, which is the slot or channel that performs the I/O.
+//! They are the interface between a replica and its *application*, which is the slot or channel that performs the I/O.
+//!
+//! Some variants apply to only one mode. An *elected* group (a slot) elects its leader. An *assigned* group (a channel)
+//! receives its epoch, leader and members from its slot, in an `Assignment`.
 
 use super::config::{Config, Replica};
 use super::group::Role;
@@ -47,8 +50,8 @@ pub enum Input {
     },
     /// Transfers the leadership of an elected group.
     ///
-    /// The outcome is [`Outcome::Unknown`] if the leader steps down, and [`Outcome::Refused`] if the transfer is
-    /// rejected or times out.
+    /// The outcome is [`Outcome::Unknown`] if the leader steps down, which includes a successful transfer. It is
+    /// [`Outcome::Refused`] if the transfer is rejected or times out.
     Transfer {
         /// A request ID chosen by the application and returned with the outcome.
         ctx: u64,
@@ -70,7 +73,8 @@ pub enum Input {
     /// The application has taken a snapshot. The replica compacts the log and offers the snapshot to followers that
     /// need it.
     SnapshotTaken {
-        /// The snapshot's metadata. It is ignored unless its base is a committed position in the log.
+        /// The snapshot's metadata. The snapshot is ignored unless its base (its last entry) is committed and is in the
+        /// log.
         snapshot: Arc<Snapshot>,
         /// Number of entries to retain at and below the snapshot's base.
         keep: u64,
@@ -81,8 +85,8 @@ pub enum Input {
         upto: u64,
         /// Maximum number of entries at and below `upto` to retain for members that may still need them.
         ///
-        /// A member that lags further needs a snapshot. For a member that is catching up after a snapshot, the limit is
-        /// multiplied by `limits::SNAPSHOT_CATCH_UP_FACTOR`.
+        /// A member that lags further needs a snapshot. While a member is catching up after a snapshot, `keep` is
+        /// multiplied by `limits::SNAPSHOT_CATCH_UP_FACTOR` for that member.
         keep: u64,
     },
     /// The response to [`Output::ReadSnapshot`].
@@ -106,10 +110,10 @@ pub enum Input {
     },
     /// The response to [`Output::Restore`]: the state machine has been restored from the snapshot.
     Restored,
-    /// A committed assignment from the slot. Assigned mode only.
+    /// Applies an assignment that the slot has committed. Assigned mode only.
     Assign(Arc<Assignment>),
-    /// Resumes leading the assignment's epoch after this process quiesced, evicted and reloaded the replica. Assigned
-    /// mode only (cluster-and-raft 4.19).
+    /// Resumes leadership in the assignment's epoch. This process led that epoch, evicted the idle replica from memory
+    /// and has now reloaded it. Assigned mode only (cluster-and-raft 4.19).
     Resume(Arc<Assignment>),
     /// Starts handing leadership over to another replica. Assigned mode only (cluster-and-raft 4.18).
     Handover {
@@ -120,16 +124,16 @@ pub enum Input {
     PeerUp(Replica),
     /// The link to a peer went down.
     ///
-    /// In elected mode, followers campaign without waiting for the election timeout if the peer was the leader or no
-    /// leader is known. In assigned mode, a handover to the peer is aborted.
+    /// In elected mode, a follower campaigns without waiting for the election timeout if the peer was its leader or no
+    /// leader is known. This is disabled if leases are enabled. In assigned mode, a handover to the peer is aborted.
     PeerDown {
         /// The unreachable peer.
         peer: Replica,
         /// The order in which the followers campaign.
         order: super::fast_election::CampaignOrder,
     },
-    /// Wakes the leader to replicate to a peer that was found to be missing entries, for example by anti-entropy.
-    /// Assigned mode only (cluster-and-raft 4.19).
+    /// Makes the leader resume replication to a peer that is missing entries, even if the group is idle. Anti-entropy
+    /// finds such peers, for example. Assigned mode only (cluster-and-raft 4.19).
     WakeForRepair(Replica),
 }
 
@@ -139,7 +143,8 @@ pub type Batch = SmallVec<[Bytes; 1]>;
 /// The operations of one write, in the order in which they must be applied.
 pub type Ops = SmallVec<[Op; 1]>;
 
-/// The entries and epoch markers that one append adds to the log.
+/// The log items that one append adds. An item is an entry or an *epoch marker*, which a new leader appends in place of
+/// Raft's no-op entry.
 pub type Items = SmallVec<[Item; 1]>;
 
 /// One storage operation in an [`Output::Persist`].
@@ -156,7 +161,7 @@ pub enum Op {
     Append(Items),
     /// Removes all entries and epoch markers after this position.
     Truncate(Position),
-    /// Makes a received snapshot the new base of the log.
+    /// Makes the last position in a received snapshot the *base* of the log. The log starts after its base.
     ApplySnapshot {
         /// The metadata of the received snapshot.
         snapshot: Arc<Snapshot>,
@@ -191,8 +196,8 @@ pub enum Outcome {
         /// The epoch in which the entries were appended.
         epoch: Epoch,
     },
-    /// The leader stepped down or failed, and the proposal may or may not commit. Retry with the same deduplication
-    /// key.
+    /// The leader stepped down or failed, so the proposal may or may not commit. The application can retry it, but must
+    /// then deduplicate it.
     Unknown,
     /// The request was rejected and nothing was appended.
     Refused {
@@ -210,8 +215,8 @@ pub enum Alarm {
     FollowerAhead,
     /// A follower restarted without entries that it had acknowledged.
     AckedEntriesLost,
-    /// The leader requested a truncation that would remove committed entries or cannot be applied. The follower enters
-    /// [`Role::Corrupt`].
+    /// The leader requested a truncation that would remove committed entries or would not change the log. The follower
+    /// enters [`Role::Corrupt`].
     TruncateBelowCommit,
     /// This leader received a message from another leader of the same epoch.
     TwoLeaders,
@@ -219,7 +224,7 @@ pub enum Alarm {
     InvalidItems,
 }
 
-/// A status report from the leader of an assigned group to the slot leader.
+/// A status report from the leader of an assigned group to the leader of the channel's slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Report {
     /// The epoch marker is committed, so the leader is established.
@@ -227,7 +232,7 @@ pub enum Report {
         /// The leader's epoch.
         epoch: Epoch,
     },
-    /// The epoch marker is committed under a joint configuration, so the slot may leave joint consensus.
+    /// The epoch marker is committed under a joint configuration, so the slot may end joint consensus for this group.
     JointStable {
         /// The leader's epoch.
         epoch: Epoch,
@@ -241,7 +246,7 @@ pub enum Report {
         /// The learner that has caught up.
         learner: Replica,
     },
-    /// The leader has stepped down for a handover, and the target has its entire log on disk.
+    /// The leader has stepped down for a handover, and the target has the leader's entire log on disk.
     HandoverReady {
         /// The epoch that the leader gave up.
         epoch: Epoch,
@@ -250,8 +255,8 @@ pub enum Report {
         /// The voter that should lead the next epoch.
         target: Replica,
     },
-    /// The assigned leader cannot lead this epoch, so the slot must start a new one. This happens, for example, when a
-    /// handover does not complete after the leader has stepped down.
+    /// The assigned leader cannot lead this epoch, so the slot must start a new epoch. This happens, for example, when
+    /// a handover does not complete after the leader has stepped down.
     NeedElect {
         /// The epoch that has no working leader.
         epoch: Epoch,
@@ -263,10 +268,10 @@ pub enum Report {
 pub enum Output {
     /// Sends a message to another replica. Delivery may fail, because the protocol tolerates message loss.
     Send(Envelope),
-    /// Writes to stable storage. Writes must be applied in order, and are completed with [`Input::Persisted`] or
-    /// [`Input::PersistFailed`].
+    /// Writes to stable storage. The application must apply writes in order, and report their results with
+    /// [`Input::Persisted`] or [`Input::PersistFailed`].
     Persist {
-        /// Identifies the write in the completion.
+        /// The token to return in [`Input::Persisted`] or [`Input::PersistFailed`].
         token: WriteToken,
         /// The operations to apply.
         ops: Ops,
@@ -338,12 +343,13 @@ pub enum Output {
     },
     /// Restores the state machine from a received snapshot. The response is [`Input::Restored`].
     Restore {
-        /// The snapshot, which is already the durable base of the log.
+        /// The snapshot. It is already on disk, and so is the new base of the log.
         snapshot: Arc<Snapshot>,
     },
     /// Sends a report to the slot leader. Assigned mode only.
     Report(Report),
-    /// The leader has quiesced the group. The application may evict the replica after writing the channel's head row.
+    /// The leader has quiesced the group: the group is idle and its timers are stopped. The application may evict the
+    /// replica from memory after it has written the channel's head row.
     Quiesced {
         /// The peers that did not acknowledge `Quiesce` and may be missing entries.
         lagging: Vec<Replica>,

@@ -1,7 +1,7 @@
 //! Tracks a replica's in-flight writes, to enforce the durability rules of cluster-and-raft 4.4.
 //!
-//! The journal computes how much of the log is durable, and holds outgoing messages until the hard state (epoch and
-//! vote) is on disk.
+//! The [`Journal`] exists only in memory and is not a write-ahead log. It computes how much of the log is durable, and
+//! holds back outgoing messages until the hard state (epoch and vote) is on disk.
 
 use super::message::Envelope;
 use alloc::collections::VecDeque;
@@ -18,9 +18,9 @@ pub struct Journal {
     last_done: WriteToken,
     /// The latest write that contains a hard state.
     hard_state_write: WriteToken,
-    /// Each in-flight write with the log end after that write, oldest first.
+    /// The in-flight writes, oldest first. Each is paired with the position at which the log ends after that write.
     in_flight: VecDeque<(WriteToken, Position)>,
-    /// The log end after the last completed write.
+    /// The position at which the log ends after the last completed write.
     durable_end: Position,
     /// Outgoing messages in send order, each with the write that must complete first.
     held_messages: VecDeque<(WriteToken, Envelope)>,
@@ -33,7 +33,7 @@ impl Journal {
         Self { durable_end: end, ..Self::default() }
     }
 
-    /// Registers a write after which the log ends at `end`, and returns its token.
+    /// Registers a new write and returns its token. `end` is the position at which the log ends after the write.
     ///
     /// `has_hard_state` is `true` if the write changes the epoch or the vote.
     pub fn start_write(&mut self, end: Position, has_hard_state: bool) -> WriteToken {
@@ -65,8 +65,8 @@ impl Journal {
         self.in_flight.iter().fold(self.durable_end, |min, (_, end)| min.min(*end))
     }
 
-    /// Returns the log end after the last completed write, ignoring in-flight truncations. Used only by the
-    /// `LateCompletion` mutant.
+    /// Returns the position at which the log ends after the last completed write, ignoring in-flight truncations. Used
+    /// only by the `LateCompletion` mutant (a deliberate bug for tests).
     #[must_use]
     pub const fn last_completed_end(&self) -> Position {
         self.durable_end
@@ -111,7 +111,7 @@ impl Journal {
     }
 
     /// Drops the held messages for which `is_stale` returns `true`.
-    pub fn discard(&mut self, is_stale: impl Fn(&Envelope) -> bool) {
+    pub fn discard_held(&mut self, is_stale: impl Fn(&Envelope) -> bool) {
         self.held_messages.retain(|(_, m)| !is_stale(m));
     }
 

@@ -1,4 +1,8 @@
 //! The leader's state and timers: follower progress, heartbeats and the quorum check (cluster-and-raft 4.5, 4.8, 4.9).
+//!
+//! Replication is pull-based. The leader announces itself with `BeginEpoch`. Each peer then reports its position in a
+//! `Fetch`, and the leader responds with `Items`. An *item* is a log entry or an *epoch marker*, which a new leader
+//! appends in place of Raft's no-op entry.
 
 use super::config::Replica;
 use super::group::{Mode, Op, Outcome, RaftGroup, Report, Role};
@@ -34,7 +38,7 @@ pub struct Proposal {
 pub struct Progress {
     /// The peer that this progress describes.
     pub peer: Replica,
-    /// Incarnation of the peer's process as of its last fetch, or 0 before the first fetch.
+    /// The incarnation (number of process starts) in the peer's last fetch, or 0 before the first fetch.
     pub incarnation: Incarnation,
     /// Sequence number of the last fetch from this incarnation. Fetches with the same or a lower number are ignored.
     pub fetch_seq: u64,
@@ -47,8 +51,8 @@ pub struct Progress {
     /// The highest position that the peer has acknowledged in the current epoch. Unlike `durable`, it is retained when
     /// the peer restarts.
     pub max_acked: Position,
-    /// Whether the peer has lost entries that it acknowledged. It does not count toward a quorum until it has them
-    /// again.
+    /// Whether the peer has lost entries that it acknowledged. The peer does not count toward a quorum until it has
+    /// stored those entries again.
     pub lost_acked_entries: bool,
     /// The end position and the resend deadline of the unacknowledged `Items` message, if any.
     pub in_flight: Option<(Position, Instant)>,
@@ -58,25 +62,26 @@ pub struct Progress {
     pub pending_log_read: Option<u64>,
     /// The commit index in the last `Items` message sent to the peer.
     pub hw_sent: u64,
-    /// Whether to send an `Items` message at the end of this step even if there are no items.
+    /// Whether to send an `Items` message at the end of the current [`RaftGroup::step`], even if there are no items.
     pub respond_now: bool,
     /// Highest heartbeat sequence number that the peer has acknowledged.
     pub heartbeat_seq: u64,
     /// When the last fetch or snapshot request arrived from the peer. `None` if none has arrived during this
     /// leadership.
     pub last_seen: Option<Instant>,
-    /// When to send `BeginEpoch` next. `Instant::NEVER` once the peer has fetched.
+    /// When to send the next `BeginEpoch`. A request from the peer sets this to `Instant::NEVER`.
     pub begin_epoch_at: Instant,
     /// Delay between `BeginEpoch` retries. Doubles after each retry.
     pub begin_epoch_backoff: Duration,
-    /// Whether the peer has acknowledged `Quiesce` for the current log end.
+    /// Whether the peer has acknowledged a `Quiesce` message for the current log end. That message tells it that the
+    /// group is idle.
     pub quiesce_acked: bool,
     /// Whether the peer has fetched a snapshot and has not caught up since. Compaction retains more entries for such a
     /// peer.
     pub catching_up: bool,
-    /// Whether the peer was sent `Diverged`. Used only by the `SingleRoundRepair` mutant (M7), which compares the logs
-    /// only once.
-    pub repaired: bool,
+    /// Whether `Diverged` was sent to the peer. Used only by the `SingleRoundRepair` mutant (M7), which compares the
+    /// logs only once.
+    pub diverged_sent: bool,
 }
 
 /// The state that a replica has only while it is the leader.
@@ -91,18 +96,19 @@ pub struct LeaderState {
     pub epoch_committed: bool,
     /// Whether to send a heartbeat at the end of this step, because a read needs one or the timer has expired.
     pub heartbeat_pending: bool,
-    /// Number of `Quiesce` rounds sent in the current attempt to quiesce.
+    /// How many times `Quiesce` has been sent to the peers since the group became idle.
     pub quiesce_attempts: u32,
     /// The progress of every other member, and of removed members that may not know of their removal yet.
     pub peers: Vec<Progress>,
     /// Total size in bytes of the entries above the commit index.
     pub uncommitted_bytes: usize,
-    /// When the commit index last advanced, or when an entry was last appended to a fully committed log.
+    /// The time since which uncommitted entries have waited without progress. It is reset when the commit index
+    /// advances, and when an entry is appended to a fully committed log.
     pub waiting_since: Instant,
     /// When to try to quiesce, or to resend `Quiesce` to peers that have not acknowledged it.
     pub quiesce_at: Instant,
-    /// When to send the commit index to followers that have not received it with other items. `Instant::NEVER` if no
-    /// update is pending.
+    /// When to send the commit index in an empty `Items` message to the followers that have not received it yet.
+    /// `Instant::NEVER` if no update is pending.
     pub hw_update_at: Instant,
     /// When the next periodic heartbeat is due.
     pub heartbeat_at: Instant,
@@ -124,15 +130,16 @@ pub struct LeaderState {
     /// Whether a leadership transfer was started in this epoch. The target may be elected at any time, so lease reads
     /// are disabled for the rest of the epoch.
     pub transfer_requested: bool,
-    /// When to check next that a quorum is active. An elected leader steps down if the check fails.
+    /// When to run the next quorum check. An elected leader steps down if no quorum has been in contact within the
+    /// election timeout.
     pub check_quorum_at: Instant,
     /// Nodes whose links are congested. No log items are sent to their replicas.
     pub paused: Vec<NodeId>,
 }
 
 impl Progress {
-    /// Creates the progress of a peer whose position is unknown. `BeginEpoch` is due at `now`, and `retry` is the
-    /// initial backoff.
+    /// Creates the progress of a peer whose position is unknown. The first `BeginEpoch` is due at `now`. `retry` is the
+    /// initial delay before `BeginEpoch` or items are resent.
     #[must_use]
     pub const fn new(peer: Replica, now: Instant, retry: Duration) -> Self {
         const ZERO: Position = Position { epoch: Epoch(0), index: 0 };
@@ -155,7 +162,7 @@ impl Progress {
             begin_epoch_backoff: retry,
             quiesce_acked: false,
             catching_up: false,
-            repaired: false,
+            diverged_sent: false,
         }
     }
 }
@@ -184,8 +191,8 @@ impl LeaderState {
 impl RaftGroup {
     /// Becomes the leader of the current epoch after an election or an assignment.
     ///
-    /// Appends the epoch marker, unless the epoch is being resumed. No entry of this or an earlier epoch commits until
-    /// a quorum has the marker on disk.
+    /// Appends the epoch marker, unless the log already has it because a reloaded replica is resuming its epoch. No
+    /// entry of this or an earlier epoch commits until a quorum has the marker on disk.
     pub(super) fn become_leader(&mut self) {
         let marker_index = self.log.end().index;
         self.role = Role::Leader;
@@ -227,7 +234,8 @@ impl RaftGroup {
         self.refresh_peers();
     }
 
-    /// Moves an assigned leader to the epoch of `a` without stepping down. Pending proposals and reads stay pending.
+    /// Moves the leader of an assigned group to the epoch of the new assignment `a`, without stepping down. Pending
+    /// proposals and reads stay pending.
     pub(super) fn advance_epoch(&mut self, a: &Arc<Assignment>) {
         self.epoch = a.epoch;
         self.voted_for = None;
@@ -342,9 +350,9 @@ impl RaftGroup {
 
     pub(super) fn tick_leader(&mut self) {
         let now = self.now;
-        let elected = self.config.mode == Mode::Elected;
+        let is_elected_mode = self.config.mode == Mode::Elected;
         let Some(lead) = self.leader_state.as_mut() else { return };
-        if elected && !lead.peers.is_empty() && now >= lead.check_quorum_at {
+        if is_elected_mode && !lead.peers.is_empty() && now >= lead.check_quorum_at {
             lead.check_quorum_at = now + self.config.timing.election_timeout;
             let quorum_active = self.is_quorum_active();
             let quorum_active = self.config.mutate(RaftMutant::NoCheckQuorum, quorum_active, true);
@@ -353,7 +361,7 @@ impl RaftGroup {
             }
         }
         let Some(lead) = self.leader_state.as_mut() else { return };
-        let heartbeats_due = (elected || !lead.reads.is_empty()) && now >= lead.heartbeat_at;
+        let heartbeats_due = (is_elected_mode || !lead.reads.is_empty()) && now >= lead.heartbeat_at;
         if heartbeats_due && !lead.peers.is_empty() {
             lead.heartbeat_pending = true;
         }
@@ -386,7 +394,7 @@ impl RaftGroup {
         let mut due = Vec::new();
         for p in &mut lead.peers {
             if now >= p.begin_epoch_at && !members.is_member(p.peer) {
-                // The peer was removed before its first fetch.
+                // The peer is no longer a member, so stop sending `BeginEpoch` to it.
                 p.begin_epoch_at = Instant::NEVER;
             }
             if now >= p.begin_epoch_at {
@@ -456,10 +464,10 @@ impl RaftGroup {
             return;
         }
         lead.heartbeat_seq += 1;
-        // Align the timer to a multiple of the interval, so that the heartbeats of all groups on a shard are sent in
-        // one frame (cluster-and-raft 4.20).
-        let grid = interval.as_nanos().max(1) as u64;
-        lead.heartbeat_at = Instant((now.0 / grid + 1) * grid);
+        // Align the timer to a multiple of the interval. All groups on a shard then send their heartbeats at the same
+        // time, so the heartbeats share a network frame (cluster-and-raft 4.20).
+        let interval_nanos = interval.as_nanos().max(1) as u64;
+        lead.heartbeat_at = Instant((now.0 / interval_nanos + 1) * interval_nanos);
         let seq = lead.heartbeat_seq;
         if self.config.lease || (self.config.mode == Mode::Elected && !lead.peers.is_empty()) {
             lead.unacked_heartbeats.push_back((seq, now));

@@ -1,5 +1,8 @@
 //! Raft for slots and channels, as a sans-IO state machine.
 //!
+//! A *channel* is a log of chat messages. A *slot* is a hash partition that stores the metadata of users and channels.
+//! Each channel and each slot is a Raft group.
+//!
 //! [`group::RaftGroup`] is one replica of one group. It implements elections, pull-based replication, membership
 //! changes, leadership transfer, snapshots and linearizable reads. A standalone node runs the same code with one voter.
 //!
@@ -13,19 +16,22 @@
 //! - The *hard state* is the current epoch and the vote in that epoch.
 //! - An *epoch marker* replaces the no-op entry that a new Raft leader appends. A marker has no log index, because a
 //!   channel's log index is also its message sequence number, which must have no gaps.
+//! - An *item* is a log entry or an epoch marker.
 //! - A *position* is a pair of epoch and index. Positions are ordered by epoch first.
+//! - The *base* of a log is the position of the last entry that compaction removed.
 //! - A *mutant* is a deliberate bug that a test enables to check that the bug is detected.
 //!
 //! # Modes
 //!
 //! An `Elected` group (a slot) elects its leader as in the Raft paper. An `Assigned` group (a channel) receives its
-//! epoch, leader and members from the slot's state machine. An idle `Assigned` group *quiesces*: it stops all timers
-//! and messages, so that the application can evict it from memory.
+//! epoch, leader and members from the state machine of the channel's slot. An idle `Assigned` group *quiesces*: it
+//! stops all timers and messages, so that the application can evict it from memory.
 //!
 //! # References
 //!
 //! docs/internals/consensus.md lists the differences from the Raft paper. Citations such as "cluster-and-raft 4.4"
-//! refer to sections of docs/spec/cluster-and-raft.md. P1 to P9 are the durability rules in section 4.4.
+//! refer to sections of docs/spec/cluster-and-raft.md. P1 to P9 are the durability rules in section 4.4. Labels such as
+//! M7 refer to the table of mutants in that document.
 #![no_std]
 #![forbid(unsafe_code)]
 #![deny(clippy::alloc_instead_of_core, clippy::std_instead_of_alloc, clippy::std_instead_of_core)]

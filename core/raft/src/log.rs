@@ -1,6 +1,8 @@
 //! The in-memory metadata of a Raft log: its base, its end and its epoch boundaries (cluster-and-raft 4.3).
 //!
-//! Each epoch starts with an epoch marker. Unlike an entry, a marker does not take up an index.
+//! The *base* is the position just before the first entry that the log still has. Each epoch (Raft's term) starts with
+//! an *epoch marker*, which replaces the no-op entry of a new leader. Unlike an entry, a marker does not take up an
+//! index.
 
 use alloc::vec::Vec;
 use wukong_base::ids::{Epoch, Position};
@@ -8,7 +10,7 @@ use wukong_base::ids::{Epoch, Position};
 /// The bounds of a log and the index at which each epoch starts. The entries are stored elsewhere.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Log {
-    /// Position of the last entry removed by retention or compaction. Zero if the log is complete.
+    /// Position of the last entry removed by retention or compaction. Zero if no entry has been removed.
     pub base: Position,
     /// The epoch markers after the base in ascending order, each as (epoch, last index before the marker).
     markers: Vec<(Epoch, u64)>,
@@ -35,8 +37,9 @@ impl Log {
 
     /// Appends the marker that starts `epoch`. `at` is the current last index.
     ///
-    /// The marker is retained even if its epoch gets no entries. Otherwise a later truncation could leave this replica
-    /// at an older epoch than one it helped to commit, and a log without the committed entries could win an election.
+    /// The marker is retained even if its epoch has no entries. Without the marker, a later truncation could move the
+    /// end of this log back to an older epoch, although this replica helped to commit `epoch`. A candidate that lacks
+    /// committed entries could then win this replica's vote.
     ///
     /// # Panics
     ///
@@ -61,13 +64,13 @@ impl Log {
         &self.markers
     }
 
-    /// Returns `true` if `p` is in the compacted prefix, so that it can no longer be compared with this log.
+    /// Returns `true` if `p` is in the compacted prefix. It is then impossible to check whether `p` matches this log.
     #[must_use]
     pub fn is_below_base(&self, p: Position) -> bool {
         p.index < self.base.index || (p.index > 0 && p.epoch < self.base.epoch)
     }
 
-    /// Returns the position at which the log would end after [`Self::truncate`] with `keep`.
+    /// Returns the position at which the log would end after a call to [`Self::truncate`] with `keep`.
     #[must_use]
     pub fn end_after_truncate(&self, keep: Position) -> Position {
         let end = self.epoch_end(keep.epoch);
@@ -103,7 +106,10 @@ impl Log {
         if n == 0 { self.base.epoch } else { self.markers[n - 1].0 }
     }
 
-    /// Returns `true` if `p` is a position in this log. A log that ends at `p` is then a prefix of this log.
+    /// Returns `true` if `p` is a position in this log. Another replica's log that ends at `p` is then a prefix of this
+    /// log.
+    ///
+    /// The result is meaningful only if [`Self::is_below_base`] is `false` for `p`.
     #[must_use]
     pub fn contains(&self, p: Position) -> bool {
         let end = self.epoch_end(p.epoch);
@@ -123,7 +129,7 @@ impl Log {
         Position { index: new_end.index.max(self.end.index.min(keep.index)), ..new_end }
     }
 
-    /// Implements the `EpochStale` mutant (M8): the log end retains the epoch that was truncated.
+    /// Implements the `EpochStale` mutant (M8): after a truncation, the log end wrongly keeps its previous epoch.
     pub(super) fn keep_stale_epoch(&mut self, epoch: Epoch) {
         self.end.epoch = self.end.epoch.max(epoch);
     }

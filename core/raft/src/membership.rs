@@ -1,4 +1,6 @@
-//! Membership changes in an elected group, including joint consensus (cluster-and-raft 4.16).
+//! Membership changes in a group that elects its leader, including joint consensus (cluster-and-raft 4.16).
+//!
+//! Channel groups (`Mode::Assigned`) reject these changes, because they receive their members from their slot.
 
 use super::config::{ConfChange, Config, Replica};
 use super::group::{Mode, RaftGroup};
@@ -27,6 +29,7 @@ impl RaftGroup {
                     epoch,
                 });
             }
+            // `Version` is the rejection for any invalid request.
             None => self.refuse_proposal(ctx, RefuseKind::Version),
         }
     }
@@ -35,7 +38,7 @@ impl RaftGroup {
     fn config_refusal(&self, change: &ConfChange) -> Option<RefuseKind> {
         let committed = self.is_epoch_committed();
         let committed = self.config.mutate(RaftMutant::ConfigBeforeEpochCommitted, committed, true);
-        // Allow one change at a time, and none before the leader has committed its epoch marker.
+        // Allow one change at a time, and none before the leader has committed its epoch marker (Raft's no-op entry).
         if !committed || self.config_history.index() > self.hw {
             return Some(RefuseKind::Busy);
         }
@@ -97,7 +100,8 @@ impl RaftGroup {
         }
     }
 
-    /// Returns `true` if the active configuration is committed. Only then may a non-member be told that it was removed.
+    /// Returns `true` if the active configuration is committed. Until then, the leader must not respond to a non-member
+    /// with `Removed`, because the removal could still be rolled back.
     pub(super) fn is_config_committed(&self) -> bool {
         self.config_history.index() <= self.hw
     }

@@ -1,6 +1,9 @@
 //! The messages that the replicas of a group exchange, and the log items that they carry (cluster-and-raft 4.6).
 //!
 //! Replication is pull-based: [`Message::Fetch`] and [`Message::Items`] replace Raft's `AppendEntries`.
+//!
+//! An *epoch* is Raft's term. An *elected* group (a slot) elects its leader. An *assigned* group (a channel) receives
+//! its epoch, leader and members from its slot, in an [`Assignment`].
 
 use super::config::{Config, Replica};
 use alloc::sync::Arc;
@@ -44,7 +47,8 @@ pub enum Body {
 }
 
 impl Entry {
-    /// Returns the approximate size in bytes, including a fixed overhead. All size limits use this value.
+    /// Returns the approximate size in bytes: a fixed overhead, plus the data or an estimate per member of a
+    /// configuration. All size limits use this value.
     #[must_use]
     pub fn size(&self) -> usize {
         32 + match &self.body {
@@ -67,8 +71,8 @@ pub struct TransferToken {
 /// The metadata of a snapshot, which a follower installs in place of compacted entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
-    /// An ID chosen by the application. A download continues from another leader only if that leader offers the same
-    /// ID.
+    /// An ID chosen by the application. After a leader change, a partial download continues only if the new leader
+    /// offers a snapshot with the same ID.
     pub id: u64,
     /// Position of the last entry that the snapshot includes.
     pub base: Position,
@@ -78,8 +82,8 @@ pub struct Snapshot {
     pub config_index: u64,
     /// Size of the data in bytes, or `u64::MAX` if it is not known in advance.
     ///
-    /// If 0, the snapshot only moves the start of the log, as for a channel whose oldest entries were removed by
-    /// retention.
+    /// A snapshot of size 0 has no data and only moves the start of the follower's log. A channel uses such a snapshot
+    /// when retention has removed its oldest entries.
     pub size: u64,
 }
 
@@ -94,18 +98,19 @@ pub enum RefuseKind {
     Busy,
     /// The requester is no longer a member of the group.
     Removed,
-    /// The request is invalid, or the replica does not support it.
+    /// The request is invalid, or the replica does not support it. Despite the name, this is not limited to version
+    /// mismatches.
     Version,
 }
 
-/// A message with its header. The link layer adds the group ID and the generation.
+/// A message with its header. The layer that sends it to another node adds the ID and the generation of the group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
     /// The replica that sends the message.
     pub from: Replica,
     /// The recipient. Any other replica ignores the message.
     pub to: Replica,
-    /// Incarnation of the sender's process. Messages from older incarnations are ignored.
+    /// The incarnation (number of process starts) of the sender. Messages from its older incarnations are ignored.
     pub from_incarnation: Incarnation,
     /// The sender's current epoch, which is durable before the message is sent (cluster-and-raft 4.4, P6).
     pub epoch: Epoch,
@@ -136,8 +141,8 @@ pub enum Message {
     VoteReq {
         /// The end of the candidate's log.
         pos: Position,
-        /// The token from [`Self::TimeoutNow`], if a leadership transfer started this election. It overrides leader
-        /// stickiness.
+        /// The token from [`Self::TimeoutNow`], if a leadership transfer started this election. With a valid token, a
+        /// replica may vote even though it has recently heard from the leader.
         transfer: Option<TransferToken>,
     },
     /// The response to [`Self::VoteReq`].
@@ -168,12 +173,13 @@ pub enum Message {
     Items {
         /// The position that precedes `items`. The follower accepts the message only if its log ends there.
         prev: Position,
-        /// Entries and epoch markers in log order. Empty if the message only confirms `prev` or updates the commit
-        /// index.
+        /// Entries and epoch markers in log order. Empty if the message only confirms that `prev` is in the leader's
+        /// log, or only updates the commit index.
         items: Vec<Item>,
         /// The leader's commit index.
         hw: u64,
-        /// Index up to which the leader's application has distributed the committed entries.
+        /// Index up to which the leader's application has distributed the committed entries, that is, pushed them to
+        /// their recipients.
         distributed: u64,
         /// Index of the last entry in the leader's log.
         leader_last_index: u64,
@@ -183,9 +189,10 @@ pub enum Message {
     /// Responds to a [`Fetch`] whose position is not in the leader's log. The follower truncates its log and fetches
     /// again.
     Diverged {
-        /// The position from the fetch. The follower ignores the message if its log no longer ends there.
+        /// The position from the fetch. The follower ignores this message if its own log no longer ends there.
         req_pos: Position,
-        /// The position to truncate to: the end of the leader's latest epoch that is at most `req_pos.epoch`.
+        /// The position to truncate to. It is the end of the highest epoch in the leader's log that does not exceed
+        /// `req_pos.epoch`.
         keep: Position,
     },
     /// Tells a follower to install a snapshot, because the entries that it needs are compacted.
@@ -240,12 +247,14 @@ pub enum Message {
         /// The index that must be applied before the read is served, or `None` if the read was rejected.
         index: Option<u64>,
     },
-    /// Asks a replica to persist the envelope's epoch and to reject older epochs from then on. The slot leader fences a
-    /// quorum before it assigns a new leader. Assigned mode only.
+    /// Asks a replica to persist the envelope's epoch and to reject older epochs from then on. The leader of the
+    /// channel's slot sends this to the replicas, and assigns a new channel leader after a quorum has responded.
+    /// Assigned mode only.
     Fence,
     /// The response to [`Self::Fence`], sent once the new epoch is durable.
     FenceResp {
-        /// The sender's durable log end. The slot leader assigns the replica with the highest position.
+        /// The durable end of the sender's log. The slot leader chooses the replica with the highest position as the
+        /// new leader.
         durable: Position,
         /// The sender's commit index.
         hw: u64,
@@ -264,7 +273,8 @@ pub enum Message {
         /// The position from the request.
         pos: Position,
     },
-    /// Wakes a quiesced replica. A leader responds with [`Self::BeginEpoch`], and a follower fetches from its leader.
+    /// Wakes a replica that stopped its timers because the group was idle. A leader responds with [`Self::BeginEpoch`],
+    /// and a follower fetches from its leader.
     Wake,
 }
 
@@ -281,16 +291,17 @@ pub struct Fetch {
     pub hw: u64,
     /// Highest heartbeat sequence number that the follower has received in this epoch.
     pub heartbeat_seq: u64,
-    /// Whether the leader must respond even if it has no items. Set until the leader has confirmed `pos` in this epoch.
+    /// Whether the leader must respond even if it has no items. The follower sets this until the leader of this epoch
+    /// has confirmed that their logs match.
     pub respond_now: bool,
-    /// Whether the follower has lost acknowledged entries. The leader replicates to it, but does not count it toward a
-    /// quorum.
+    /// Whether the follower has lost acknowledged entries. The leader replicates to such a follower, but does not count
+    /// it toward a quorum.
     pub corrupt: bool,
 }
 
 impl Message {
-    /// Returns `true` if this message is a request. A request from an outdated epoch is rejected with
-    /// [`RefuseKind::Fenced`], while other outdated messages are dropped.
+    /// Returns `true` if the recipient responds with [`RefuseKind::Fenced`] when this message has an outdated epoch.
+    /// Other outdated messages are dropped, except for pre-vote messages, which skip the epoch check.
     #[must_use]
     pub const fn expects_response(&self) -> bool {
         matches!(

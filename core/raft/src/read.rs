@@ -1,7 +1,8 @@
 //! Linearizable reads (cluster-and-raft 4.14).
 //!
-//! The leader confirms its leadership either with a heartbeat that a quorum acknowledges (Raft's `ReadIndex`) or with a
-//! lease.
+//! Before it serves a read, the leader must confirm that it is still the leader. It either sends a heartbeat and waits
+//! for a quorum to acknowledge it (Raft's `ReadIndex`), or relies on a *lease*: a period after an acknowledged
+//! heartbeat in which no other leader can be elected.
 
 use super::config::Replica;
 use super::group::{Mode, Output, RaftGroup, Role};
@@ -83,7 +84,8 @@ impl RaftGroup {
         let heartbeat_seq = lead.heartbeat_seq + 1;
         let read = PendingRead { ctx, index, heartbeat_seq, from, deadline };
         if !lead.epoch_committed {
-            // Until the epoch marker commits, the commit index may be lower than that of an earlier leader.
+            // Until the epoch marker (Raft's no-op entry) commits, this leader's commit index may be lower than that of
+            // an earlier leader. The read could then miss committed entries.
             return self.refuse_read(&read, RefuseKind::Busy);
         }
         if lead.reads.len() >= limit {
@@ -132,7 +134,8 @@ impl RaftGroup {
         }
     }
 
-    /// Rejects all forwarded reads. Called when the leader changes or this replica fails.
+    /// Rejects all forwarded reads. Called when this replica adopts a higher epoch, becomes leader, steps down or
+    /// fails.
     pub(super) fn abandon_forwarded_reads(&mut self) {
         for (ctx, _) in core::mem::take(&mut self.forwarded_reads.0) {
             self.refuse_local_read(ctx, RefuseKind::NotLeader);
@@ -158,23 +161,23 @@ impl RaftGroup {
 
     /// Extends the lease after a quorum has acknowledged the heartbeats up to `acked_seq`.
     ///
-    /// A voter rejects other candidates for `election_timeout` after it receives a heartbeat. It is therefore safe to
-    /// measure the lease from the time when the heartbeat was sent.
+    /// A voter rejects other candidates for `election_timeout` after it receives a heartbeat. The lease has the same
+    /// length but starts earlier, when the heartbeat was sent. It therefore ends before another leader can be elected.
     fn extend_lease(&mut self, acked_seq: u64) {
         let election_timeout = self.config.timing.election_timeout;
         let Some(lead) = self.leader_state.as_mut() else { return };
         while let Some((_, sent_at)) = lead.unacked_heartbeats.pop_front_if(|(seq, _)| *seq <= acked_seq) {
             lead.confirmed_at = sent_at;
             let sent_at = self.config.mutate(RaftMutant::LeaseFromArrival, sent_at, self.now);
-            // Allow for a clock drift of up to 2%.
+            // Shorten the lease by 2% to allow for clock drift.
             lead.lease_until = lead.lease_until.max(sent_at + election_timeout * 49 / 50);
         }
     }
 
     /// Returns the latest time at which this replica is known to have been the leader.
     ///
-    /// A quorum was still in this epoch after that time, so no successor had been elected. Returns `None` if this
-    /// replica is not the leader or its epoch marker is not committed.
+    /// A quorum acknowledged this epoch after that time, so no successor had been elected by that time. Returns `None`
+    /// if this replica is not the leader or its epoch marker is not committed.
     #[must_use]
     pub fn confirmed_at(&self) -> Option<Instant> {
         self.leader_state.as_ref().filter(|lead| lead.epoch_committed).map(|lead| lead.confirmed_at)

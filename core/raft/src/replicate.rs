@@ -1,5 +1,8 @@
 //! The leader's side of log replication: handles fetches, detects diverged logs and sends log items (cluster-and-raft
 //! 4.10).
+//!
+//! Replication is pull-based. A follower reports its position in a [`Fetch`], and the leader responds with the *items*
+//! (entries and epoch markers) that follow that position.
 
 use super::config::Replica;
 use super::group::{Alarm, Mode, Output, RaftGroup, Role};
@@ -27,6 +30,7 @@ impl RaftGroup {
                 Position { epoch: self.epoch, index: f.durable.index };
         }
         self.try_commit();
+        // The commit may have completed this leader's own removal, which makes it resign.
         if self.role != Role::Leader {
             return;
         }
@@ -35,7 +39,7 @@ impl RaftGroup {
         }
         let diverged = !self.log.contains(f.pos);
         let diverged =
-            self.config.mutate(RaftMutant::SingleRoundRepair, diverged, diverged && !self.was_repaired(from));
+            self.config.mutate(RaftMutant::SingleRoundRepair, diverged, diverged && !self.was_diverged_sent(from));
         if diverged {
             let keep = self.log.epoch_end(f.pos.epoch);
             let p = self.leader_state_mut().progress_mut(from).expect("the sender of a fetch has a progress entry");
@@ -44,7 +48,7 @@ impl RaftGroup {
                 self.leader_state_mut()
                     .progress_mut(from)
                     .expect("the sender of a fetch has a progress entry")
-                    .repaired = true;
+                    .diverged_sent = true;
             }
             return self.send(from, Message::Diverged { req_pos: f.pos, keep });
         }
@@ -65,21 +69,22 @@ impl RaftGroup {
             p.resend_backoff = retry;
         }
         if self.assigned.quiesced && self.leader_state_mut().progress_mut(from).is_some_and(|p| p.durable != end) {
-            // Stay awake until the follower has caught up.
+            // The idle group had stopped its timers. Restart them, so that the follower can catch up.
             self.unquiesce();
         }
         self.maybe_send_timeout_now();
         self.maybe_finish_handover();
     }
 
-    /// Returns `true` if `peer` was already sent `Diverged`. Used only by the `SingleRoundRepair` mutant (M7).
-    fn was_repaired(&self, peer: Replica) -> bool {
-        self.leader_state.as_ref().and_then(|l| l.progress(peer)).is_some_and(|p| p.repaired)
+    /// Returns `true` if `Diverged` was already sent to `peer`. Used only by the `SingleRoundRepair` mutant (M7).
+    fn was_diverged_sent(&self, peer: Replica) -> bool {
+        self.leader_state.as_ref().and_then(|l| l.progress(peer)).is_some_and(|p| p.diverged_sent)
     }
 
     /// Handles a fetch from a non-member. Returns `true` if the fetch was rejected.
     ///
-    /// A removed member is still served until it has committed the entry that removes it.
+    /// In an elected group, the leader keeps replicating to a removed member until that member knows that its removal
+    /// is committed. An assigned group never rejects the fetch.
     fn refuse_non_member(&mut self, from: Replica, f: &Fetch) -> bool {
         let knows_removal = f.hw >= self.config_history.index() && self.config.mode == Mode::Elected;
         let knows_removal = self.config.mutate(RaftMutant::RemovedNotServed, knows_removal, true);
@@ -144,8 +149,10 @@ impl RaftGroup {
         self.leader_state.as_mut().expect("only a leader has leader state")
     }
 
-    /// Sends the next items to `peers[i]`, unless items are in flight, a log read is pending or the link is congested.
-    /// Otherwise sends an empty `Items` message if a response is due.
+    /// Sends the next items to `peers[i]`, if its position is known.
+    ///
+    /// No items are sent if the peer is up to date, items are in flight, a log read is pending or the link is
+    /// congested. In those cases, sends an empty `Items` message if a response is due.
     pub(super) fn replicate_to(&mut self, i: usize) {
         let Some(lead) = self.leader_state.as_mut() else { return };
         let Some(p) = lead.peers.get_mut(i) else { return };
@@ -174,12 +181,13 @@ impl RaftGroup {
             let peer = self.leader_state_mut().peers[i].peer;
             return self.offer_snapshot(peer);
         }
-        // Probe an unresponsive peer with a small message. It may be down for hours, and reading its backlog for every
-        // retry would be wasteful.
+        // Probe an unresponsive peer with a small message. The peer may be down for hours, and it would be wasteful to
+        // read a full batch of entries for every retry.
         let (timing, backoff) = (self.config.timing, self.leader_state_mut().peers[i].resend_backoff);
         let is_unresponsive = backoff > timing.retry && backoff >= timing.resend_backoff_max();
         let max_bytes = self.config.bounds.fetch_bytes.min(if is_unresponsive { PROBE_BYTES } else { usize::MAX });
-        let entries = if pos.index == end.index { Some(Vec::new()) } else { self.tail.from(pos.index + 1, max_bytes) };
+        let entries =
+            if pos.index == end.index { Some(Vec::new()) } else { self.tail.entries_from(pos.index + 1, max_bytes) };
         match entries {
             Some(entries) => self.send_items(i, pos, entries),
             None => {
@@ -202,13 +210,14 @@ impl RaftGroup {
         }
         p.pending_log_read = None;
         match (entries, p.pos) {
-            // The log was compacted during the read, and the epoch markers between these entries are gone. The peer is
-            // offered a snapshot at the end of this step.
+            // The log was compacted during the read, so the epoch markers that must be sent with these entries are
+            // gone. `flush_to_peers` offers the peer a snapshot at the end of this step.
             (Some(_), Some(pos)) if self.log.is_below_base(pos) => {}
             (Some(entries), Some(pos)) if entries.first().is_some_and(|e| e.index == pos.index + 1) => {
                 self.send_items(i, pos, entries);
             }
-            // The peer's position changed during the read. Replication continues at the end of this step.
+            // The peer's position changed during the read, so the result is useless. `flush_to_peers` continues
+            // replication at the end of this step.
             (Some(_), _) | (None, None) => {}
             (None, Some(pos)) => {
                 // Treat a failed read like a lost message, and retry after the timeout.
@@ -219,7 +228,8 @@ impl RaftGroup {
         }
     }
 
-    /// Sends `entries`, which follow `pos`, to `peers[i]`, with the epoch markers inserted in log order.
+    /// Sends `entries` to `peers[i]`, and inserts the epoch markers that belong between them. `pos` is the position
+    /// just before the first item.
     fn send_items(&mut self, i: usize, pos: Position, entries: Vec<Entry>) {
         debug_assert!(!self.log.is_below_base(pos), "cannot send items from below the log base");
         let last = entries.last().map_or(pos.index, |e| e.index);

@@ -1,4 +1,7 @@
 //! The settings and the stored state from which a replica is created.
+//!
+//! The *application* is the slot or channel that owns the replica. An *assigned* leader is the leader of a channel,
+//! which is chosen by the channel's slot and not elected.
 
 use super::config::{Config, Replica};
 use super::group::Mode;
@@ -13,19 +16,19 @@ use wukong_base::mutants::RaftMutant;
 /// The timeouts and intervals of a group (cluster-and-raft 4.27).
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Minimum time without contact from a leader before a follower campaigns (`T_min` in the spec). Also the window of
-    /// every quorum check.
+    /// Minimum time without contact from a leader before a follower campaigns (`T_min` in the spec). A leader also
+    /// considers its quorum lost after this time without contact.
     pub election_timeout: Duration,
     /// Time between two heartbeats. An assigned leader sends heartbeats only while reads are pending.
     pub heartbeat_interval: Duration,
-    /// Initial delay before a request without a response is resent. The delay doubles up to `retry_max`.
+    /// Initial delay before an unanswered request is resent. The delay doubles with each retry, up to `retry_max`.
     pub retry: Duration,
     /// Maximum delay between two retries.
     pub retry_max: Duration,
-    /// How long the leader waits for new entries to carry a new commit index before it sends the index in a separate
-    /// message.
+    /// Delay before the leader sends a new commit index in a message of its own. If new entries are sent during this
+    /// time, their message carries the index instead.
     pub hw_update_delay: Duration,
-    /// Idle time after which an assigned leader quiesces the group.
+    /// Idle time after which an assigned leader quiesces the group, that is, stops its timers and messages.
     pub quiesce_after: Duration,
 }
 
@@ -55,17 +58,19 @@ impl Default for Timing {
 /// The resource limits of a group.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// Maximum bytes of entries in one response to a fetch. A larger entry is sent on its own.
+    /// Maximum total size in bytes of the entries in one response to a follower. An entry above this limit is sent on
+    /// its own.
     pub fetch_bytes: usize,
-    /// Bytes of uncommitted entries at which the leader rejects proposals with `Busy`.
+    /// Total size in bytes of the uncommitted entries at which the leader starts to reject proposals with `Busy`.
     pub uncommitted_bytes: usize,
-    /// Bytes of in-memory entries above which the leader evicts the committed entries that it caches for followers.
+    /// Maximum total size in bytes of the entries that the leader keeps in memory for its followers. Only committed
+    /// entries are evicted, so uncommitted entries can exceed the limit.
     pub tail_bytes: usize,
-    /// Bytes of received but unsynced entries above which a follower stops accepting items.
+    /// Total size in bytes of received but unsynced entries above which a follower stops accepting more.
     pub unsynced_bytes: usize,
     /// Maximum number of pending reads. Further reads are rejected with `Busy`.
     pub pending_reads: usize,
-    /// Maximum number of entries by which a learner may lag when it is promoted.
+    /// Maximum number of entries by which a learner may lag behind the leader and still be promoted to voter.
     pub catch_up_entries: u64,
 }
 
@@ -87,7 +92,7 @@ impl Default for Bounds {
 pub struct GroupConfig {
     /// The identity of this replica.
     pub me: Replica,
-    /// The incarnation of this process, which must increase with every restart.
+    /// The number of process starts on this data directory. It must increase with every restart.
     pub incarnation: Incarnation,
     /// Whether the leader is elected or assigned.
     pub mode: Mode,
@@ -95,11 +100,11 @@ pub struct GroupConfig {
     pub timing: Timing,
     /// The limits on memory use and queue lengths.
     pub bounds: Bounds,
-    /// Whether lease reads are enabled. Enabling them disables elections before the election timeout when a link goes
-    /// down.
+    /// Whether lease reads are enabled. If so, followers always wait for the election timeout, even if the link to the
+    /// leader goes down.
     pub lease: bool,
-    /// Whether this replica is the preferred leader. It uses only the lower half of the election timeout's jitter, so
-    /// it tends to campaign first.
+    /// Whether this replica is the preferred leader. The random part of its election timeout is halved, so it tends to
+    /// campaign first.
     pub preferred: bool,
     /// Random seed for election jitter and transfer tokens.
     pub seed: u64,
@@ -130,17 +135,18 @@ pub struct StoredState {
     pub voted_for: Option<Replica>,
     /// The bounds and epoch markers of the stored log.
     pub log: Log,
-    /// An index that is known to be committed. It may be lower than the true commit index, and must not exceed the last
-    /// log index.
+    /// An index that is known to be committed. It may be lower than the true commit index. It must not exceed the last
+    /// log index, unless `corrupt` is set.
     pub hw: u64,
-    /// Index up to which the committed entries are known to have been distributed.
+    /// Index up to which the committed entries are known to have been distributed, that is, pushed to their recipients.
     pub distributed: u64,
     /// The last entries of the log, in order and without gaps. May be empty.
     ///
-    /// An application that derives rows from entries must load all entries above `hw`, so that it can remove those rows
-    /// after a truncation.
+    /// If the application stores extra rows for each entry, such as index rows, it must include all entries above `hw`.
+    /// After a truncation, it needs the removed entries to find and delete their rows.
     pub tail: Vec<Entry>,
-    /// Pairs of log index and configuration, in ascending order. The first must be at or before the base of the log.
+    /// The membership configurations, each with its log index, in ascending order. The first must be at or before the
+    /// base of the log.
     pub configs: Vec<(u64, Arc<Config>)>,
     /// The snapshot that covers the compacted prefix of the log, if any.
     pub snapshot: Option<Arc<Snapshot>>,

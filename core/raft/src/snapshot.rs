@@ -1,5 +1,8 @@
 //! Log compaction and snapshot transfer (cluster-and-raft 4.15).
 //!
+//! The *base* of a log is the position of the last entry that compaction removed. The base of a snapshot is the
+//! position of the last entry that it includes.
+//!
 //! A follower that needs compacted entries downloads a snapshot in chunks. It then persists the new log base and
 //! finally restores its state machine, in that order (cluster-and-raft 4.4, P7).
 
@@ -20,8 +23,8 @@ use wukong_base::mutants::RaftMutant;
 pub struct SnapshotInstall {
     /// The metadata of the snapshot being installed.
     pub snapshot: Arc<Snapshot>,
-    /// The epoch of the leader that sends the snapshot. With a newer leader, the follower first fetches again, because
-    /// that leader may still have the entries.
+    /// The epoch of the leader that sends the snapshot. If a newer leader appears, the follower first sends it a normal
+    /// `Fetch`, because that leader may still have the entries.
     pub epoch: Epoch,
     /// Number of bytes received so far, which is the offset of the next chunk.
     pub offset: u64,
@@ -34,59 +37,59 @@ pub struct SnapshotInstall {
 pub enum InstallPhase {
     /// A chunk has been requested or is being written.
     Fetching,
-    /// The snapshot is complete, and this write is persisting the new log base.
+    /// The download is complete, and the write with this token is persisting the new log base.
     Persisting(WriteToken),
     /// The application is restoring the state machine from the snapshot.
     Restoring,
 }
 
 impl RaftGroup {
-    /// Records a snapshot that the application has taken, and compacts the log up to `keep` entries before the
-    /// snapshot's base.
+    /// Records a snapshot that the application has taken, and compacts the log. Retains the last `keep` of the entries
+    /// that the snapshot includes.
     pub(super) fn on_snapshot_taken(&mut self, snapshot: Arc<Snapshot>, keep: u64) {
-        let to = snapshot.base.index.saturating_sub(keep).min(self.hw);
+        let new_base = snapshot.base.index.saturating_sub(keep).min(self.hw);
         let in_log = self.log.contains(snapshot.base) && !self.log.is_below_base(snapshot.base);
         if !in_log || snapshot.base.index > self.hw {
             return;
         }
         self.snapshot = Some(snapshot);
-        self.compact_log(to);
+        self.compact_log(new_base);
     }
 
     /// Compacts the log up to `upto`, but retains up to `keep` entries for members that may still need them.
     pub(super) fn on_compact(&mut self, upto: u64, keep: u64) {
-        let (me, epoch, default_limit) = (self.config.me, self.epoch, upto.saturating_sub(keep));
-        let mut to = upto.min(self.hw);
+        let (me, epoch, default_min_base) = (self.config.me, self.epoch, upto.saturating_sub(keep));
+        let mut new_base = upto.min(self.hw);
         for member in self.membership().members().into_iter().filter(|r| *r != me) {
             let Some(p) = self.leader_state.as_mut().and_then(|lead| lead.progress_mut(member)) else {
                 // The member's progress is unknown. Retain `keep` entries in case this replica becomes the leader.
-                to = to.min(default_limit);
+                new_base = new_base.min(default_min_base);
                 continue;
             };
             let matched = if p.durable.epoch == epoch { p.durable.index } else { 0 };
-            p.catching_up &= matched <= default_limit;
-            // The log grows while a snapshot is sent and restored. With the default limit, the follower could need
-            // another snapshot each time and never catch up.
-            let limit = if p.catching_up {
+            p.catching_up &= matched <= default_min_base;
+            // The log keeps growing while a follower downloads and restores a snapshot. If only `keep` entries were
+            // retained, the follower could then need another snapshot and never catch up.
+            let min_base = if p.catching_up {
                 upto.saturating_sub(keep.saturating_mul(SNAPSHOT_CATCH_UP_FACTOR))
             } else {
-                default_limit
+                default_min_base
             };
-            to = to.min(matched.max(limit));
+            new_base = new_base.min(matched.max(min_base));
         }
-        self.compact_log(to);
+        self.compact_log(new_base);
     }
 
-    fn compact_log(&mut self, to: u64) {
-        if to > self.log.base.index && self.install.is_none() {
-            let base = Position { epoch: self.log.epoch_of(to), index: to };
+    fn compact_log(&mut self, new_base: u64) {
+        if new_base > self.log.base.index && self.install.is_none() {
+            let base = Position { epoch: self.log.epoch_of(new_base), index: new_base };
             let (config_index, config) = {
                 let configs = self.config_history.all();
-                let at = configs.iter().rposition(|(i, _)| *i <= to).unwrap_or(0);
+                let at = configs.iter().rposition(|(i, _)| *i <= new_base).unwrap_or(0);
                 configs[at].clone()
             };
             self.log.rebase(base);
-            self.tail.trim(to, 0);
+            self.tail.trim(new_base, 0);
             self.persist([Op::Compact { base, config, config_index }]);
         }
     }
@@ -96,7 +99,7 @@ impl RaftGroup {
     pub(super) fn offer_snapshot(&mut self, to: Replica) {
         let (now, retry) = (self.now, self.config.timing.retry);
         if self.assigned.quiesced {
-            // Stay awake until the follower has caught up.
+            // The idle group had stopped its timers. Restart them, so that the follower can catch up.
             self.unquiesce();
         }
         if let Some(p) = self.leader_state_mut().progress_mut(to) {
@@ -105,7 +108,7 @@ impl RaftGroup {
             p.begin_epoch_at = now + retry;
             p.begin_epoch_backoff = retry * 2;
         }
-        // A snapshot that ends before the log base would leave a gap.
+        // A snapshot that ends before the log base is unusable, because the entries between the two are gone.
         match self.snapshot.clone().filter(|s| s.base.index >= self.log.base.index) {
             Some(snapshot) => self.send(to, Message::NeedSnapshot { snapshot }),
             None => {
@@ -121,8 +124,8 @@ impl RaftGroup {
         }
         let stale = snapshot.base.index <= self.hw;
         let stale = self.config.mutate(RaftMutant::SnapshotBelowHw, stale, false);
-        // Ignore a snapshot that covers only committed entries, and any offer while a downloaded snapshot is being
-        // applied.
+        // Ignore the offer if this replica has already committed everything in the snapshot, or if it is applying a
+        // downloaded snapshot.
         if stale || self.install.as_ref().is_some_and(|i| i.phase != InstallPhase::Fetching) {
             return;
         }
@@ -152,8 +155,8 @@ impl RaftGroup {
 
     /// Returns `true` if a snapshot is about to replace the log, so that normal fetching must pause.
     ///
-    /// Returns `false` if the epoch changed during the download. The follower then fetches from the new leader to find
-    /// out whether it still needs the snapshot.
+    /// Returns `false` if the epoch has changed and the download is not complete. The follower then fetches from the
+    /// new leader to find out whether it still needs the snapshot.
     pub(super) fn is_installing(&self) -> bool {
         self.install.as_ref().is_some_and(|i| i.phase != InstallPhase::Fetching || i.epoch == self.epoch)
     }
@@ -194,6 +197,7 @@ impl RaftGroup {
             return;
         }
         let Some(install) = self.install.as_mut() else { return };
+        // Ignore duplicate and outdated chunks.
         if install.snapshot.id != id || install.offset != offset || install.phase != InstallPhase::Fetching {
             return;
         }
@@ -218,15 +222,17 @@ impl RaftGroup {
         }
     }
 
-    /// Makes the downloaded, durable snapshot the base of the log (cluster-and-raft 4.4, P7). Later entries are
-    /// retained if the log contains the snapshot's base.
+    /// Starts the log after the downloaded snapshot, which is already durable (cluster-and-raft 4.4, P7).
+    ///
+    /// If the log contains the snapshot's base, the entries after that position are retained. Otherwise the whole log
+    /// is discarded.
     fn apply_snapshot(&mut self) {
         let Some(install) = self.install.as_ref() else { return };
         let snapshot = Arc::clone(&install.snapshot);
         let stale = snapshot.base.index <= self.hw;
         let stale = self.config.mutate(RaftMutant::SnapshotBelowHw, stale, false);
         if stale {
-            // The commit index reached the snapshot's base during the download.
+            // The commit index reached the snapshot's base during the download, so the snapshot is no longer needed.
             self.install = None;
             return self.fetch();
         }
@@ -238,7 +244,7 @@ impl RaftGroup {
             self.log = Log::starting_at(snapshot.base);
             self.tail = Tail::default();
             self.follower_state.validated = None;
-            self.journal.discard(|m| matches!(m.message, Message::Fetch(_)));
+            self.journal.discard_held(|m| matches!(m.message, Message::Fetch(_)));
         }
         self.config_history.roll_back(self.log.end().index);
         self.config_history.rebase(snapshot.config_index, Arc::clone(&snapshot.config));

@@ -1,5 +1,5 @@
-//! Accessors that expose a replica's state to the application, to metrics and to tests. They do not affect the
-//! protocol.
+//! Accessors that expose a replica's state to metrics, to tests and to the *application* (the slot or channel that owns
+//! the replica). They do not affect the protocol.
 
 use super::config::Replica;
 use super::group::{RaftGroup, Role};
@@ -38,8 +38,8 @@ impl RaftGroup {
         self.hw
     }
 
-    /// Returns the index up to which the leader's application is known to have distributed the committed entries. It is
-    /// at most [`Self::hw`].
+    /// Returns the index up to which the leader's application is known to have distributed the committed entries, that
+    /// is, pushed them to their recipients. It is at most [`Self::hw`].
     #[must_use]
     pub const fn distributed(&self) -> u64 {
         self.distributed
@@ -70,14 +70,15 @@ impl RaftGroup {
         self.journal.is_idle()
     }
 
-    /// Returns `true` if this replica has started a handover that has not ended. The application must not evict the
-    /// replica until the slot has decided on the next leader.
+    /// Returns `true` if this replica has started to hand a channel's leadership over, and the handover has not ended.
+    /// The application must not evict the replica from memory until the channel's slot has chosen the next leader.
     #[must_use]
     pub const fn is_handing_over(&self) -> bool {
         self.assigned.handover.is_some()
     }
 
-    /// Returns the last log index at the time this replica became leader, or `None` if it is not the leader.
+    /// Returns the last log index at the time when this replica started to lead the current epoch, or `None` if it is
+    /// not the leader.
     #[must_use]
     pub fn marker_index(&self) -> Option<u64> {
         self.leader_state.as_ref().map(|l| l.marker_index)
@@ -114,20 +115,20 @@ impl RaftGroup {
         self.tail.get(index)
     }
 
-    /// Returns `true` if this is the leader and its epoch marker is committed. All earlier entries are then committed
-    /// too.
+    /// Returns `true` if this is the leader and its epoch marker (Raft's no-op entry) is committed. All earlier entries
+    /// are then committed too.
     #[must_use]
     pub fn is_epoch_committed(&self) -> bool {
         self.leader_state.as_ref().is_some_and(|l| l.epoch_committed)
     }
 
-    /// Returns the log index of the active configuration.
+    /// Returns the log index of the active membership configuration.
     #[must_use]
     pub fn config_index(&self) -> u64 {
         self.config_history.index()
     }
 
-    /// Returns the number of outgoing messages that wait for the hard state to become durable.
+    /// Returns the number of outgoing messages that are held back until the epoch and the vote are durable.
     #[must_use]
     pub fn held_message_count(&self) -> usize {
         self.journal.held_count()
@@ -164,13 +165,15 @@ impl RaftGroup {
         self.leader_state.as_ref().map_or(0, |l| l.proposals.len() + l.reads.len()) + self.forwarded_reads.len()
     }
 
-    /// Returns `true` if the leader has quiesced the group because it has no outstanding work.
+    /// Returns `true` if the leader has quiesced the group, that is, stopped its timers and messages because it is
+    /// idle.
     #[must_use]
     pub fn is_quiesced(&self) -> bool {
         self.assigned.quiesced
     }
 
-    /// Returns `true` if a leadership transfer or handover is in progress. Proposals are rejected during that time.
+    /// Returns `true` if this replica is passing its leadership to another: a transfer in a slot, or a handover in a
+    /// channel. Proposals are rejected during that time.
     #[must_use]
     pub fn is_transferring(&self) -> bool {
         self.assigned.handover.is_some() || self.leader_state.as_ref().is_some_and(|l| l.transfer.is_some())

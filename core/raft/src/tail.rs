@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 #[derive(Clone, Debug, Default)]
 pub struct Tail {
     entries: VecDeque<Entry>,
+    /// Total size of `entries`.
     bytes: usize,
 }
 
@@ -56,7 +57,7 @@ impl Tail {
     ///
     /// Returns `None` if the tail is empty or starts after `from`.
     #[must_use]
-    pub fn from(&self, from: u64, max_bytes: usize) -> Option<Vec<Entry>> {
+    pub fn entries_from(&self, from: u64, max_bytes: usize) -> Option<Vec<Entry>> {
         let first = self.first_index().filter(|first| *first <= from)?;
         let mut bytes = 0;
         let entries = self.entries.iter().skip((from - first) as usize);
@@ -88,7 +89,8 @@ impl Tail {
         }
     }
 
-    /// Evicts entries at or below `index`, oldest first, until the tail holds at most `keep_bytes`.
+    /// Evicts the oldest entries until the tail holds at most `keep_bytes`. Entries above `index` are never evicted, so
+    /// the tail may remain larger.
     pub fn trim(&mut self, index: u64, keep_bytes: usize) {
         while self.bytes > keep_bytes && self.entries.front().is_some_and(|e| e.index <= index) {
             let entry = self.entries.pop_front().expect("the loop condition found an entry");

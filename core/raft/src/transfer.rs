@@ -1,6 +1,7 @@
-//! Leadership transfer in an elected group (cluster-and-raft 4.17).
+//! Leadership transfer in a group that elects its leader (cluster-and-raft 4.17).
 //!
-//! The leader stops accepting proposals, waits until the target has the entire log, and sends it `TimeoutNow`.
+//! The leader stops accepting proposals and waits until the target has the entire log. It then sends `TimeoutNow`,
+//! which makes the target start an election immediately.
 
 use super::config::Replica;
 use super::group::{Mode, Outcome, Output, RaftGroup, Role};
@@ -28,6 +29,7 @@ impl RaftGroup {
         let valid_target = target != self.config.me && self.membership().voters.contains(&target);
         match self.leader_state.as_mut() {
             Some(_) if !valid_target || self.config.mode == Mode::Assigned => {
+                // `Version` is the rejection for any invalid request.
                 self.refuse_proposal(ctx, RefuseKind::Version)
             }
             Some(lead) if lead.transfer.is_some() => self.refuse_proposal(ctx, RefuseKind::Busy),
@@ -41,7 +43,8 @@ impl RaftGroup {
         }
     }
 
-    /// Sends `TimeoutNow` to the transfer target, once, when the target has the entire log on disk.
+    /// Sends `TimeoutNow` to the transfer target if the target has the entire log on disk. The message is sent at most
+    /// once per transfer.
     pub(super) fn maybe_send_timeout_now(&mut self) {
         let end = self.log.end();
         let nonce = self.random();
@@ -79,8 +82,8 @@ impl RaftGroup {
         }
     }
 
-    /// Returns `true` if a vote request for `epoch` results from a transfer that the leader of the current epoch
-    /// started.
+    /// Returns `true` if `token` shows that a vote request for `epoch` is part of a transfer. The token must come from
+    /// the leader of the current epoch, and `epoch` must be the next epoch.
     pub(super) fn is_valid_transfer(&self, epoch: Epoch, token: Option<TransferToken>) -> bool {
         token.is_some_and(|t| t.epoch == self.epoch && epoch.0 == self.epoch.0 + 1)
     }

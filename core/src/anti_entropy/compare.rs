@@ -1,5 +1,9 @@
-//! The slot leader's side of anti-entropy: compares the local channels with those of each other member, and wakes the
-//! channels that differ.
+//! The slot leader's side of anti-entropy: compares its channel replicas with those of each other member of the slot.
+//! It wakes the channels that differ, so that replication repairs them.
+//!
+//! A *row* is a [`ReplicaSummary`], which is built from a channel's stored head row. Each channel hashes to a *bucket*,
+//! and the *sum* of a bucket is a checksum of its rows. The leader compares the sums first, and then only the rows in
+//! the buckets that differ.
 
 use super::head_scan::{HeadScanner, ScanProgress, ScannedChannel};
 use super::{AntiEntropy, AntiEntropyEnv, BucketSums, add_to_sums, bucket_of, empty_sums, with_jitter};
@@ -23,19 +27,22 @@ enum Phase {
     AwaitRows,
     /// Comparing the member's `rows` with the local rows.
     ///
-    /// `upto` is the last channel that `rows` covers, or `None` if they cover the rest of the slot. `done` is set when
-    /// the rows have been compared and only the delay that rate-limits wake-ups remains.
+    /// `upto` is the last channel that `rows` covers, or `None` if `rows` covers the rest of the slot. `done` means
+    /// that the comparison of these rows is finished. The next step then waits for a delay, which limits the rate at
+    /// which channels are woken.
     CompareRows { rows: Vec<ReplicaSummary>, upto: Option<ChannelKey>, done: bool },
 }
 
-/// A comparison in progress between one local slot and its other members, one member at a time.
+/// A comparison in progress between the local replica of one slot and the slot's other members, one member at a time.
 #[derive(Clone, Debug)]
 pub(super) struct Comparison {
     slot: SlotId,
-    /// Matches responses to this comparison.
+    /// The ID that requests carry and responses repeat, so that responses to earlier comparisons can be ignored.
     scan_id: u64,
-    /// The reachable members that remain to be compared, each with the local sums of the channels that it shares with
-    /// this node. The last element is the current member.
+    /// The reachable members that remain to be compared. The last element is the current member.
+    ///
+    /// Each member is paired with the local sums over the channels that both this node and that member replicate. When
+    /// the member's sums arrive, they are subtracted from the local sums.
     members: Vec<(Replica, BucketSums)>,
     /// The buckets whose sums differ from those of the current member.
     differing_buckets: Buckets,
@@ -113,6 +120,7 @@ impl AntiEntropy {
             ScanProgress::Loading => {}
             ScanProgress::Page { scanned, more } => self.on_page(env, &scanned, more),
             ScanProgress::Unreadable => {
+                // A local read failed. Abandon this comparison and try again soon.
                 let delay = with_jitter(env.ctx, env.ctx.config.anti_entropy_delay);
                 self.finish_comparison(env, delay);
             }
@@ -231,7 +239,8 @@ impl Comparison {
         self.scan_id == scan_id && self.members.last().is_some_and(|(r, _)| *r == from)
     }
 
-    /// Adds the inactive channels of a page to the sums of each member that also replicates them.
+    /// Adds each channel in `scanned` to the local sums for every member that also replicates it. Skips active
+    /// channels, because normal replication already updates their followers.
     fn add_local_rows(&mut self, env: &mut AntiEntropyEnv, scanned: &[ScannedChannel]) {
         let AntiEntropyEnv { ctx, slots, channels } = env;
         let local = ctx.replica();

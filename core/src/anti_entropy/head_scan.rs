@@ -1,6 +1,7 @@
-//! Scans the channel head rows of a slot, one page at a time.
+//! Scans the channel head rows of a slot, one page at a time. A *head row* summarizes a channel's log on this replica.
 //!
-//! Each page takes two loads: a range read of the head rows, then the dirty flag and the assignment of each channel.
+//! Each page takes two loads (storage reads). The first is a range read of the head rows. The second reads each
+//! channel's dirty flag and its assignment, which lists the channel's replicas.
 
 use crate::channel::Channels;
 use crate::ctx::{Ctx, LoadWaiter};
@@ -22,7 +23,7 @@ pub(super) struct ScannedChannel {
     pub channel: ChannelKey,
     /// The head row, or `None` if it is missing or cannot be decoded.
     head: Option<ChannelHead>,
-    /// Whether the channel has a dirty flag in the store.
+    /// Whether the channel is flagged as dirty in the store, which means that its log may extend beyond its head row.
     dirty: bool,
     /// The channel's assignment, or `None` if it is missing or cannot be decoded.
     assignment: Option<Assignment>,
@@ -46,7 +47,7 @@ pub(super) struct HeadScanner {
     from: Bytes,
     /// The end key of the scan (exclusive).
     to: Bytes,
-    /// The page whose dirty flags and assignments are loading, and whether another page follows.
+    /// The page that waits for its second load, paired with `true` if another page follows. `None` at other times.
     pending_page: Option<(Vec<ScannedChannel>, bool)>,
     /// The ID of the loads for the current page.
     pub load_id: u64,
@@ -78,8 +79,8 @@ impl HeadScanner {
 
     /// Handles a completed load. `results` is `None` if the load failed.
     ///
-    /// `remote_rows` are another member's rows in key order. Their channels are included in the page that covers their
-    /// key, even if they have no local head row.
+    /// `remote_rows` are the summaries received from another member of the slot, in key order. If one of them names a
+    /// channel in this page's key range that has no local head row, the channel is added to the page.
     pub fn on_loaded(
         &mut self,
         ctx: &mut Ctx,
@@ -130,18 +131,20 @@ impl HeadScanner {
 impl ScannedChannel {
     fn decode(key: Bytes, row: &Bytes) -> Option<Self> {
         let channel = keys::parse_channel(&key)?;
+        // Copy the ID, so that it does not keep the buffer of the key alive.
         let channel = ChannelKey { id: channel.id.detached(), kind: channel.kind };
         Some(Self { key, channel, head: ChannelHead::decode(row).ok(), dirty: false, assignment: None })
     }
 
-    /// Returns `true` if both `a` and `b` replicate the channel, according to the locally applied assignment.
+    /// Returns `true` if both `a` and `b` replicate the channel, according to this node's copy of the assignment.
     pub fn is_shared(&self, a: Replica, b: Replica) -> bool {
         self.assignment.as_ref().is_some_and(|r| !r.deleted && r.is_member(a) && r.is_member(b))
     }
 
     /// Returns a summary of the local replica, or `None` if the head row or the assignment is missing.
     ///
-    /// If the replica belongs to a deleted generation, starts removing it and returns `None`.
+    /// If the replica is left over from a deleted channel with this ID (an older generation), starts removing the
+    /// replica and returns `None`.
     pub fn summarize(&self, ctx: &mut Ctx, slots: &mut Slots, channels: &mut Channels) -> Option<ReplicaSummary> {
         let (head, assignment) = (self.head.as_ref()?, self.assignment.as_ref()?);
         if head.generation <= assignment.last_stale_generation() {

@@ -1,9 +1,13 @@
-//! Anti-entropy: finds quiesced channels whose replicas differ (cluster-and-raft 4.19).
+//! Anti-entropy: finds quiesced (idle) channels whose replicas differ (cluster-and-raft 4.19).
 //!
-//! A replica that was unreachable when its channel quiesced may be missing entries, and that fact is lost when the
-//! channel's leader is evicted or restarts. The slot leader therefore compares the slot's quiesced channels with each
-//! other member. It does so once an hour, and soon after it becomes leader or a peer comes up. It wakes the channels
-//! that differ, and normal replication repairs them. This module never modifies a log.
+//! A replica that was unreachable when its channel quiesced may be missing entries. Only the channel's leader knows
+//! this, and it forgets when it is evicted from memory or restarts. The slot leader therefore compares its replicas of
+//! the slot's quiesced channels with those of each other member of the slot. It does so once an hour, and soon after it
+//! becomes leader or a peer comes up. It wakes the channels that differ, and normal replication repairs them.
+//! Anti-entropy itself copies no entries.
+//!
+//! The members compare *head rows*, each of which summarizes one channel's log. Each channel hashes to a *bucket*, and
+//! the *sum* of a bucket is a checksum of its rows.
 //!
 //! ```text
 //!   slot leader                                 member
@@ -15,8 +19,9 @@
 //!     | wakes the channels that differ            |
 //! ```
 //!
-//! If every member matches the leader, all members match each other. A shard compares one slot at a time and reads one
-//! page of rows at a time. If a message is lost, that member is skipped until the next comparison.
+//! Followers need not compare with each other: if every member matches the leader, all members match. A shard compares
+//! one slot at a time and reads one page of rows at a time. If a request or response is lost, the leader skips that
+//! member until the next comparison.
 
 mod compare;
 mod head_scan;
@@ -129,8 +134,8 @@ impl AntiEntropy {
         self.arm_timer(ctx);
     }
 
-    /// Schedules an early comparison of all slots, because a peer may have missed entries. Called when a peer has
-    /// started, reconnected or finished restoring a snapshot.
+    /// Schedules an early comparison of all slots that this shard leads, because a peer may have missed entries. Called
+    /// when a peer has started, reconnected or finished restoring a snapshot.
     pub fn on_peer_up(&mut self, ctx: &mut Ctx) {
         let at = ctx.now.mono + with_jitter(ctx, ctx.config.anti_entropy_delay);
         self.next_scan_at.values_mut().for_each(|scan_at| *scan_at = (*scan_at).min(at));
@@ -163,8 +168,8 @@ impl AntiEntropy {
         self.arm_timer(env.ctx);
     }
 
-    /// Handles a completed load, either for the comparison or for a request being served. `results` is `None` if the
-    /// load failed.
+    /// Handles a completed storage read, which belongs either to this shard's comparison or to a request from another
+    /// slot leader. `results` is `None` if the read failed.
     pub fn on_loaded(&mut self, env: &mut AntiEntropyEnv, load_id: u64, results: Option<Vec<QueryResult>>) {
         if self.comparison.as_ref().is_some_and(|c| c.scanner.load_id == load_id) {
             self.on_comparison_loaded(env, results);
@@ -174,7 +179,8 @@ impl AntiEntropy {
         self.arm_timer(env.ctx);
     }
 
-    /// Handles the anti-entropy timer: starts due comparisons, loads the next pages and expires requests.
+    /// Handles the anti-entropy timer: starts the comparisons that are due, loads the next pages, and skips a member
+    /// whose response has timed out.
     pub fn on_timer(&mut self, env: &mut AntiEntropyEnv) {
         self.timer_at = Instant::NEVER;
         self.tick_comparison(env);

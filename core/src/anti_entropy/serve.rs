@@ -1,4 +1,9 @@
-//! The member's side of anti-entropy: scans the local head rows and returns bucket sums or rows to the slot leader.
+//! The responding side of anti-entropy: scans this node's channels in a slot, so that the slot leader can compare them
+//! with its own.
+//!
+//! A *row* is a [`ReplicaSummary`], which is built from a channel's stored head row. Each channel hashes to a *bucket*,
+//! and the *sum* of a bucket is a checksum of its rows. The leader requests the sums first, and then the rows in the
+//! buckets that differ.
 
 use super::head_scan::{HeadScanner, ScanProgress};
 use super::{AntiEntropy, AntiEntropyEnv, BucketSums, add_to_sums, bucket_of, empty_sums};
@@ -17,7 +22,8 @@ pub(super) struct ScanRequest {
     pub from: Replica,
     pub slot: SlotId,
     pub scan_id: u64,
-    /// For a rows request, the buckets to return and the channel after which to start. `None` requests the bucket sums.
+    /// `None` requests the bucket sums. `Some` requests rows, and holds the buckets to return and the channel after
+    /// which to start.
     pub row_filter: Option<(Buckets, Option<ChannelKey>)>,
 }
 
@@ -50,6 +56,7 @@ impl AntiEntropy {
         let queue = &mut self.responder.queue;
         // A new request supersedes a queued one from the same leader for the same slot.
         queue.retain(|queued| (queued.from, queued.slot) != (request.from, request.slot));
+        // If the queue is full, drop the request. It will time out at the leader.
         if queue.len() < limits::ANTI_ENTROPY_REQUESTS_MAX {
             queue.push_back(request);
         }
@@ -104,7 +111,9 @@ impl AntiEntropy {
         for entry in scanned {
             let Some(row) = entry.summarize(ctx, slots, channels) else { continue };
             match &active.request.row_filter {
+                // The leader does not replicate this channel, so there is nothing to compare.
                 _ if !entry.is_shared(local, active.request.from) => {}
+                // The sums omit active channels, because normal replication already updates their followers.
                 None if row.state == ReplicaState::Active => {}
                 None => add_to_sums(&mut active.sums, &row),
                 Some((buckets, _)) if buckets.contains(bucket_of(&row.channel)) => active.rows.push(row),

@@ -1,8 +1,9 @@
 //! Sync and acknowledgment of command messages, which are messages with the `sync_once` flag (semantics 6.5).
 //!
 //! No per-user row is written when a command is sent. Instead, a user has one command cursor per channel, and a sync
-//! reads all of the user's channels for commands above these cursors. A cursor advances only when the user acknowledges
-//! the commands that a sync returned.
+//! reads the commands above the cursor in each of the user's channels. Before it responds, the sync stores the last
+//! returned seq of each channel in the user's [`UnackedCommands`] row. When the user acknowledges the sync, the cursors
+//! advance to the seqs in that row.
 
 use super::user_scan::{ParallelReads, next_page_key, user_page_query};
 use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, into_pages, into_rows};
@@ -36,7 +37,7 @@ pub(super) struct CommandSyncCall {
     after_key: Option<Bytes>,
     reads: ParallelReads,
     oldest: OldestCommands,
-    /// Whether an earlier sync left a row of unacknowledged commands.
+    /// Whether the user still has an [`UnackedCommands`] row from an earlier sync.
     has_unacked: bool,
     /// The commands to return. They are held here until the [`UnackedCommands`] row is committed.
     selected: Vec<(ChannelKey, Record)>,
@@ -44,16 +45,17 @@ pub(super) struct CommandSyncCall {
     events: Events,
 }
 
-/// Maps each uid to the call number of the newest sync that has selected commands to return.
+/// Maps each uid to the call number of the user's newest sync that has selected the commands to return.
 ///
-/// The client has most likely abandoned any older call. An older sync must therefore not overwrite the
-/// [`UnackedCommands`] row, and an older acknowledgment must not apply to it. Otherwise the cursors would skip commands
-/// that the client never received.
+/// The client has most likely abandoned any call that is older than this sync. An older sync must therefore not
+/// overwrite the [`UnackedCommands`] row, and an older acknowledgment must not use the row. Otherwise the cursors would
+/// skip commands that the client never received.
 #[derive(Clone, Debug, Default)]
 pub(super) struct NewestSyncs(BTreeMap<Text, u64>);
 
 impl NewestSyncs {
-    /// Removes the entries that are not newer than any pending call. `oldest_pending` is `None` if no call is pending.
+    /// Forgets each sync once no older call is pending. `oldest_pending` is the number of the oldest pending call, or
+    /// `None` if no call is pending.
     pub fn prune(&mut self, oldest_pending: Option<u64>) {
         self.0.retain(|_, call| oldest_pending.is_some_and(|oldest| oldest < *call));
     }
@@ -112,8 +114,9 @@ impl CommandSyncCall {
         let (Some((memberships, more)), Some((cursors, more_cursors))) = (pages.next(), pages.next()) else {
             return Err(CORRUPT);
         };
-        // Both tables are sorted by channel after the 3-byte slot and table prefix. The combined page ends at the lower
-        // of the two end keys. Rows after that key are loaded again with the next page.
+        // After the 3-byte prefix (slot and table), the keys of both tables have the same format and order. The two
+        // pages may end at different channels, so use only the rows up to the lower end key. The rows after that key
+        // are loaded again with the next page.
         let page_ends = [next_page_key(env, &memberships, more)?, next_page_key(env, &cursors, more_cursors)?];
         self.after_key = page_ends.into_iter().flatten().min_by(|a, b| a[3..].cmp(&b[3..]));
         let after_key = self.after_key.clone();
@@ -138,8 +141,8 @@ impl CommandSyncCall {
         self.resume(env, newest_syncs, call)
     }
 
-    /// Reads the remaining channels of the current page, then loads the next page. After the last page, records the
-    /// selected commands.
+    /// Reads the remaining channels of the current page, then loads the next page. After the last page, selects the
+    /// commands to return and writes the [`UnackedCommands`] row.
     fn resume(mut self: Box<Self>, env: &mut CallEnv<'_>, newest_syncs: &mut NewestSyncs, call: u64) -> StepResult {
         while let Some(index) = self.reads.start_next(&env.ctx.config.page_sizes, self.channels.len()) {
             let (channel, acked_seq) = &self.channels[index];
@@ -156,8 +159,8 @@ impl CommandSyncCall {
         }
         let up_to = core::mem::take(&mut self.oldest).finish(&mut self.selected, &mut self.events);
         if newest_syncs.has_newer_sync(&self.uid, call) {
-            // Respond without recording. The result is the same as if this sync had finished first and the newer sync
-            // had overwritten its row.
+            // Respond without writing the `UnackedCommands` row. The result is the same as if this sync had finished
+            // first and the newer sync had then overwritten the row.
             return Ok(self.respond());
         }
         let uid = self.uid.detached();
@@ -184,8 +187,8 @@ impl CommandSyncCall {
         self.resume(env, newest_syncs, call)
     }
 
-    /// Commits the positions of the selected commands before the response is sent, so that they can still be
-    /// acknowledged after a crash.
+    /// Proposes the [`UnackedCommands`] row. The response is sent only after the row is committed, so that the client
+    /// can still acknowledge the commands after a server crash.
     fn record_unacked(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, unacked: UnackedCommands) -> StepResult {
         if unacked.up_to.is_empty() && !self.has_unacked {
             return Ok(self.respond());
@@ -212,7 +215,7 @@ struct CandidateCommand {
     events: Option<Box<MessageEvents>>,
 }
 
-/// The oldest commands among all that were read so far.
+/// The oldest commands that the sync has read so far, across all channels.
 ///
 /// Selecting by age prevents starvation: a busy channel delays other channels only until its older commands are
 /// acknowledged.
@@ -223,8 +226,9 @@ struct OldestCommands {
     commands: Vec<CandidateCommand>,
     /// The total size of `commands` in bytes.
     bytes: usize,
-    /// The highest order key that may be returned, or `None` if there is no such limit. It is set when the byte limit
-    /// truncated the read of a channel, because newer commands must wait for that channel's remaining ones.
+    /// The highest order key that may be returned, or `None` if there is no such limit. It is set when the read of a
+    /// channel stopped at the byte limit. The unread part of that channel may contain older commands than other
+    /// channels do, and older commands must be returned first.
     cutoff: Option<(u64, i64)>,
     /// One entry per non-empty read: the channel, the number of commands read, and the last seq scanned.
     channels: Vec<(ChannelKey, usize, u64)>,
@@ -237,6 +241,7 @@ impl OldestCommands {
         }
         let (channel_index, mut order_key) = (self.channels.len(), (0, i64::MIN));
         self.channels.push((channel.clone(), response.records.len(), response.scanned.1));
+        // A read that is full after fewer than `limit` seqs has stopped at the byte limit.
         let is_truncated = response.full && response.scanned.1 - response.scanned.0 + 1 < self.limit as u64;
         for record in response.records {
             order_key = order_key.max(record.order_key());
@@ -284,13 +289,13 @@ impl OldestCommands {
             selected.push((ChannelKey { id: channel::command_id(&channel.id), kind: channel.kind }, c.record));
         }
         let to_position = |((channel, read_count, scanned_to), (selected_count, last_seq))| {
-            // If all commands that were read are returned, the cursor also skips the hidden commands in the scanned
-            // range.
+            // If the response includes every command that was read from this channel, the cursor can advance to the end
+            // of the scanned range. It then also skips the commands that are hidden from the user.
             let last_seq = if selected_count == read_count { scanned_to } else { last_seq };
             (last_seq > 0).then_some((selected_count == 0, channel, last_seq))
         };
         let mut up_to: Vec<_> = self.channels.into_iter().zip(selected_by_channel).filter_map(to_position).collect();
-        // Channels without a returned command sort last, so they are dropped first. A later sync can advance their
+        // Channels without a returned command sort last, so `truncate` drops them first. A later sync can advance their
         // cursors.
         up_to.sort_unstable();
         up_to.truncate(limits::COMMAND_SYNC_CHANNELS_MAX);
@@ -318,6 +323,7 @@ pub(super) fn on_unacked_loaded(
     results: Option<Vec<QueryResult>>,
 ) -> StepResult {
     if newest_syncs.has_newer_sync(&uid, call) {
+        // A newer sync may have replaced the row with commands that the client has not received.
         return Err(Refusal::Busy);
     }
     let row = into_rows(results)?.pop().flatten();

@@ -1,8 +1,9 @@
-//! Conversation lists, built from a user's membership rows and the messages of those channels (http-api 7, semantics
-//! 6.3, 6.4).
+//! API calls that list a user's conversations (http-api 7, semantics 6.3, 6.4). Each conversation is built from one of
+//! the user's membership rows and the messages of that row's channel.
 //!
-//! A sync loads all membership rows page by page. If they all fit in the response, it reads their channels directly.
-//! Otherwise it first ranks the channels by their newest message and keeps the most recent ones.
+//! A sync loads all of the user's membership rows, page by page. If the response can hold all of these conversations,
+//! the sync reads their messages directly. Otherwise it first *ranks* the conversations: it reads the order key
+//! ([`Record::order_key`]) of each one's newest message, and keeps the most recent conversations.
 //!
 //! The size of a response is bounded. When a channel is read, it gets an equal share of the remaining byte budget.
 
@@ -30,12 +31,12 @@ const NO_MESSAGE_KEY: (u64, i64) = (0, 0);
 /// A membership row, together with the data that has been read from its channel.
 #[derive(Clone, Debug)]
 struct ConversationRow {
-    /// The channel in stored form.
+    /// The key under which the channel is stored. For a person channel, its id contains the uids of both users.
     channel: ChannelKey,
     /// The channel id that the client uses. In a person channel, this is the uid of the other user.
     client_channel_id: Text,
     membership: Membership,
-    /// The last seq that the client has of this channel, or `None` if the request does not list the channel.
+    /// The last seq of this channel that the client already has, or `None` if the request does not list the channel.
     client_seq: Option<u64>,
     /// The order key of the newest visible message, or [`NO_MESSAGE_KEY`] if there is none. `None` until the row is
     /// ranked.
@@ -69,7 +70,7 @@ enum QueryKind {
     ByChannels,
     /// The keys of all of the user's channels, without messages.
     AllChannels,
-    /// At most this many channel keys, in the order of the membership rows.
+    /// At most this many channel keys, in the order in which the membership rows are stored.
     ChannelPage(usize),
 }
 
@@ -98,8 +99,8 @@ pub(super) struct ConversationSyncCall {
     bytes: usize,
     /// The sum of the byte budgets of the reads in flight.
     reserved_bytes: usize,
-    /// The highest order key of a conversation that was dropped to limit the response size. Conversations that are not
-    /// newer are dropped too. `None` if none was dropped.
+    /// The highest order key of a conversation that was dropped to limit the response size, or `None` if none was
+    /// dropped. A conversation that is read later is also dropped, unless its order key is higher.
     cutoff: Option<(u64, i64)>,
 }
 
@@ -135,6 +136,7 @@ pub(super) fn list_channels_after(
 ) -> StepResult {
     channel::check_uid(&uid).map_err(Refusal::invalid)?;
     let after_key = after.map(|channel| keys::membership(env.slot_of(&uid), &uid, channel));
+    // The HTTP layer requests one extra channel to detect whether another page follows.
     let count_max = limit.clamp(1, limits::LIST_PAGE_MAX + 1) as usize;
     let query = ConversationSync { uid, ..ConversationSync::default() };
     ConversationSyncCall {
@@ -237,13 +239,15 @@ impl ConversationSyncCall {
         if self.query.page <= 0 {
             return (0, env.ctx.config.conversations_max as usize);
         }
+        // A page has 100 conversations by default, and at most 500.
         let size = if self.query.page_size <= 0 { 100 } else { self.query.page_size.min(500) } as usize;
         let skip = usize::try_from(self.query.page - 1).unwrap_or(usize::MAX).saturating_mul(size);
         (skip, size)
     }
 
-    /// Chooses the next step after a page is loaded or ranked: ranks the rows if there are more than the response can
-    /// hold, loads the next page, or reads the messages.
+    /// Chooses the next step after a page of membership rows is loaded or ranked. If there are more rows than the
+    /// response can hold, ranks those that are not ranked yet. Otherwise loads the next page or, after the last page,
+    /// reads the messages.
     fn select_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         let (skip, take) = self.skip_and_take(env);
         let skip = env.ctx.mutate(Mutant::ConversationsPageSkipsFirst, skip, skip + usize::from(skip > 0));
@@ -264,8 +268,8 @@ impl ConversationSyncCall {
         self.read_messages(env, call)
     }
 
-    /// Keeps only the most recent conversations once all loaded rows are ranked. Conversations without visible messages
-    /// are dropped first, so they do not count toward the limit.
+    /// Continues after all loaded rows are ranked, and keeps only the most recent conversations. Conversations without
+    /// visible messages are dropped first, so they do not count toward the limit.
     fn on_ranked(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         if self.query_kind == QueryKind::Newest {
             self.rows.retain(|row| row.newest_key != Some(NO_MESSAGE_KEY));
@@ -310,7 +314,8 @@ impl ConversationSyncCall {
                 continue;
             }
             let read_to = row.membership.read_seq.max(visibility_floor(&row.membership));
-            // Split the remaining budget evenly. The client can fetch omitted messages with a message sync.
+            // Split the remaining budget evenly among the channels whose reads have not started. The client can fetch
+            // omitted messages with a message sync.
             let remaining_bytes = limits::CONVERSATION_BYTES_MAX.saturating_sub(self.bytes + self.reserved_bytes);
             let bytes = remaining_bytes / (self.rows.len() - index);
             (self.reserved_bytes, self.rows[index].byte_budget) = (self.reserved_bytes + bytes, bytes);
@@ -321,8 +326,8 @@ impl ConversationSyncCall {
 
     /// Stores the messages that were read for `rows[index]`.
     ///
-    /// If the total size exceeds the limit, reduces each conversation to its newest message and then drops the oldest
-    /// conversations.
+    /// If the total size exceeds the limit, reduces each conversation to its newest message. If the size is still too
+    /// large, drops the least recently active conversations.
     fn store_response(&mut self, index: usize, response: Box<ReadResponse>) -> Result<(), Refusal> {
         let Some(row) = self.rows.get_mut(index) else { return Ok(()) };
         self.reserved_bytes -= core::mem::take(&mut row.byte_budget);
@@ -337,8 +342,8 @@ impl ConversationSyncCall {
         self.bytes -=
             self.rows.iter_mut().filter_map(|row| row.response.as_deref_mut()).map(drop_older_messages).sum::<usize>();
         while self.bytes > limits::CONVERSATION_NEWEST_BYTES {
-            // Fail instead of dropping a conversation. The caller would not notice that a requested conversation is
-            // missing, or that a conversation appears on no page.
+            // Fail instead of dropping a conversation. The caller could not tell that a requested conversation is
+            // missing, or that paging has skipped one.
             if self.query_kind == QueryKind::ByChannels || self.query.page > 0 {
                 return Err(Refusal::invalid(
                     "the newest messages of these conversations exceed the response size limit: request fewer \
@@ -408,13 +413,13 @@ fn drop_older_messages(response: &mut ReadResponse) -> usize {
     bytes_before - response.bytes()
 }
 
-/// Builds the row for a membership, or returns `None` if the response excludes the channel (http-api 7.1 steps 3 and
-/// 6).
+/// Builds the [`ConversationRow`] for a membership row, or returns `None` if the response excludes the channel
+/// (http-api 7.1 steps 3 and 6).
 fn filter_row(query: &ConversationSync, channel: ChannelKey, membership: Membership) -> Option<ConversationRow> {
     let client_channel_id = match channel.kind {
         channel_type::PERSON => Text::from(channel::peer(&channel.id, &query.uid)?),
-        // An agent channel also keeps its stored id. The user sends to it under their own uid, but reads use the id of
-        // the pair (http-api 2.6).
+        // All other types use the stored id, even an agent channel. The user sends to an agent channel under their own
+        // uid, but reads it by the stored id of the user-agent pair (http-api 2.6).
         _ => channel.id.clone(),
     };
     if &*client_channel_id == channel::SYSTEM_UID {

@@ -40,7 +40,7 @@ pub(super) fn move_cursor(
 }
 
 impl MoveCursorCall {
-    /// Computes the new position and proposes it to the user's slot.
+    /// Computes the new cursor position from the channel's last seq, and proposes the change to the user's slot.
     pub fn on_read(self, env: &mut CallEnv<'_>, call: u64, response: &ReadResponse) -> StepResult {
         if env.ctx.has_mutant(Mutant::ClearUnreadRewindsCursor) && self.to == CursorMove::Clear {
             return Self { to: CursorMove::Unread(1), ..self }.on_read(env, call, response);

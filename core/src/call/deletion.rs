@@ -1,8 +1,11 @@
 //! Executes one step of a message deletion on the leader of the channel's slot (semantics 6.9).
 //!
+//! A deletion goes through several stages ([`DeletionStage`]), and each stage takes one or more steps. Each step is a
+//! separate API call: its response contains the progress, which the caller sends back to run the next step.
+//!
 //! A typical step loads the channel's metadata, reads one page of its log, and proposes the deletion of the selected
-//! messages. The response contains the progress, which the caller sends back to run the next step. Only the leader
-//! evaluates message ages, so a single clock decides. The other replicas receive explicit seqs.
+//! messages. Only the leader evaluates message ages, so the result depends on a single clock. The other replicas
+//! receive explicit seqs.
 
 use super::retention::{page_query, respond};
 use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, check_outcome};
@@ -26,10 +29,10 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::Text;
 
-/// The tables to scan for undelivered messages, in scan order.
+/// The tables to scan, in order, for messages that have not been delivered to a hook receiver yet.
 ///
-/// A hook task can become a dead letter during the scan, and a dead letter can become a task again. Scanning the dead
-/// letters twice finds a row that moves in either direction.
+/// A hook task can become a dead letter during the scan, and a dead letter can become a task again. The dead letters
+/// are scanned twice, so that a row that moves in either direction is still found.
 const HOOK_TASK_TABLES: [u8; 3] = [table::DEAD_LETTER, table::HOOK_TASK, table::DEAD_LETTER];
 
 const TOO_MANY_DELETED_RANGES: Refusal = Refusal::invalid(
@@ -41,15 +44,15 @@ const TOO_MANY_DELETED_RANGES: Refusal = Refusal::invalid(
 pub(super) struct DeleteMessagesCall {
     deletion: Deletion,
     slot: SlotId,
-    /// The channel's head row on this replica, or `None` if it is not loaded yet. The row may lag, but everything that
-    /// it reports as committed is committed.
+    /// The channel's head row on this replica, or `None` if it is not loaded yet. The row may be out of date, but its
+    /// high watermark never includes uncommitted entries.
     head: Option<ChannelHead>,
     /// The deletions that were committed before this step.
     existing: Deletions,
     /// Whether any message of the channel has stored events.
     has_events: bool,
-    /// The messages to delete and their `client_msg_no` values. `Some` while the dedup rows are loaded to find other
-    /// messages with the same values.
+    /// The messages to delete and their `client_msg_no` values. `Some` only while the dedup rows of these values are
+    /// being loaded. Those rows show whether other messages have the same `client_msg_no`.
     selected: Option<(Deletions, Vec<Text>)>,
 }
 
@@ -92,9 +95,10 @@ fn into_page(result: Option<QueryResult>) -> Result<Page, Refusal> {
     result.ok_or(CORRUPT)?.into_page().map_err(Refusal::Store)
 }
 
-/// Returns `true` if the message is older than `age_ms`. An `age_ms` of 0 means no age limit.
+/// Returns `true` if the message is older than `age_ms`. Returns `false` if `age_ms` is 0, which means no age limit.
 ///
-/// Both wall-clock time and steady time must agree, so a forward jump of the clock does not delete messages.
+/// The message must be old enough by both the wall clock and the steady clock ([`Ctx::steady_ms`]), so that a forward
+/// jump of the wall clock does not delete messages.
 fn is_older_than(ctx: &Ctx, record: &Record, age_ms: u64) -> bool {
     let is_older_steady = record.steady_ms().saturating_add(age_ms) < ctx.steady_ms();
     let is_older_steady = ctx.mutate(Mutant::AgeUsesWallClockOnly, is_older_steady, true);
@@ -116,10 +120,10 @@ impl DeleteMessagesCall {
         matches!(self.deletion.selection, Selection::Rule(_))
     }
 
-    /// Returns the stage that follows the scan.
+    /// Returns the stage that follows the `Scan` stage.
     ///
-    /// Retention rules and dry runs skip the fence, because they do not guarantee a time after which messages are
-    /// unreadable.
+    /// The `Fence` stage waits until no former leader can still serve the deleted messages. Retention rules and dry
+    /// runs skip this stage, because they do not promise that the messages are unreadable when the deletion ends.
     const fn final_stage(&self) -> DeletionStage {
         if self.is_by_rule() || self.deletion.dry_run { DeletionStage::Done } else { DeletionStage::Fence }
     }
@@ -129,8 +133,11 @@ impl DeleteMessagesCall {
         self.wait()
     }
 
-    /// Handles one of the step's loads. In order, these are the channel's metadata, the existing deletions with the
-    /// stage's query, and the dedup rows of the selected messages.
+    /// Handles the results of a load. A step performs up to three loads, in this order:
+    ///
+    /// 1. The channel's metadata.
+    /// 2. The existing deletions, and the query from [`Self::stage_query`].
+    /// 3. The dedup rows of the selected messages.
     pub fn on_rows(
         mut self: Box<Self>,
         env: &mut CallEnv<'_>,
@@ -174,6 +181,7 @@ impl DeleteMessagesCall {
         if progress.stage == DeletionStage::Start {
             (progress.generation, progress.rule) = (generation, rule);
         }
+        // Generation 0 means that the channel does not exist or is deleted.
         if generation == 0 || keeps_all || (progress.generation, progress.rule) != (generation, rule) {
             return self.finish_step(DeletionStage::Done);
         }
@@ -211,8 +219,8 @@ impl DeleteMessagesCall {
         let kind = match (progress.stage.clone(), self.deletion.selection.clone()) {
             (DeletionStage::Start, Selection::Rule(_)) => {
                 progress.to = head.distributed;
-                // Expired messages do not count toward the rule's count limit, and only reading the log can identify
-                // them.
+                // Expired messages do not count toward the rule's count limit. If the log may contain some, the
+                // `Measure` stage must read it to count the other messages.
                 let needs_count = progress.rule.count > 0 && head.expiring_to > self.existing.non_expiring_to;
                 progress.cutoff_seq = if progress.rule.count > 0 && !needs_count {
                     self.existing.seqs.cutoff_keeping(progress.rule.count, head.hw)
@@ -223,19 +231,21 @@ impl DeleteMessagesCall {
                     progress.cutoff_seq = head.hw.saturating_sub(progress.rule.count);
                 }
                 let needs_measure = (needs_count || progress.rule.bytes > 0) && head.hw > 0;
-                progress.retained =
-                    progress.rule.age_ms == 0 && !needs_measure && progress.cutoff_seq <= self.existing.seqs.floor();
+                progress.retained = progress.rule.age_ms == 0
+                    && !needs_measure
+                    && progress.cutoff_seq <= self.existing.seqs.prefix_end();
                 return self.finish_step(if needs_measure {
                     DeletionStage::Measure { seq: head.hw, count: 0, bytes: 0 }
                 } else {
                     DeletionStage::Scan
                 });
             }
-            // The first step only fixes the end of the range and proposes nothing. A retried or delayed step therefore
-            // cannot delete newer messages.
+            // The first step only determines the range of seqs and proposes nothing. Later steps stay within that
+            // range, so a retried or delayed step cannot delete newer messages.
             (DeletionStage::Start, selection) => {
                 (progress.from, progress.to) = match selection {
                     Selection::Range { from, to } => (from, to),
+                    // The user has no row in the sender index, so they sent nothing up to `head.hw`.
                     Selection::Sender(_) if decode_row::<Counter>(stage_result)?.is_none() => (head.hw + 1, u64::MAX),
                     _ => (1, u64::MAX),
                 };
@@ -254,8 +264,9 @@ impl DeleteMessagesCall {
             (_, Selection::Explicit { seqs, ids, client_msg_nos }) => ReadKind::Find { seqs, ids, client_msg_nos },
             _ => {
                 if progress.retained {
-                    // Only expired messages remain to be deleted, and reads hide them anyway. Skip them if half of the
-                    // deleted ranges are in use, to leave capacity for explicit deletions.
+                    // The rule keeps all remaining messages, except expired ones. Reads hide expired messages anyway,
+                    // so do not delete them if the channel has used half of its limit of deleted ranges. The other half
+                    // is reserved for explicit deletions.
                     let has_capacity = self.existing.seqs.runs().len() < limits::DELETED_RANGES_MAX / 2;
                     progress.from = progress.from.max(self.existing.non_expiring_to + 1);
                     progress.to = progress.to.min(if has_capacity { head.expiring_to } else { 0 });
@@ -275,12 +286,13 @@ impl DeleteMessagesCall {
         self.read(env, call, kind)
     }
 
-    /// Lowers the end of the deletion range below any undelivered message in this page of hook tasks or dead letters.
+    /// Handles a page of hook tasks or dead letters. If one of them refers to an undelivered message of this channel,
+    /// ends the deletion range before that message.
     ///
-    /// No task is missed: tasks are committed before `distributed` advances, and `distributed` was read before this
-    /// page.
-    fn on_hook_tasks(mut self, ctx: &Ctx, table: usize, (rows, more): Page) -> StepResult {
-        let (deletion, is_dead_letter) = (&mut self.deletion, HOOK_TASK_TABLES[table] == table::DEAD_LETTER);
+    /// No task is missed: the range ends at or below the channel's `distributed` watermark, which was read before this
+    /// page. The tasks for all messages up to that watermark were committed by then.
+    fn on_hook_tasks(mut self, ctx: &Ctx, table_index: usize, (rows, more): Page) -> StepResult {
+        let (deletion, is_dead_letter) = (&mut self.deletion, HOOK_TASK_TABLES[table_index] == table::DEAD_LETTER);
         for (_, row) in &rows {
             let task = if is_dead_letter {
                 DeadLetter::decode(row).map(|dead_letter| dead_letter.task)
@@ -297,9 +309,11 @@ impl DeleteMessagesCall {
             }
         }
         match rows.last().filter(|_| more) {
-            Some((key, _)) => self.finish_step(DeletionStage::HookTasks { table, after: keys::hook::task_name(key) }),
-            None if table + 1 < HOOK_TASK_TABLES.len() => {
-                self.finish_step(DeletionStage::HookTasks { table: table + 1, after: Bytes::new() })
+            Some((key, _)) => {
+                self.finish_step(DeletionStage::HookTasks { table: table_index, after: keys::hook::task_name(key) })
+            }
+            None if table_index + 1 < HOOK_TASK_TABLES.len() => {
+                self.finish_step(DeletionStage::HookTasks { table: table_index + 1, after: Bytes::new() })
             }
             None => {
                 deletion.progress.hook_tasks_checked = true;
@@ -390,10 +404,12 @@ impl DeleteMessagesCall {
         self.wait()
     }
 
-    /// Returns `true` if the first remaining message with a given `client_msg_no` is being deleted, or if none remains.
+    /// Returns `true` if the events stored under a `client_msg_no` must be deleted. `dedup_rows` lists the messages
+    /// with that `client_msg_no`.
     ///
-    /// Events belong to that first message. Otherwise any member could delete them by sending another message with the
-    /// same `client_msg_no` and letting it expire.
+    /// The events belong to the first of these messages that still exists. They are deleted together with that message,
+    /// or if no such message exists. If deleting a later message also deleted the events, any member could remove them
+    /// by sending a message with the same `client_msg_no` and letting it expire.
     fn should_delete_events(&self, deletions: &Deletions, (dedup_rows, _): &Page) -> Result<bool, Refusal> {
         let rows: Result<Vec<_>, _> = dedup_rows.iter().map(|(_, row)| DedupRow::decode(row)).collect();
         let first_seq = rows
@@ -420,8 +436,8 @@ impl DeleteMessagesCall {
 
     /// Returns `true` if the selection includes `record`. Must be called in ascending seq order.
     ///
-    /// With a retention rule, also advances `non_expiring_to` until it reaches a retained message that has an expiry
-    /// time.
+    /// With a retention rule, also advances `non_expiring_to` over each message, but stops before the first message
+    /// that is kept and has an expiry time.
     fn should_delete(&mut self, ctx: &Ctx, record: &Record, non_expiring_to: &mut u64) -> bool {
         let progress = &mut self.deletion.progress;
         match &self.deletion.selection {

@@ -28,8 +28,8 @@ pub(super) struct SetTokenCall {
     device_level: u8,
 }
 
-/// Sets the token of a device. The command is proposed without a prior load, so that consecutive updates are stored in
-/// request order.
+/// Sets the token of a device. The command is proposed immediately, without loading any row first, so that consecutive
+/// updates are stored in request order.
 pub(super) fn set_token(
     env: &mut CallEnv<'_>,
     call: u64,
@@ -94,13 +94,14 @@ impl QuitDevicesCall {
     }
 }
 
-/// Notifies the owner shard of a connection to close it. With `kick`, the client first receives a DISCONNECT.
+/// Tells the shard that owns `conn` to close it. If `kick` is `true`, the client first receives a DISCONNECT.
 ///
-/// A connection that belonged to an earlier process of its node is already closed.
+/// If the connection's node has restarted since the connection was opened, the connection is already closed.
 pub(super) fn close_conn(env: &mut CallEnv<'_>, conn: ConnRef, kick: bool) -> StepResult {
     let (disconnect, close_after) =
         if kick { (Some(SIGNED_OUT_REASON), env.ctx.config.timeouts.kick_close) } else { (None, Duration::ZERO) };
     let me = env.ctx.me();
+    // Node id 0 means that the connection belongs to this process.
     let shard = if conn.shard.node().0 == 0 { me.with_shard(conn.shard.id()) } else { conn.shard };
     if shard.node() != me.node() && env.ctx.linked_process(shard.node()).is_none() {
         return Err(Refusal::Busy);

@@ -1,5 +1,5 @@
-//! Operator API calls for hooks: query their state, list, show, retry or drop dead letters, and replay a channel
-//! (docs/guide/hooks.md).
+//! API calls with which an operator manages hooks (docs/guide/hooks.md). They report the state of the hooks, list,
+//! show, retry or drop dead letters, and replay a channel's messages to a hook receiver.
 
 use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, check_outcome, into_rows};
 use crate::api::ApiResponse;
@@ -53,12 +53,13 @@ fn respond(report: HookReport) -> StepResult {
 
 fn check_leader(env: &CallEnv<'_>, slot: SlotId) -> Result<(), Refusal> {
     if slot.0 >= env.ctx.config.slots {
+        // The slot is usually part of a dead letter id, so an unknown slot is reported as an unknown dead letter.
         return Err(NO_SUCH_DEAD_LETTER);
     }
     if env.slots.leads(slot) { Ok(()) } else { Err(Refusal::Busy) }
 }
 
-/// Returns the change that removes a dead letter. With `retry`, its items are enqueued again.
+/// Returns the change that removes a dead letter. If `retry` is `true`, its hook events are enqueued again.
 const fn removal_change(id: DeadLetterId, retry: bool) -> HookChange {
     HookChange::RemoveDeadLetter { index: id.index, part: id.part, retry }
 }
@@ -143,8 +144,8 @@ impl HookAdminStage {
             let dead_letter = DeadLetter::decode(&into_rows(results)?.pop().flatten().ok_or(NO_SUCH_DEAD_LETTER)?)
                 .map_err(|_| CORRUPT)?;
             match (self, dead_letter.task.feed.kind) {
-                // `ReplayStatus` drops outdated status lines. An old "online" line that is delivered last would make
-                // the user appear online permanently.
+                // Use `ReplayStatus`, which drops outdated online status events. Otherwise an old "online" event could
+                // be delivered last, and the user would appear online permanently.
                 (Self::RetryDeadLetter(id), FeedKind::Status) => {
                     return propose(
                         env,
@@ -154,6 +155,7 @@ impl HookAdminStage {
                     );
                 }
                 (Self::RetryDeadLetter(id), _) => return propose(env, call, id.slot, [removal_change(*id, true)]),
+                // Only `ShowDeadLetter` remains, and it is handled below.
                 _ => {}
             }
             let HookTask { delivered_to, pending_to, subject: TaskSubject::Log { channel, generation, .. }, .. } =
@@ -182,6 +184,7 @@ impl HookAdminStage {
 
     pub fn on_read(self, env: &mut CallEnv<'_>, call: u64, response: ReadResponse) -> StepResult {
         match (self, response.result) {
+            // Show the dead letter even if its messages are corrupt.
             (Self::ReadMessages(dead_letter), Ok(()) | Err(CORRUPT)) => {
                 show_dead_letter(env, dead_letter, response.records)
             }

@@ -1,7 +1,7 @@
 //! Imports messages from another server, preserving their seqs, ids and timestamps (http-api 21.6).
 //!
-//! Each message is forwarded to its channel as a system SEND that specifies its seq. The channel appends it at exactly
-//! that seq or not at all, so a retried or delayed call never stores a duplicate.
+//! Each message is forwarded to its channel as a SEND from the system uid. The SEND specifies the seq, and the channel
+//! appends the message at exactly that seq or not at all. A retried or delayed call therefore never stores a duplicate.
 
 use super::send::{Ack, build_event};
 use super::{CallEnv, CallState, NextAction, StepResult, invalid_channel};
@@ -51,7 +51,8 @@ pub(super) fn start(
 
 /// Returns the reason why `record` cannot be imported, or `None` if it is valid.
 fn validation_error(ctx: &Ctx, record: &Record) -> Option<&'static str> {
-    // An id with a future timestamp could be allocated again, and its conversation would stay at the top of the list.
+    // Reject times in the future. This server could later allocate the same message id, and the message would keep its
+    // conversation at the top of the conversation list.
     let latest_ms = ctx.now.wall.0.max(ID_EPOCH_MS) + limits::IMPORT_CLOCK_SKEW_MAX_MS;
     if record.order_key().0 > latest_ms {
         return Some("the timestamp or the time in message_id is in the future: check the clocks of both servers");
@@ -69,8 +70,8 @@ fn validation_error(ctx: &Ctx, record: &Record) -> Option<&'static str> {
 
 /// Converts an imported message to a SEND.
 ///
-/// All of these SENDs use the system uid as sender, because order is preserved only per sender. The real sender is
-/// carried in [`ImportSource`].
+/// The channel preserves the order of SENDs only per sender, so all imported messages use the system uid as their
+/// sender. The real sender is carried in [`ImportSource`].
 fn to_send_event(env: &mut CallEnv<'_>, call: u64, channel: &ChannelKey, record: Record) -> Result<SendEvent, Refusal> {
     let Record { seq, timestamp_ms, flags, setting, expire, client_msg_no, topic, payload, .. } = record;
     let (channel_id, channel_type) = (channel.id.clone(), channel.kind);

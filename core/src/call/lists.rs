@@ -1,5 +1,10 @@
 //! API calls that read and change channel records, member lists, deny lists, allow lists and system accounts (http-api
 //! 6, 8.4, semantics 6.8).
+//!
+//! A channel's record ([`ChannelRecord`]) holds its flags and the current *generation* of each of its lists. To replace
+//! a list, a call stages the entries under a new generation, and its last command switches the record to that
+//! generation. A list change can also update the users' membership rows. These rows may be in other slots, so they are
+//! updated through the slot's outbox.
 
 use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, check_outcome, into_pages, into_rows, send};
 use crate::api::{ApiResponse, ListChange, ListEntry, SendRequest};
@@ -18,8 +23,8 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wukong_proto::Text;
 
-/// Checks that `channel` is a valid key for a channel record. The id of a person channel's user pair is valid too
-/// (http-api 6).
+/// Checks that `channel` is a valid key for a channel record. For a person channel, the id may be a single uid or the
+/// combined id of two users (http-api 6).
 fn check_channel(channel: &ChannelKey) -> Result<(), Refusal> {
     let id = &channel.id;
     if id.trim().is_empty() || id.len() > limits::CHANNEL_ID_MAX {
@@ -42,14 +47,15 @@ pub(super) fn set_record(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey, 
     Ok(NextAction::Wait(if flags.ban && channel.kind == channel_type::PERSON {
         CallState::Ban(channel)
     } else {
-        record_changed_state(channel)
+        state_for_record_change(channel)
     }))
 }
 
-/// Kicks the user's connections after the ban is committed. The call responds only when they can no longer be used.
+/// Kicks the user's connections after the ban is committed. The call responds only when these connections can no longer
+/// be used.
 pub(super) fn on_banned(env: &mut CallEnv<'_>, call: u64, user: ChannelKey) -> NextAction {
     env.users.kick_for_call(env.ctx, env.slots, call, user.id.clone(), Kick::BAN);
-    NextAction::Wait(record_changed_state(user))
+    NextAction::Wait(state_for_record_change(user))
 }
 
 pub(super) fn disband(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey) -> StepResult {
@@ -57,13 +63,14 @@ pub(super) fn disband(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey) -> 
     let now_ms = env.ctx.now.wall.0;
     let slot = env.slot_of(&channel.id);
     env.propose(call, slot, Command::Lists(ListCommand::Disband { channel: channel.clone(), now_ms }))?;
-    Ok(NextAction::Wait(record_changed_state(channel)))
+    Ok(NextAction::Wait(state_for_record_change(channel)))
 }
 
-/// Returns the state of a call that waits for a change of the channel's record.
+/// Returns the state of a call that waits for a change of the channel's record to be applied.
 ///
-/// Other shards may cache the record, so the call reuses the final steps of a list change to invalidate it.
-fn record_changed_state(channel: ChannelKey) -> CallState {
+/// Other shards may cache the record. The returned state is an empty list change, so that the final steps of a list
+/// change invalidate those caches.
+fn state_for_record_change(channel: ChannelKey) -> CallState {
     let state = ChangeListCall {
         is_last_command: true,
         ..ChangeListCall::new(channel, ListKind::Allowed, ListChange::Add(Vec::new()))
@@ -86,14 +93,15 @@ pub(super) struct ChangeListCall {
     membership_change: MembershipChange,
     /// The number of outstanding reads of the last seqs of the channel and its command channel.
     pending_reads: u8,
-    /// The list generation that the next command edits. When the list is replaced, this is the generation of the staged
-    /// list, which the first command assigns.
+    /// The list generation that the next command edits. If the call replaces the list, this is the generation of the
+    /// staged list, which is assigned when the first command is applied.
     generation: u64,
     /// The generation of the member list when the record was loaded.
     members_generation: u64,
     /// Whether the last command has been proposed.
     is_last_command: bool,
-    /// The log indexes of the applied commands, whose outbox entries the call waits for.
+    /// The slot log indexes of the applied commands. The call waits until the outbox entries of these commands are
+    /// completed.
     outbox_indexes: Vec<u64>,
     /// The message to send to the members of a temporary channel once its list is stored.
     then_send: Option<Box<SendRequest>>,
@@ -135,6 +143,7 @@ fn normalize_change(mut change: ListChange) -> Result<ListChange, Refusal> {
 
 impl ChangeListCall {
     fn new(channel: ChannelKey, list: ListKind, change: ListChange) -> Self {
+        // A membership starts when the user is added to a list, and ends on removal. For a deny list it is the reverse.
         let live = match (list, &change) {
             (ListKind::Denied, c) => matches!(c, ListChange::Remove(_)),
             (_, c) => !matches!(c, ListChange::Remove(_)),
@@ -173,15 +182,15 @@ impl ChangeListCall {
 
     /// Starts the list change.
     ///
-    /// New memberships start with all existing messages marked as read (semantics 6.2.2), so the channel's last seqs
-    /// are read first.
+    /// For a new member, all existing messages count as read (semantics 6.2.2). If the change can start memberships,
+    /// the call therefore first reads the last seqs of the channel and of its command channel.
     pub fn start(mut self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         if !env.slots.leads(self.slot(env)) {
             return Err(Refusal::Busy);
         }
-        let needs_end_seqs =
+        let needs_last_seqs =
             self.list != ListKind::Allowed && self.channel.kind != channel_type::PERSON && self.membership_change.live;
-        if !needs_end_seqs {
+        if !needs_last_seqs {
             return self.load_record(env, call);
         }
         let command_channel = ChannelKey { id: channel::command_id(&self.channel.id), kind: self.channel.kind };
@@ -232,8 +241,8 @@ impl ChangeListCall {
         let has_same_members =
             self.then_send.is_some() && record.list(ListKind::Members).count == self.uids().len() as u64;
         if has_same_members {
-            // The id of a temporary channel is the hash of its members, so an earlier call has already stored this
-            // list.
+            // The id of a temporary channel is the hash of its members. If the stored list has the expected size, an
+            // earlier call has therefore already stored this same list.
             self.is_last_command = true;
             return self.finish_after_outbox(env, call);
         }
@@ -278,7 +287,8 @@ impl ChangeListCall {
             self.uid_offset += 1;
         }
         let result = env.propose(call, self.slot(env), Command::Lists(ListCommand::Edit(edit)));
-        // After the first batch, report an unknown outcome. Any other refusal would imply that nothing changed.
+        // If earlier batches are already applied, return `Timeout`, which means that the outcome is unknown. Any other
+        // refusal would imply that nothing changed.
         result.map_err(|refusal| if from > 0 { Refusal::Timeout } else { refusal })?;
         Ok(NextAction::Wait(CallState::ChangeList(self)))
     }
@@ -307,7 +317,8 @@ impl ChangeListCall {
 
     /// Finishes the call after all commands are committed.
     ///
-    /// Waits for the membership rows in other slots, then invalidates the caches of other shards or sends `then_send`.
+    /// Waits until the outbox has updated the membership rows in other slots. Then sends `then_send` if it is set, and
+    /// otherwise invalidates the caches of other shards.
     pub fn finish_after_outbox(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         let slot = self.slot(env);
         while let Some(index) = self.outbox_indexes.pop() {
@@ -362,8 +373,8 @@ impl ReadListCall {
             let entries = rows.into_iter().map(parse_entry).collect::<Option<Vec<_>>>().ok_or(CORRUPT)?;
             return Ok(NextAction::Respond(ApiResponse::List { entries, more }));
         }
-        // The list may be replaced and its rows purged before they are loaded. Load the record again in the same
-        // snapshot, to verify that the rows belong to the current generation.
+        // Another call may replace the list, and the reclaimer may remove the old rows before they are loaded. Load the
+        // record again in the same snapshot as the rows, to verify that they belong to the current generation.
         self.generation = Some(generation);
         let slot = env.slot_of(&self.channel.id);
         let (from, to) = keys::list_range(slot, &self.channel, self.list, generation, &self.after);

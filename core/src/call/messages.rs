@@ -1,4 +1,5 @@
-//! API calls that read a channel's messages: by seq range, by lookup key, or only the last one (http-api 4.5 to 4.10).
+//! API calls that read a channel's messages: a range of seqs, individual messages, or the last message (http-api 4.5 to
+//! 4.10).
 
 use super::{CallEnv, CallState, NextAction, StepResult, invalid_channel};
 use crate::api::{ApiResponse, ChannelLocator, MessagePage, MessageSync};
@@ -20,7 +21,7 @@ enum ResponseKind {
     Last,
 }
 
-/// The state of a message read while the channel authority executes it.
+/// The state of a call that waits for the channel authority to read messages.
 #[derive(Clone, Debug)]
 pub(super) struct ReadMessagesCall {
     channel: ChannelKey,
@@ -110,9 +111,9 @@ impl ReadMessagesCall {
 /// Returns `true` if the requested range may contain more messages than were returned.
 fn has_more(query: &MessageSync, response: &ReadResponse) -> bool {
     let (first, last) = response.scanned;
-    let bound = if query.pull_up { last + 1 } else { first.saturating_sub(1) };
+    let next_seq = if query.pull_up { last + 1 } else { first.saturating_sub(1) };
     // The scan reached the end that the caller specified, so the range has no more messages.
-    let reached_end = query.end != 0 && bound == query.end;
-    let reached_start = !query.pull_up && bound <= response.deleted_to;
+    let reached_end = query.end != 0 && next_seq == query.end;
+    let reached_start = !query.pull_up && next_seq <= response.deleted_to;
     response.full && !reached_end && !reached_start
 }

@@ -1,7 +1,10 @@
-//! Executes API calls on the shard that leads the call's slot (decisions A2).
+//! Executes API calls on a shard (decisions A2). A call that concerns a user or a channel normally runs on the shard
+//! that leads the slot of that user or channel.
 //!
-//! Each call is a small state machine with a deadline. [`Calls`] stores the pending calls and resumes one when its
-//! load, channel read or proposal completes. Each submodule implements one group of calls.
+//! Each call is a small state machine with a deadline, and is identified by a call number (the `call` parameter). A
+//! call advances in steps. A step either responds, or starts an operation and waits for it: for example a load from the
+//! local store, a read from a channel authority, or a proposal to a slot. [`Calls`] stores the waiting calls, and runs
+//! the next step when the operation completes. Each submodule implements one group of calls.
 
 mod commands;
 mod conversations;
@@ -55,27 +58,27 @@ enum CallState {
     SetToken(devices::SetTokenCall),
     /// Clearing the tokens of devices that are signed out.
     QuitDevices(devices::QuitDevicesCall),
-    /// Committing the record that bans this user.
+    /// Committing a ban in the record of this user's person channel.
     Ban(ChannelKey),
     /// Collecting online devices from slot leaders.
     OnlineStatus(devices::OnlineStatusCall),
     /// Waiting for a final operation, whose result becomes the response.
     AwaitResult,
-    /// Waiting for the channel authority to delete a channel of this slot.
+    /// Waiting for the channel authority to delete a channel. The value is the channel's slot.
     DeleteChannel(SlotId),
-    /// Loading a page of a list.
+    /// Loading a page of a member list, deny list or allow list.
     ReadList(lists::ReadListCall),
     /// Loading a channel record.
     ReadChannel,
-    /// Changing a list or a channel record.
+    /// Changing a channel's record or one of its lists.
     ChangeList(Box<lists::ChangeListCall>),
     /// Waiting for all shards to invalidate their cached copies of changed data.
     Invalidate,
     /// Committing a change of the system accounts, and then reloading them.
     ChangeSystemUids,
-    /// Waiting for a new leader to load the system accounts.
+    /// Loading the system accounts, because this shard's cached copy is not current.
     ReadSystemUids,
-    /// Loading the sender's record for a message that requires permission checks.
+    /// Loading the record that holds the sender's ban flags, for a message that requires permission checks.
     CheckSender(Box<SendRequest>),
     /// Waiting for the ack of a message.
     Send(send::SendCall),
@@ -91,16 +94,16 @@ enum CallState {
     MoveCursor(cursor::MoveCursorCall),
     /// Collecting a user's unacknowledged command messages.
     CommandSync(Box<commands::CommandSyncCall>),
-    /// Loading the positions that this user's last command sync returned.
+    /// Loading this user's `UnackedCommands` row, in order to acknowledge the last command sync.
     CommandAck(Text),
     /// Loading the channels that a user may search.
     ReadableChannels(readable::ReadableChannelsCall),
-    /// Loading the session of an event. The flag is `true` if the event's message was still being sent to an audience
-    /// when the call started.
+    /// Loading the `StreamSession` of the event's message. The flag is `true` if another call was still sending that
+    /// message to an audience when this call started.
     AppendEvent(Box<EventRequest>, bool),
     /// Loading the event lanes of a message.
     EventSync(Box<EventSync>),
-    /// Committing the session of a message that is already stored.
+    /// Committing the `StreamSession` of a message that is already stored.
     RegisterStream(SendResult),
     /// Executing an operator request for hooks.
     HookAdmin(Box<hooks::HookAdminStage>),
@@ -141,6 +144,7 @@ pub struct Calls {
     deadlines: VecDeque<(Instant, u64)>,
     audience_sends: events::AudienceSends,
     newest_syncs: commands::NewestSyncs,
+    /// The time for which `Timer::Calls` is armed, or `Instant::NEVER` if it is not armed.
     timer_at: Instant,
     next_call: u64,
 }
@@ -212,7 +216,8 @@ impl CallEnv<'_> {
         self.ctx.load(LoadWaiter::Call(call), queries);
     }
 
-    /// Reads a channel as `viewer` sees it. An empty viewer and the system uid see all messages.
+    /// Reads the messages of a channel that the user `viewer` may see. If `viewer` is empty or the system uid, no
+    /// message is hidden from it.
     ///
     /// The response is passed to [`Calls::on_read`] together with `part`, which distinguishes the reads of one call.
     fn read(&mut self, call: u64, part: u32, channel: ChannelKey, viewer: &Text, kind: ReadKind) {
@@ -406,7 +411,8 @@ impl Calls {
             CallState::QuitDevices(quit) => check_outcome(outcome).map(|()| quit.on_cleared(env, call)),
             CallState::Ban(user) => check_outcome(outcome).map(|()| lists::on_banned(env, call, user)),
             CallState::CommandSync(sync) => check_outcome(outcome).map(|()| sync.respond()),
-            // The message is already stored, and `Busy` would imply that nothing changed.
+            // `check_outcome` would return `Busy`, which implies that nothing changed. The message is already stored,
+            // so report an unknown outcome instead.
             CallState::RegisterStream(_) if *outcome == Outcome::Stale => Err(Refusal::Timeout),
             CallState::RegisterStream(sent) => {
                 check_outcome(outcome).map(|()| NextAction::Respond(ApiResponse::Sent(sent)))
@@ -478,8 +484,8 @@ impl Calls {
         });
     }
 
-    /// Resumes a call after the system accounts are loaded. A read responds with them, and a change broadcasts them to
-    /// all shards.
+    /// Resumes a call after the system accounts are loaded. A call that reads the accounts responds with them. A call
+    /// that changed the accounts broadcasts the new list to all shards.
     pub fn on_system_uids(&mut self, env: &mut CallEnv<'_>, call: u64, invalidation: &Invalidation) {
         self.resume(env, call, |_, env, state| match (state, invalidation) {
             (CallState::ReadSystemUids, Invalidation::SystemUids(_, uids)) => {
@@ -489,7 +495,8 @@ impl Calls {
         });
     }
 
-    /// Resumes a call after the membership rows that it waited for are committed, or after that wait timed out.
+    /// Resumes a list change after the outbox has updated the users' membership rows, or after the wait for the outbox
+    /// timed out.
     pub fn on_outbox_completed(&mut self, env: &mut CallEnv<'_>, call: u64) {
         self.resume(env, call, |_, env, state| match state {
             CallState::ChangeList(list) => list.finish_after_outbox(env, call),
@@ -510,7 +517,7 @@ impl Calls {
         });
     }
 
-    /// Ends a call with the channel authority's response to its event.
+    /// Ends a call that appends a message event, with the response from the channel authority.
     pub fn on_event(&mut self, env: &mut CallEnv<'_>, call: u64, result: Result<EventResponse, Refusal>) {
         self.resume(env, call, |_, _, _| result.map(|response| NextAction::Respond(ApiResponse::Event(response))));
     }
@@ -518,15 +525,16 @@ impl Calls {
     /// Resumes a channel deletion with the channel authority's response.
     pub fn on_deleted(&mut self, env: &mut CallEnv<'_>, call: u64, result: Result<(), Refusal>) {
         self.resume(env, call, |_, env, state| match state {
-            // Fence former leaders, which could otherwise still acknowledge a resent message from the deleted log.
+            // Wait until no former leader can use its cached data. Such a leader could still acknowledge a resent
+            // message as a duplicate of an entry in the deleted log.
             CallState::DeleteChannel(slot) => result.map(|()| env.invalidate(call, slot, &Invalidation::FormerLeader)),
             other => Ok(NextAction::Wait(other)),
         });
     }
 }
 
-/// Handles a slot transfer that is invalid or whose target is this node. Real transfers are handled in
-/// `shard/transfer.rs`.
+/// Responds to a slot transfer request that needs no transfer, because it is invalid or its target is this node. All
+/// other transfer requests are handled in `shard/transfer.rs`.
 fn validate_noop_transfer(env: &CallEnv<'_>, slot: SlotId, to: NodeId) -> StepResult {
     let config = &env.ctx.config;
     let message = if slot.0 >= config.slots {

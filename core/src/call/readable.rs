@@ -70,8 +70,8 @@ impl ReadableChannelsCall {
     fn add(&mut self, key: ChannelKey, row: &Bytes) -> Result<(), Refusal> {
         let membership = Membership::decode(row).map_err(|_| CORRUPT)?;
         let is_in_pair = |uid: &str| kind::pair(&key).is_some_and(|(a, b)| a == uid || b == uid);
-        // Moving a cursor creates a membership row even for a non-member (semantics 6.3). Only a list change gives the
-        // row a non-zero version.
+        // A membership row alone does not prove membership, because moving a read cursor creates one even for a
+        // non-member (semantics 6.3). Only a change of one of the channel's lists gives the row a non-zero version.
         let is_participant = membership.version > 0 || is_in_pair(&self.uid) || kind::visitor(&key) == Some(&*self.uid);
         if membership.live
             && is_participant

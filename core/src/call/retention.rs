@@ -26,15 +26,17 @@ use wukong_proto::Text;
 pub(super) enum RetentionStage {
     /// Loading the retention rules of one channel id, for all channel types.
     ReadRules,
-    /// Loading a page of the slot's deletion rows.
+    /// Loading a page of the slot's `Deletions` rows, which list the deleted messages of each channel.
     ReadDeletions,
-    /// Loading a page of the slot's channel records, to find the lists that may contain this uid.
+    /// Loading a page of the slot's channel records, to find the member, deny and allow lists that may contain this
+    /// uid.
     ReadRecords(SlotId, Text),
-    /// Loading the user's entries in these lists. The second field is the cursor for the next page, if there is one.
+    /// Loading the user's entry in each of these lists. The second field is the channel after which the next page
+    /// starts, or `None` on the last page.
     ReadListEntries(Vec<(ChannelKey, ListKind)>, Option<ChannelKey>),
-    /// Loading the devices and one page of the memberships of a user to erase.
+    /// Loading the device rows and one page of the membership rows of the user who is being erased.
     ReadUserRows { uid: Text, dry_run: bool, is_first_page: bool },
-    /// Waiting for the proposed command to be applied before sending this response.
+    /// Waiting for the proposed command to be applied. The value is the response to send afterward.
     AwaitApplied(Box<Response>),
 }
 
@@ -172,8 +174,8 @@ impl RetentionStage {
     }
 }
 
-/// Proposes the removal of one page of the user's memberships and, with the first page, of the user's devices. A dry
-/// run only counts them.
+/// Proposes the removal of one page of the user's membership rows. For the first page, the proposal also removes the
+/// user's devices. A dry run only counts the rows and devices.
 fn erase_user(
     env: &mut CallEnv<'_>,
     call: u64,
@@ -186,8 +188,9 @@ fn erase_user(
     let channels: Option<Vec<_>> = rows.iter().map(|(key, _)| keys::parse_membership(key, &uid)).collect();
     let mut channels = channels.ok_or(CORRUPT)?;
     let next = channels.last().filter(|_| *more).cloned();
-    // Keep the rows of channels in which the user is a participant, such as person channels. These rows are created
-    // only once, so the chat would be missing from the conversation list if the uid were reused.
+    // Keep the membership rows of channels in which the user is a participant, such as person channels. Such a row is
+    // created only once, with the channel's first message. Without it, the chat would be missing from the conversation
+    // list if the uid were used again.
     channels.retain(|channel| !kind::participants(channel, false).any(|participant| participant == &*uid));
     let response = Response::EraseUser { devices: flags.len() as u64, conversations: channels.len() as u64, next };
     if dry_run {

@@ -1,6 +1,9 @@
 //! API calls that send messages (http-api 4.1, 4.2, semantics 4.11).
 //!
-//! These messages take the same path as a client's SEND, with the call in place of the connection.
+//! These messages take the same path as a client's SEND, but the ack goes to the call instead of a connection.
+//!
+//! If a message is a stream or has an audience (a restricted set of recipients), the call also stores a *session* for
+//! it ([`StreamSession`]). Later events of the message take their sender and audience from the session.
 
 use super::lists::ChangeListCall;
 use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, events, into_rows};
@@ -38,8 +41,8 @@ pub struct Ack {
 #[derive(Clone, Debug)]
 pub(super) struct SendCall {
     client_msg_no: Text,
-    /// The session to store after the ack, with the channel as the sender wrote it. `None` if the message is not a
-    /// stream and has no audience.
+    /// The session to store after the ack, and the channel key with the id that the request contains. `None` if the
+    /// message is not a stream and has no audience.
     stream: Option<(ChannelKey, StreamSession)>,
 }
 
@@ -52,8 +55,8 @@ pub(super) struct SendBatchCall {
     failed: Vec<(Text, ReasonCode)>,
 }
 
-/// Sends one message. Without a `channel_id`, the message goes to `subscribers`: directly if it is not persisted, and
-/// otherwise through a temporary channel.
+/// Sends one message. If the request has no `channel_id`, the message goes to the users in `subscribers`. A
+/// `no_persist` message is pushed to them directly, and any other message goes through a temporary channel.
 pub(super) fn send(env: &mut CallEnv<'_>, call: u64, send: SendRequest) -> StepResult {
     send.check()?;
     if send.check {
@@ -84,8 +87,8 @@ fn target_channel(send: &SendRequest) -> Result<ChannelKey, Refusal> {
     Ok(channel)
 }
 
-/// Loads the sender's record for a message with `check`. Like a client's SEND, such a message is first checked on the
-/// leader of the sender's slot (semantics 4.11.8).
+/// Loads the record that holds the sender's ban flags, for a request that has `check` set. Like a client's SEND, such a
+/// message is first checked on the leader of the sender's slot (semantics 4.11.8).
 fn load_sender(env: &mut CallEnv<'_>, call: u64, send: SendRequest) -> StepResult {
     let from = sender_uid(&send);
     let slot = env.slot_of(&from);
@@ -106,12 +109,13 @@ pub(super) fn on_sender_loaded(
     let record = into_rows(results)?.pop().flatten().map(|row| ChannelRecord::decode(&row));
     let flags = record.transpose().map_err(|_| CORRUPT)?.unwrap_or_default().flags;
     let mut event = build_event(env, call, Some(target_channel(&send)?), &send)?;
-    // The handler chain does not check for a ban, because a banned user has no connection to send from.
+    // Check the ban here. `run_chain` does not check it, because that function is written for connected clients, and a
+    // banned user cannot connect.
     let banned = flags.ban;
     let banned = env.ctx.mutate(Mutant::CheckedSendIgnoresBan, banned, false);
-    let flow =
+    let check_result =
         if banned { StageResult::Reject(ReasonCode::BAN) } else { run_chain(env.ctx, flags.send_ban, &mut event) };
-    let StageResult::Reject(reason) = flow else { return submit(env, event, &send) };
+    let StageResult::Reject(reason) = check_result else { return submit(env, event, &send) };
     let SendEvent { message_id, client_msg_no, .. } = event;
     env.ctx.record_send_ack(message_id, (message_id, 0), reason, None);
     Ok(NextAction::Respond(ApiResponse::Sent(SendResult { message_id, seq: 0, client_msg_no, reason })))
@@ -145,8 +149,8 @@ fn submit(env: &mut CallEnv<'_>, event: SendEvent, send: &SendRequest) -> StepRe
         audience: audience(send),
         ..StreamSession::default()
     };
-    // A message with an audience always needs a session. Events are accepted for any message, and without a session
-    // they would reach all members.
+    // A message with an audience needs a session even if it is not a stream. Any message can receive events, and
+    // without a session the events would reach all members.
     let stream = (send.setting.stream() || !send.subscribers.is_empty()).then(|| (client_channel, session()));
     if send.wait || send.check || stream.is_some() {
         return Ok(NextAction::Wait(CallState::Send(SendCall { client_msg_no, stream })));
@@ -159,7 +163,8 @@ fn submit(env: &mut CallEnv<'_>, event: SendEvent, send: &SendRequest) -> StepRe
     })))
 }
 
-/// Sends `payload` to the person channel of each subscriber. The response lists the recipients that failed.
+/// Sends `payload` to the person channel of each subscriber. The response lists the recipients for which the send
+/// failed.
 pub(super) fn send_batch(
     env: &mut CallEnv<'_>,
     call: u64,

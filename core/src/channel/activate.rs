@@ -1,7 +1,11 @@
-//! Loads a channel from storage into memory (cluster-and-raft 4.18, 4.19).
+//! Activates a channel, that is, loads it from storage into memory (cluster-and-raft 4.18, 4.19).
 //!
 //! Every replica reads the head row, the epoch markers and the tail of the log, and then restores its Raft group. The
-//! slot leader also reads the channel's metadata from the slot's tables.
+//! slot leader also reads the channel's metadata from the slot's tables. This metadata includes the *assignment*
+//! ([`Assignment`]), which names the channel's generation, epoch and leader.
+//!
+//! Each activation has a unique number. A load carries this number, so that its result is ignored if the channel's slab
+//! index has been reused in the meantime.
 
 use super::{Channel, Channels, Phase};
 use crate::ctx::{Ctx, LoadWaiter};
@@ -32,7 +36,7 @@ struct LogTail {
     markers_read: bool,
     /// Each epoch with the log index of its marker.
     markers: Vec<(Epoch, u64)>,
-    /// The entries above the commit hint (`hw` in the head row).
+    /// The entries above `hw` in the head row, which is the last stored high watermark.
     entries: Vec<Entry>,
 }
 
@@ -46,7 +50,8 @@ pub(super) struct LoadState {
 }
 
 impl LoadState {
-    /// Buffers a Raft input for `generation` until loading finishes. Drops the input if the buffer is full.
+    /// Buffers a Raft input for `generation` until loading finishes. Drops the input if the buffer is full, which is
+    /// safe because Raft tolerates lost messages.
     pub fn buffer_input(&mut self, generation: u64, input: Input) {
         if self.buffered_inputs.len() < limits::EARLY_INPUTS_MAX {
             self.buffered_inputs.push_back((generation, input));
@@ -91,9 +96,10 @@ impl Channels {
         Some(index)
     }
 
-    /// Like `ensure_loaded`, but also starts managing the channel so that it gets a leader on this node.
+    /// Like `ensure_loaded`, but also starts managing the channel: this shard, as the slot leader, loads the channel's
+    /// metadata and arranges for the channel's leader to be on this node.
     ///
-    /// Returns `None` if there is no capacity or this shard does not lead the channel's slot.
+    /// Returns `None` if there is no capacity for another channel, or if this shard does not lead the channel's slot.
     pub(super) fn ensure_leader(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &ChannelKey) -> Option<u32> {
         let existing = self.by_key.get(key).copied();
         if let Some(control) = existing.map(|index| &mut self.slab[index as usize].control).filter(|c| c.is_managed()) {
@@ -129,7 +135,8 @@ impl Channels {
             match self.ensure_leader_if_exists(ctx, slots, &key) {
                 Some(index) => self.slab[index as usize].from_dirty_list = true,
                 None if slots.leads(slot_of(&key.id, ctx.config.slots)) => self.activation_backlog.push_back(key),
-                // Slot leadership moved while the page was being read. The new leader reads the dirty list itself.
+                // This shard lost the slot's leadership while the list of dirty channels was being read. The new leader
+                // reads that list itself.
                 None => {}
             }
         }
@@ -172,7 +179,8 @@ impl Channels {
         self.reconcile(ctx, slots, index);
     }
 
-    /// Handles the channel's metadata from the slot's tables: its assignment, directory flag and record.
+    /// Handles the channel's metadata from the slot's tables: its [`Assignment`], [`ChannelMeta`] and
+    /// [`ChannelRecord`].
     ///
     /// `results` is `None` if the read failed. A failed read or a corrupt row stops the channel.
     pub fn on_metadata_loaded(
@@ -268,9 +276,11 @@ impl Channels {
         }
     }
 
-    /// Stops the channel: it rejects all requests until it is evicted, and a later request loads it again.
+    /// Stops the channel. A stopped channel rejects all requests until it is evicted. The next request after the
+    /// eviction loads it again.
     ///
-    /// `fault` is the storage error that caused the stop, or `None` if the slot did not accept a proposal.
+    /// `fault` is the storage error that caused the stop. It is `None` if the cause is a failed proposal of the
+    /// channel's assignment.
     pub(super) fn stop(&mut self, ctx: &mut Ctx, index: u32, fault: Option<StoreFault>) {
         self.step_down(ctx, index);
         let channel = &mut self.slab[index as usize];
@@ -315,7 +325,8 @@ impl Channel {
 
     /// Starts reading the next page of the log tail. The first load also reads the epoch markers.
     ///
-    /// Only a dirty channel has a tail to read. Otherwise the head row already has the exact end of the log.
+    /// Only a dirty channel has a tail to read. For any other channel, the head row already has the exact end of the
+    /// log.
     fn load_log(&mut self, ctx: &mut Ctx, index: u32, is_first_page: bool) {
         let mut queries = Vec::with_capacity(2);
         let range = |family, from: [u8; 18], to: [u8; 18], rows_max, bytes_max| Query::Range {
@@ -356,7 +367,8 @@ impl Channel {
 
     /// Adds the results of `load_log` to the log tail. Returns `true` if there is another page.
     fn apply_log_pages(&mut self, ctx: &Ctx, mut pages: Vec<QueryResult>) -> Result<bool, CorruptRow> {
-        // This row is only needed for its timestamp. If it is unreadable, reads of it fail but SENDs continue.
+        // The last result of the first load is the last committed message, which is needed only for its timestamp.
+        // Ignore it if it is unreadable: reads of that message will fail, but the channel can still accept SENDs.
         if let Some(last_row) = pages.pop_if(|_| !self.load_state.tail.markers_read && !ctx.config.is_standalone())
             && let Ok(Some(row)) = last_row.into_row()
             && let Ok(record) = Record::decode(0, &row)
@@ -369,13 +381,15 @@ impl Channel {
             let is_marker_page = !core::mem::replace(&mut self.load_state.tail.markers_read, true);
             has_more = more;
             for (key, row) in rows {
+                // The key of an epoch marker ends with its epoch, and the key of a log entry ends with its seq.
                 let key_number = keys::parse_log_seq(&key).ok_or(CorruptRow)?;
                 if is_marker_page {
                     self.load_state.tail.markers.push((Epoch(key_number), EpochMarkerRow::decode(&row)?.at));
                 } else {
                     let record = Record::decode(key_number, &row)?;
                     self.append_state.record_timestamp(&record);
-                    // The sender rows are written with the head row, so they may not include this entry yet.
+                    // The index of each sender's last seq is written together with the head row, so it may not include
+                    // this entry yet.
                     self.head.record_sender_seq(&record.from_uid, key_number, self.head.row().hw);
                     self.head.record_expiry(key_number, record.expire);
                     self.load_state.tail.entries.push(Entry {
@@ -386,6 +400,7 @@ impl Channel {
                 }
             }
             if is_marker_page && more {
+                // All epoch markers must fit in one page.
                 return Err(CorruptRow);
             }
         }
@@ -430,8 +445,9 @@ impl Channel {
             corrupt: false,
         };
         let mut group = RaftGroup::new(group_config, stored, ctx.now.mono);
-        // A replica sends less than one fetch per microsecond, so the clock in microseconds is above every fetch number
-        // of an earlier activation.
+        // The leader ignores fetches whose number does not increase, so continue above the numbers of any earlier
+        // activation in this process. The monotonic clock in microseconds is high enough, because a replica sends less
+        // than one fetch per microsecond.
         let fetch_seq = ctx.now.mono.0 / 1_000;
         let fetch_seq = ctx.mutate(Mutant::FetchSeqResetOnReload, fetch_seq, 0);
         group.set_fetch_seq(fetch_seq);

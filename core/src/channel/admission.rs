@@ -1,7 +1,10 @@
 //! Queues for the SENDs of one channel that have not been appended yet.
 //!
-//! A SEND is *queued* until the handler chain authorizes it, *parked* while its dedup key is looked up on disk, and
-//! *ready* when it can go into the next append. `admit.rs` moves SENDs through these stages.
+//! A SEND is *queued* until it is authorized, *parked* while its dedup key is looked up on disk, and *ready* when it
+//! can go into the next append. `admit.rs` moves SENDs through these stages.
+//!
+//! The *dedup key* is a fingerprint of the log, the sender and the `client_msg_no`. It identifies a resent message. A
+//! queued SEND is *deferred* if its authorization must wait until this shard has a current list of the system accounts.
 
 use super::dedup::{DedupCache, DedupEntry, Fingerprint};
 use super::intercept::InterceptQueue;
@@ -22,7 +25,7 @@ use wukong_proto::{ReasonCode, Text};
 #[derive(Clone, Debug)]
 pub(super) struct AdmittedSend {
     pub event: Box<SendEvent>,
-    /// The dedup key. `None` if the SEND is transient or has no `client_msg_no`.
+    /// The dedup key. `None` if the SEND is transient (never stored) or has no `client_msg_no`.
     pub key: Option<Fingerprint>,
     pub payload_hash: u64,
 }
@@ -46,7 +49,7 @@ pub(super) struct ParkedSend {
 pub(super) enum DedupLookup {
     /// The load with this ID is reading the dedup row.
     InFlight(u64),
-    /// The key is not in the log.
+    /// The key is not in the log, or the SEND has no key.
     New,
     /// The log already has a message with this key.
     InLog(DedupEntry),
@@ -66,7 +69,8 @@ impl DedupLookup {
     }
 }
 
-/// The SENDs of one channel that wait to be appended, and how much of its log the dedup cache covers.
+/// The SENDs of one channel that wait to be appended. Also tracks whether the dedup cache covers the channel's whole
+/// log.
 #[repr(C)]
 #[derive(Clone, Debug, Default)]
 pub(super) struct Admission {
@@ -81,14 +85,15 @@ pub(super) struct Admission {
     /// `true` if the log has entries from another leader. Their keys are not in the dedup cache.
     was_follower: bool,
     /// `true` if the log was created since the channel was loaded. Only two mutants read this.
-    created_here: bool,
-    /// Number of deferred SENDs at the front of `queue`. Each waits for the list of system accounts, or behind a
-    /// deferred SEND from the same sender.
+    created_since_load: bool,
+    /// Number of deferred SENDs at the front of `queue`. Each one waits either for the list of system accounts, or for
+    /// an earlier deferred SEND from the same sender.
     deferred: u32,
-    /// When to check the deferred SENDs again. By then their result may no longer depend on the system accounts.
+    /// The time at which the deferred SENDs are checked again, even without the list of system accounts. By then, their
+    /// authorization may no longer depend on that list.
     recheck_at: Instant,
     /// Number of dedup loads in flight.
-    parked_loads: usize,
+    dedup_loads_in_flight: usize,
     parked: VecDeque<ParkedSend>,
     /// SENDs that wait for interceptors.
     pub intercepting: InterceptQueue,
@@ -98,7 +103,8 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    /// Returns `true` if the channel cannot accept another SEND. The `pending_acks` count toward the queue limit.
+    /// Returns `true` if the channel cannot accept another SEND. `pending_acks` is the number of acks that the channel
+    /// has not sent yet, which also count toward the queue limit.
     pub fn is_full(&self, pending_acks: usize) -> bool {
         let waiting = self.queue.len()
             + self.parked.len()
@@ -136,8 +142,8 @@ impl Admission {
         self.queue.range(..self.deferred as usize).any(|event| event.from_uid == *sender)
     }
 
-    /// Makes the deferred SENDs eligible again if the system accounts are known or `recheck_at` has passed. Otherwise
-    /// waits for the lease.
+    /// Lets `pop` return the deferred SENDs again if the list of system accounts is current or `recheck_at` has passed.
+    /// Otherwise schedules the channel to run again when the lease on that list may have become valid.
     pub fn recheck_deferred(&mut self, ctx: &mut Ctx, index: u32) {
         if self.deferred == 0 || self.recheck_at <= ctx.now.mono || ctx.check_system_lease() {
             self.deferred = 0;
@@ -170,10 +176,11 @@ impl Admission {
 
     /// Returns `true` if admission must pause until a dedup load completes.
     pub const fn is_at_load_limit(&self, ctx: &Ctx) -> bool {
-        self.parked_loads >= ctx.config.page_sizes.parked as usize
+        self.dedup_loads_in_flight >= ctx.config.page_sizes.parked as usize
     }
 
-    /// Parks a new SEND if its sender already has a parked SEND. Otherwise returns it to the caller.
+    /// Parks a SEND that needs no lookup if its sender already has a parked SEND, so that it cannot overtake that SEND.
+    /// Otherwise returns it to the caller.
     pub fn park_if_blocked(&mut self, admitted: AdmittedSend) -> Option<AdmittedSend> {
         let sender = &admitted.event.from_uid;
         if self.parked.iter().rev().any(|p| p.admitted.event.from_uid == *sender) {
@@ -191,7 +198,7 @@ impl Admission {
     /// Counts a new dedup load as in flight and returns its ID.
     pub const fn start_load(&mut self) -> u64 {
         let load_id = self.next_load_id;
-        self.parked_loads += 1;
+        self.dedup_loads_in_flight += 1;
         self.next_load_id += 1;
         load_id
     }
@@ -200,7 +207,7 @@ impl Admission {
     ///
     /// The caller must pass each of them, in order, to `repark_if_blocked`.
     pub fn finish_load(&mut self, load_id: u64, results: Option<Vec<QueryResult>>) -> VecDeque<ParkedSend> {
-        self.parked_loads = self.parked_loads.saturating_sub(1);
+        self.dedup_loads_in_flight = self.dedup_loads_in_flight.saturating_sub(1);
         let mut rows = results.unwrap_or_default().into_iter();
         for parked in &mut self.parked {
             if matches!(parked.lookup, DedupLookup::InFlight(l) if l == load_id) {
@@ -213,7 +220,8 @@ impl Admission {
     /// Parks a SEND again if its lookup, or that of an earlier SEND from the same sender, is still in flight. Otherwise
     /// returns it to the caller.
     ///
-    /// `blocked_senders` collects the blocked senders across calls, which preserves the order of each sender's SENDs.
+    /// Pass the same `blocked_senders` for all SENDs that `finish_load` returned. It collects the senders that have a
+    /// SEND parked again, so that their later SENDs are parked too and stay in order.
     pub fn repark_if_blocked(&mut self, parked: ParkedSend, blocked_senders: &mut Vec<Text>) -> Option<ParkedSend> {
         let sender = &parked.admitted.event.from_uid;
         if !blocked_senders.contains(sender) {
@@ -271,7 +279,8 @@ impl Admission {
 
     /// Fails every waiting SEND because the channel cannot serve it.
     ///
-    /// With a storage `fault` the SENDs are rejected. Without one the outcome is `Moved`, and their owners retry them.
+    /// If there is a storage `fault`, the SENDs are rejected. Otherwise their outcome is `Moved`, and the shards that
+    /// own the senders' connections retry them.
     pub fn refuse_all(&mut self, ctx: &mut Ctx, dedup: &mut DedupCache, fault: Option<StoreFault>) {
         let outcome = fault.map_or(SendOutcome::Moved, |_| SendOutcome::Refused(ReasonCode::SYSTEM_ERROR));
         let parked = self.parked.drain(..).map(|p| p.admitted);
@@ -289,12 +298,12 @@ impl Admission {
             self.ready_bytes = 0;
         }
         ctx.ready_bytes -= core::mem::take(&mut self.ready_bytes);
-        self.parked_loads = 0;
+        self.dedup_loads_in_flight = 0;
     }
 
-    /// Records that a new, empty log starts. The dedup cache will see all of its keys.
+    /// Records that a new, empty log starts. Every key of this log will pass through the dedup cache.
     pub const fn on_new_log(&mut self) {
-        (self.keys_complete, self.created_here, self.was_follower) = (true, true, false);
+        (self.keys_complete, self.created_since_load, self.was_follower) = (true, true, false);
     }
 
     /// Records that the log received an entry from another leader.
@@ -311,12 +320,13 @@ impl Admission {
         self.keys_complete = false;
     }
 
-    /// Returns `true` if `key`, which missed the dedup cache, is certainly not in the log, so no disk lookup is needed.
+    /// Returns `true` if `key` is certainly not in the log, so that no disk lookup is needed. Call this only after a
+    /// miss in the dedup cache.
     pub fn is_known_new(&self, ctx: &Ctx, dedup: &DedupCache, key: Fingerprint) -> bool {
-        if ctx.has_mutant(Mutant::DedupCacheMissTreatedAsNew) && self.created_here {
+        if ctx.has_mutant(Mutant::DedupCacheMissTreatedAsNew) && self.created_since_load {
             return true;
         }
-        if ctx.has_mutant(Mutant::DedupTailNotRebuilt) && !self.created_here {
+        if ctx.has_mutant(Mutant::DedupTailNotRebuilt) && !self.created_since_load {
             return true;
         }
         self.keys_complete && !dedup.maybe_evicted(key)

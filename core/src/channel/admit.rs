@@ -1,9 +1,9 @@
-//! Moves queued SENDs toward the append: first the handler chain, then deduplication, which may read from disk
-//! (semantics 4.8).
+//! Prepares a channel's queued SENDs for the append (semantics 4.8). Each SEND is authorized, checked for duplicates,
+//! and passed to any interceptors. The duplicate check (dedup) may read from disk.
 //!
-//! A SEND that is parked for a dedup lookup, or deferred until the system accounts are known, blocks later SENDs from
-//! the same sender. SENDs from other senders may overtake it. Each sender's messages therefore enter the log in arrival
-//! order (INV-42).
+//! A SEND may have to wait: it is *parked* during a dedup lookup, and *deferred* until the system accounts are known. A
+//! waiting SEND blocks later SENDs from the same sender, so each sender's messages enter the log in arrival order
+//! (INV-42). SENDs from other senders may overtake it.
 
 use super::admission::{AdmittedSend, DedupLookup, ParkedSend};
 use super::append::PendingAck;
@@ -27,12 +27,14 @@ enum DedupDecision {
     Append(AdmittedSend),
     /// The cache cannot decide. The dedup row with this key must be read.
     Load(AdmittedSend, Bytes),
-    /// The SEND was acknowledged as a duplicate, attached to a SEND in flight, or rejected.
+    /// Nothing more to do: the SEND was rejected, acknowledged as a duplicate, or will get the same response as an
+    /// identical SEND in flight.
     Handled,
 }
 
 impl Channels {
-    /// Admits queued SENDs until the queue is empty or blocked, or a limit is reached. Returns the number handled.
+    /// Admits queued SENDs until the queue is empty or blocked, or a limit is reached. Returns the number of SENDs
+    /// handled.
     pub(super) fn admit_queue(&mut self, ctx: &mut Ctx, index: u32) -> usize {
         let mut handled = 0;
         let mut queries = Vec::new();
@@ -51,11 +53,12 @@ impl Channels {
             };
             handled += 1;
             if event.deadline <= ctx.now.mono {
-                // The owner has already reported a timeout to the sender, so the message should not be stored.
+                // The shard that owns the sender's connection has already reported a timeout, so the message should not
+                // be stored.
                 ack_unstored(ctx, &event, ReasonCode::SYSTEM_ERROR);
                 continue;
             }
-            if event.original().is_some() {
+            if event.import_source().is_some() {
                 self.admit_imported(ctx, index, event);
                 continue;
             }
@@ -74,7 +77,7 @@ impl Channels {
                     channel.admission.defer(ctx, event);
                     continue;
                 }
-                // The required data is being loaded. No other SEND may overtake this one.
+                // The data needed to authorize this SEND is being loaded. No other SEND may overtake this one.
                 SendDecision::Wait => {
                     self.slab[index as usize].admission.requeue(event);
                     break;
@@ -101,7 +104,8 @@ impl Channels {
         AdmittedSend { event, key, payload_hash }
     }
 
-    /// Checks a SEND for duplicates, then passes it on or parks it. Adds any required disk lookup to `queries`.
+    /// Checks whether a SEND is a duplicate. A new SEND continues to the interceptors, unless it must be parked. If the
+    /// check needs a disk lookup, parks the SEND and adds the lookup to `queries`.
     fn deduplicate(&mut self, ctx: &mut Ctx, index: u32, admitted: AdmittedSend, queries: &mut Vec<Query>) {
         match self.check_dedup(ctx, index, admitted) {
             DedupDecision::Append(admitted) => {
@@ -133,9 +137,9 @@ impl Channels {
         let commit_not_durable = channel.group.as_ref().is_some_and(|g| g.durable().index < g.hw());
         let commit_not_durable = ctx.mutate(Mutant::CommitTreatedAsDurable, commit_not_durable, false);
         if commit_not_durable {
-            // Other replicas committed entries that are not durable here yet, and their keys may have left the cache.
-            // The load must therefore see writes in flight, which is not guaranteed for a load of index rows only. This
-            // extra query forces it; its result is ignored.
+            // Some committed entries are not durable on this replica yet, and their keys may have been evicted from the
+            // dedup cache. The load must therefore see the writes in flight. A load that reads only index rows does not
+            // guarantee this, so add a query for a row of the `Raft` family. The result of that query is ignored.
             queries.push(Query::Get { family: Family::Raft, key: keys::dirty(channel.slot, &channel.key) });
         }
         let load_id = channel.admission.start_load();
@@ -192,7 +196,8 @@ impl Channels {
 
     /// Handles loaded dedup rows and resumes the parked SENDs that are no longer blocked.
     ///
-    /// `results` is `None` if the read failed. The SENDs that depend on it are then rejected.
+    /// `results` is `None` if the load failed. In that case, the SENDs whose lookups were part of the load are
+    /// rejected.
     pub fn on_dedup_loaded(
         &mut self,
         ctx: &mut Ctx,
@@ -222,8 +227,8 @@ impl Channels {
                 self.intercept_and_accept(ctx, index, admitted)
             }
             (DedupLookup::InLog(stored), Some(key)) => {
-                // Do not cache an uncommitted entry. It may still be truncated, and truncation does not update the
-                // cache.
+                // Do not cache the key of an uncommitted entry. The entry may still be truncated, and truncation does
+                // not update the cache.
                 let committed = stored.seq <= self.slab[index as usize].hw();
                 let committed = ctx.mutate(Mutant::UncommittedDedupKeyCached, committed, true);
                 if committed {
@@ -239,18 +244,20 @@ impl Channels {
                     self.ack_duplicate(ctx, index, event, hash, stored);
                 }
             }
-            // The row is unreadable or the SEND has timed out. A definite rejection is better than storing it late.
+            // The dedup row is unreadable, or the SEND has timed out. Rejecting a SEND that has timed out is better
+            // than storing it late.
             _ => self.refuse_send(ctx, index, admitted, ReasonCode::SYSTEM_ERROR),
         }
     }
 
-    /// Queues a new message for the next append, or for distribution if it is transient.
+    /// Queues a new message for the next append, or for distribution if it is transient (never stored).
     ///
-    /// Fails the SEND if an earlier SEND of its window attempt was not accepted. Rejects a message that must be stored
-    /// if disk space is low or the write queue is full.
+    /// The shard that owns the sender's connection forwards SENDs as a numbered sequence, called an attempt. If an
+    /// earlier SEND of the same attempt was not accepted, this SEND fails with `OutOfOrder` and is retried. A message
+    /// that must be stored is rejected if disk space is low or the write queue is full.
     pub(super) fn accept_send(&mut self, ctx: &mut Ctx, index: u32, admitted: AdmittedSend) {
-        // Do not return `OutOfOrder` for a SEND that would be rejected anyway. Otherwise each attempt would complete
-        // only one SEND and resend all the others.
+        // Do not return `OutOfOrder` for a SEND that would be rejected anyway. Otherwise each attempt would get a final
+        // result for only its first SEND, and all the others would be resent.
         if ctx.is_after_gap(&admitted.event)
             && (is_transient(ctx, &admitted.event) || !(ctx.space_low || ctx.is_write_queue_full()))
         {
@@ -290,8 +297,10 @@ impl Channels {
         }
     }
 
-    /// Adds a committed key to the dedup cache. If this clears the cache's filter of evicted keys, all loaded channels
-    /// must check the disk on a cache miss from now on.
+    /// Adds the key of a committed entry to the dedup cache.
+    ///
+    /// This can make the cache clear its Bloom filter of evicted keys. A cache miss then no longer proves that a key is
+    /// new, so all loaded channels must look up such keys on disk.
     pub(super) fn cache_dedup_key(&mut self, key: Fingerprint, stored: DedupEntry) {
         if self.dedup.commit(key, stored) {
             for (_, channel) in &mut self.slab {

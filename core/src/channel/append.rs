@@ -1,5 +1,5 @@
-//! Appends a channel's ready SENDs to its log as one Raft proposal. When the entries are committed, acknowledges them
-//! and queues them for distribution (semantics 4.10).
+//! Appends a channel's admitted SENDs to its log as one Raft proposal. When the entries are committed, acknowledges the
+//! SENDs and queues the messages for distribution (semantics 4.10).
 
 use super::Channels;
 use super::admission::AdmittedSend;
@@ -36,7 +36,7 @@ struct UncommittedEntry {
     payload_hash: u64,
 }
 
-/// The leader's appended entries and acks that wait for a commit.
+/// The leader's state for appends: the entries and acks that wait for a commit, and the last seq and timestamp.
 #[repr(C)]
 #[derive(Clone, Debug, Default)]
 pub(super) struct AppendState {
@@ -45,7 +45,7 @@ pub(super) struct AppendState {
     /// Timestamp of the last message in the log, which an earlier leader may have appended.
     last_timestamp_ms: u64,
     uncommitted: CommitWaiters<UncommittedEntry>,
-    /// Acks for resends of entries that are in the log but not yet committed in this epoch.
+    /// Acks for resent messages whose original entries are in the log, but are not known to be committed yet.
     duplicate_acks: Vec<PendingAck>,
 }
 
@@ -111,8 +111,8 @@ impl AppendState {
 }
 
 impl Channels {
-    /// Runs at the end of a turn. Starts one append for each channel that has ready SENDs and no append in flight, then
-    /// flushes hook tasks and quiesced reads.
+    /// Runs at the end of a turn. Starts one append for each channel that has SENDs ready to append and no append in
+    /// flight. Then flushes the batched hook tasks and the batched reads of quiesced channels.
     pub fn flush(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         for index in core::mem::take(&mut ctx.flush_channels) {
             let Some(channel) = self.slab.get_mut(index as usize) else {
@@ -131,7 +131,7 @@ impl Channels {
         let channel = &mut self.slab[index as usize];
         let Some(group) = channel.group.as_ref() else { return };
         if !channel.admission.has_ready() || !group.can_propose() {
-            // The channel's timer or the next commit retries the append.
+            // If SENDs are waiting, the channel's timer or the next commit retries the append.
             return;
         }
         let (epoch, first_seq) = (group.epoch(), group.log().end().index + 1);
@@ -183,7 +183,8 @@ impl Channels {
             duplicate_acks.clear();
         }
         for ack in duplicate_acks {
-            // The original entries are from earlier leaders, so this leader's first commit covers all of them.
+            // An earlier leader appended the original entries, so they are all committed once this leader commits for
+            // the first time.
             assert!(ack.seq <= hw, "duplicate SEND acknowledged before the original entry was committed");
             channel.directory.send_or_defer_ack(ctx, ack);
         }
@@ -200,7 +201,8 @@ pub(super) struct PendingAck {
     /// The message ID assigned to the SEND when it was decoded. It differs from `message_id` for a duplicate.
     ack_id: i64,
     forward: Option<Forward>,
-    /// The time after which the owner has already reported a timeout for the SEND.
+    /// The SEND's deadline. After this time, the shard that owns the sender's connection has already reported a
+    /// timeout.
     deadline: Instant,
     /// The ID of the stored message.
     message_id: i64,
@@ -229,8 +231,8 @@ impl PendingAck {
         ctx.respond_to_send(conn, ack_id, forward, SendOutcome::Accepted { message_id, seq });
     }
 
-    /// Responds with `SendOutcome::Unknown` instead, because this replica can no longer tell whether the ack may be
-    /// sent.
+    /// Responds with `SendOutcome::Unknown` instead of the ack. Used when this replica stops leading the channel before
+    /// the ack can be sent.
     pub fn send_unknown(self, ctx: &mut Ctx) {
         ctx.respond_to_send(self.conn, self.ack_id, self.forward, SendOutcome::Unknown);
     }

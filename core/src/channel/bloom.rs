@@ -1,6 +1,6 @@
-//! A blocked Bloom filter over 64-bit key hashes. Each lookup reads a single block the size of a cache line.
+//! A blocked Bloom filter over 64-bit key hashes. Each lookup reads a single block, which has the size of a cache line.
 //!
-//! The dedup cache uses it to track evicted keys.
+//! The deduplication cache (`dedup.rs`) uses the filter to remember which keys it has evicted.
 
 use alloc::vec::Vec;
 
@@ -19,6 +19,7 @@ const BITS_PER_KEY: usize = 12;
 pub struct BloomFilter {
     /// Allocated on the first insert, because most shards never need the filter.
     blocks: Vec<Block>,
+    /// Number of blocks to allocate on the first insert.
     blocks_max: usize,
     /// Number of inserts since the filter was last cleared.
     key_count: usize,
@@ -57,6 +58,8 @@ impl BloomFilter {
         false
     }
 
+    /// Maps `key` to a block. The multiply and shift is a fast alternative to a modulo, and uses the upper bits of
+    /// `key`.
     fn block_index(&self, key: u64) -> usize {
         ((u128::from(key) * self.blocks.len() as u128) >> 64) as usize
     }
@@ -64,11 +67,13 @@ impl BloomFilter {
 
 /// Returns the (word index, bit mask) pairs of `key` within its block.
 ///
-/// The upper bits of `key` select the block, so the probes use a mix of all its bits.
+/// All keys in one block have similar upper bits, because those bits select the block. The bit positions are therefore
+/// taken from a hash of the whole key.
 fn probes(key: u64) -> impl Iterator<Item = (usize, u64)> {
     let key = key.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let key = key ^ (key >> 32);
     (0..PROBES).map(move |n| {
+        // Each probe takes 9 bits of the hash, which select one of the 512 bits of the block.
         let at = (key >> (9 * n)) as usize % BLOCK_BITS;
         (at / 64, 1 << (at % 64))
     })

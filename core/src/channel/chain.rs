@@ -1,6 +1,7 @@
-//! The handler chain that authorizes a SEND at the channel authority before it is appended (semantics 2.6, 4.6).
+//! The chain of checks that authorizes a SEND at the channel authority before it is appended (semantics 2.6, 4.6).
 //!
-//! The stages run in order. The first stage that does not return `Continue` decides the result.
+//! Each check is a *stage*. The stages run in order, and the first stage that does not return `Continue` decides the
+//! result.
 
 use super::policy::{PolicyCache, SenderMetadata};
 use crate::ctx::Ctx;
@@ -41,7 +42,8 @@ pub(super) struct Stage {
     pub run: fn(&SendContext<'_>) -> StageResult,
 }
 
-/// The stages in the order in which they run. Deduplication and the append always follow and are not stages.
+/// The stages in the order in which they run. Deduplication, interceptors and the append come after the chain and are
+/// not stages.
 pub(super) const CHANNEL_SEND_CHAIN: &[Stage] = &[
     Stage { name: "record", run: check_record_loaded },
     Stage { name: "flags", run: check_flags },
@@ -55,14 +57,14 @@ pub fn stage_names() -> impl Iterator<Item = &'static str> {
     CHANNEL_SEND_CHAIN.iter().map(|stage| stage.name)
 }
 
-/// Runs the chain and returns the first result other than `Continue`.
+/// Runs the chain and returns the first result other than `Continue`. Rejects the SEND if no stage decides.
 pub(super) fn authorize(send: &SendContext<'_>) -> StageResult {
     let decision =
         CHANNEL_SEND_CHAIN.iter().map(|stage| (stage.run)(send)).find(|result| *result != StageResult::Continue);
     decision.unwrap_or(StageResult::Reject(ReasonCode::SYSTEM_ERROR))
 }
 
-/// Requires the channel record to be cached.
+/// Requires the channel's `ChannelRecord` (its flags and list metadata) to be cached.
 fn check_record_loaded(send: &SendContext<'_>) -> StageResult {
     if send.policy.is_loaded() { StageResult::Continue } else { StageResult::NeedsData }
 }
@@ -112,8 +114,8 @@ fn check_sender(send: &SendContext<'_>) -> StageResult {
     }
 }
 
-/// Requires the sender to be a member, not on the deny list, and on the allow list unless that is empty (semantics
-/// 4.6.3).
+/// Requires that the sender is a member and is not on the deny list. If the allow list is not empty, the sender must
+/// also be on that list (semantics 4.6.3).
 fn check_member(send: &SendContext<'_>) -> StageResult {
     if !send.policy.exists() {
         let requires_record = kind::rules(send.key.kind).requires_record;
@@ -141,6 +143,7 @@ fn check_member(send: &SendContext<'_>) -> StageResult {
 /// Checks the sender against the recipient's deny list and allow list in a person channel (semantics 4.6.4).
 fn check_contact(send: &SendContext<'_>) -> StageResult {
     let Some((a, b)) = kind::pair(send.key) else { return StageResult::Reject(ReasonCode::CHANNEL_ID_ERROR) };
+    // `party` is the sender's position in the channel ID. A sender who is neither of the two users is rejected.
     let (party, recipient) = if a == &**send.from_uid { (0, b) } else { (1, a) };
     if party == 1 && b != &**send.from_uid {
         return StageResult::Reject(ReasonCode::CHANNEL_ID_ERROR);
@@ -148,6 +151,7 @@ fn check_contact(send: &SendContext<'_>) -> StageResult {
     if send.ctx.is_system_uid(recipient) {
         return StageResult::Allow;
     }
+    // Ignore a cached result if the recipient's lists may have changed since they were checked.
     let contact = send.policy.contact(party).filter(|p| p.cache_version == send.ctx.contact_version(recipient));
     let contact = send.ctx.mutate(Mutant::ContactCacheNotInvalidated, contact, send.policy.contact(party));
     // Users can message themselves without being on their own allow list.

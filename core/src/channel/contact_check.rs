@@ -1,6 +1,9 @@
-//! Serves contact checks: looks up a sender in the recipient's deny list and allow list (semantics 4.6.4).
+//! Serves contact checks. A *contact check* looks up a sender in the recipient's deny list and allow list (semantics
+//! 4.6.4).
 //!
-//! A person channel sends the request to the leader of the recipient's slot, which stores these lists.
+//! The authority of a person channel sends the request to the leader of the recipient's slot, because that slot stores
+//! these lists. A user's lists and flags are stored like those of a channel, so each check starts from a
+//! `ChannelRecord`.
 
 use crate::ctx::{Ctx, LoadWaiter};
 use crate::ids::channel::person_key;
@@ -14,12 +17,12 @@ use crate::store::{Family, Query, QueryResult, keys};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// A contact check that waits for a load.
+/// A contact check that waits for rows from the store. A check needs up to two loads: first the recipient's
+/// `ChannelRecord`, then the list entries.
 #[derive(Clone, Debug)]
 struct PendingCheck {
     request: Box<ContactCheckRequest>,
-    /// The recipient's channel record. `None` during the first load, which reads it. The second load reads the list
-    /// entries.
+    /// The recipient's `ChannelRecord`. `None` while the first load is in flight.
     record: Option<ChannelRecord>,
 }
 
@@ -71,7 +74,8 @@ impl ContactChecks {
         ctx.load(LoadWaiter::ContactCheck(load_id), queries);
     }
 
-    /// Handles loaded rows: continues from the record to the list entries, or responds to the request.
+    /// Handles loaded rows. After the first load, starts loading the list entries if the recipient has a
+    /// `ChannelRecord`. In all other cases, responds to the request.
     ///
     /// `results` is `None` if the read failed. The response then has `unreadable` set.
     pub fn on_loaded(&mut self, ctx: &mut Ctx, load_id: u64, results: Option<Vec<QueryResult>>) {

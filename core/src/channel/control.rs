@@ -1,7 +1,11 @@
 //! The slot leader's management of its channels (cluster-and-raft 4.18).
 //!
-//! The slot leader creates a channel's first assignment, starts a new epoch when the channel's leader is lost, and runs
-//! the fence round that elects the next one. It also moves channel leadership to its own node.
+//! A channel's *assignment* is a row in its slot that names the channel's voters, epoch and leader. A channel is
+//! *managed* while the slot leader has it in memory and must ensure that it has a leader.
+//!
+//! The slot leader creates a channel's first assignment. When the channel's leader is lost, the slot leader starts a
+//! new epoch and runs a *fence round*: it fences a quorum of the replicas and chooses the most up-to-date one as the
+//! next leader. The slot leader also moves channel leadership to its own node.
 
 use super::open_limiter::OpenState;
 use super::{Channel, Channels, Phase};
@@ -41,7 +45,8 @@ pub(super) struct ControlState {
     managed: bool,
     /// `true` if the slot did not accept the assignment proposal. The channel's timer retries it.
     retry_proposal: bool,
-    /// `true` if the channel is managed only to finish pending work. It is not created if it is missing or deleted.
+    /// `true` if the channel is managed only to finish pending work. In that case, a missing or deleted channel is not
+    /// created.
     only_if_exists: bool,
     assignment: AssignmentState,
     /// Runs elections and handovers. Only channels with several replicas need one.
@@ -143,7 +148,8 @@ impl Channels {
         let AssignmentState::Loaded(assignment) = channel.control.assignment.clone() else { return };
         let local = ctx.replica();
         let (key, slot, activation) = (channel.key.clone(), channel.slot, channel.activation);
-        // A deletion that arrived in a slot snapshot has not ended the local generation yet.
+        // If the channel's deletion arrived in a slot snapshot, the local replica may still have the deleted
+        // generation. End that generation now.
         self.mark_stale(ctx, index, assignment.as_ref().map_or(0, |a| a.last_stale_generation()));
         let channel = &mut self.slab[index as usize];
         let assignment = assignment.filter(|a| !a.deleted);
@@ -159,6 +165,7 @@ impl Channels {
                 let command = AssignCommand::Create { voters, leader: local, incarnation: ctx.incarnation };
                 Command::Assign { channel: key, command }
             }
+            // This replica is the only voter, so no fence round is needed.
             Some(a) if a.voters == [local] && a.voters_out.is_empty() => {
                 if channel.head.can_resume(ctx, &a) {
                     return self.install_assignment(ctx, slots, index);
@@ -174,8 +181,8 @@ impl Channels {
         if !slots.is_redirecting_sends(slot) {
             return self.stop(ctx, index, None);
         }
-        // The slot's leadership is being transferred. Do not stop the replica: it is needed whether or not the transfer
-        // succeeds.
+        // The slot rejected the proposal because its leadership is being transferred. Retry later, but do not stop the
+        // channel's replica: it is needed whether or not the transfer succeeds.
         let channel = &mut self.slab[index as usize];
         channel.control.retry_proposal = true;
         channel.retry_at = channel.retry_at.min(ctx.now.mono + limits::FORWARD_BACKOFF);
@@ -206,7 +213,8 @@ impl Channels {
                     _ => self.reconcile(ctx, slots, index),
                 }
             }
-            // The controller retries the proposal. A channel without a controller is stopped below and reloaded later.
+            // The controller retries the proposal. If the channel has no controller, the next arm stops the channel,
+            // and it is reloaded later.
             Outcome::Unknown if channel.control.controller.is_some() => {}
             Outcome::Done
             | Outcome::ListEdited { .. }
@@ -253,8 +261,8 @@ impl Channels {
         let mut controller = Controller::new(ctx.now.mono, Arc::clone(&assignment), None);
         controller.preferred = Some(local);
         let leader_alive = assignment.leader.is_none_or(|(replica, incarnation)| {
-            // If this process was the leader and evicted the channel, the channel was quiesced and can resume its
-            // epoch.
+            // A leader in this process counts as alive if it still leads, has not started the assigned epoch yet, or
+            // was evicted while quiesced and can resume its epoch.
             ctx.is_running(replica, incarnation)
                 && (replica != local || channel.leading || can_resume || channel.head.row().epoch < assignment.epoch)
         });
@@ -272,10 +280,10 @@ impl Channels {
         loop {
             let channel = &mut self.slab[index as usize];
             let Some(controller) = channel.control.controller.as_mut() else { return };
-            let Some(step) = controller.poll() else { break };
+            let Some(action) = controller.poll() else { break };
             let generation = controller.assignment.generation;
             let (slot, key, local) = (channel.slot, channel.key.clone(), ctx.replica());
-            match step {
+            match action {
                 ControllerAction::Propose(command) => {
                     let waiter = SlotWaiter::Channel { index, activation: channel.activation };
                     // If the slot does not accept the proposal, the controller's timer retries it.
@@ -313,8 +321,8 @@ impl Channels {
         from: Replica,
         report: Report,
     ) {
-        // A remote leader may have hook tasks that only the slot leader can record, or messages whose recipients only
-        // the slot leader knows.
+        // A remote channel leader may have work that only the slot leader can do: recording hook tasks, or pushing
+        // messages, which needs the current member list. Manage the channel, so that its leadership moves here.
         if from != ctx.replica() {
             self.ensure_leader_if_exists(ctx, slots, key);
         }
@@ -350,7 +358,7 @@ impl Channels {
 
     /// Starts an election for each managed channel whose leader is lost. Called when links go up or down.
     ///
-    /// A false alarm is harmless because the old leader is fenced.
+    /// Replacing a leader that is in fact alive is safe, because the election fences the old leader.
     pub fn replace_lost_leaders(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         let has_lost_leader =
             |ch: &Channel| ch.control.controller.as_ref().is_some_and(|c| is_leader_lost(ctx, slots, ch.slot, c));
@@ -369,6 +377,8 @@ impl Channels {
     }
 
     /// Like `ensure_leader`, but does not create a channel that is missing or deleted. Used for background work.
+    ///
+    /// Returns the channel's slab index, or `None` if this shard cannot manage the channel now.
     pub(super) fn ensure_leader_if_exists(
         &mut self,
         ctx: &mut Ctx,
@@ -383,7 +393,8 @@ impl Channels {
         Some(index)
     }
 
-    /// Wakes a channel so that its leader repairs the replica `member`, whose state differs from the local one.
+    /// Wakes a channel so that its leader repairs the replica `member`, whose state differs from that of the local
+    /// replica.
     ///
     /// Does nothing unless this shard leads the channel's slot.
     pub fn wake_for_repair(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &ChannelKey, member: Replica) {
@@ -393,7 +404,8 @@ impl Channels {
         if channel.leading {
             return self.step(ctx, slots, index, Input::WakeForRepair(member));
         }
-        // A new leader contacts all replicas. If the leader is remote, request a handover, which has the same effect.
+        // If the channel's leader is remote, request a handover to this node. That also repairs `member`, because a new
+        // leader contacts all replicas.
         if let Some(controller) = channel.control.controller.as_mut() {
             request_local_leader(ctx, controller);
             self.drive_controller(ctx, slots, index);
@@ -414,10 +426,11 @@ impl Channels {
             self.open_limiter.remove((index, channel.activation));
             // The deletion may or may not be in the next slot leader's log.
             channel.control.finish_delete_requests(ctx, Err(Refusal::Timeout));
-            // Do this even if the channel is still led here, because its lists can now change on another node.
+            // Reject the waiting SENDs even if this replica still leads the channel. Another node can now change the
+            // channel's member, deny and allow lists, so this shard can no longer authorize SENDs.
             channel.admission.refuse_all(ctx, &mut self.dedup, None);
             if !channel.leading {
-                // These are only stream events. Messages are not queued until this replica leads.
+                // The queue holds only stream events, because messages are not queued until this replica leads.
                 ctx.counters.events_dropped += channel.outgoing.len() as u64;
                 channel.outgoing.clear();
                 self.fail_reads(ctx, index);
@@ -426,17 +439,18 @@ impl Channels {
     }
 }
 
-/// Returns `true` if the assigned leader is unresponsive, or its process is neither this one nor a connected peer.
+/// Returns `true` if the assigned leader is unresponsive or its process is no longer known to be running (see
+/// `Ctx::is_running`).
 fn is_leader_lost(ctx: &Ctx, slots: &Slots, slot: SlotId, controller: &Controller) -> bool {
     let is_lost =
         |(replica, incarnation)| !ctx.is_running(replica, incarnation) || slots.is_unresponsive(ctx, slot, replica);
     controller.assignment.leader.is_some_and(is_lost)
 }
 
-/// Asks the controller to move the channel's leadership to this node, which leads the slot.
+/// Asks the controller to move the channel's leadership to this node, which leads the slot. Does nothing if this node
+/// already leads the channel, is not a voter, or the controller has another goal.
 ///
-/// Called whenever the assignment names another leader, because a fence round elects the most up-to-date replica, which
-/// may be remote.
+/// This is needed after elections, because a fence round elects the most up-to-date replica, which may be remote.
 fn request_local_leader(ctx: &Ctx, controller: &mut Controller) {
     let (local, assignment) = (ctx.replica(), &controller.assignment);
     if controller.desired.is_none()

@@ -1,8 +1,11 @@
 //! An in-memory cache of recent dedup keys, shared by the channels of a shard (semantics 4.8, decisions D1).
 //!
+//! A *dedup key* is the triple (channel, sender, `client_msg_no`). A SEND with the same key as an earlier message is a
+//! *resend*. On disk, a *dedup row* maps each key to its message.
+//!
 //! The cache has three parts: the keys of uncommitted SENDs, an LRU of committed keys, and a Bloom filter of the keys
-//! evicted from the LRU. If the cache has seen a channel's whole log, a key that is in none of the three is not in the
-//! log. In all other cases a cache miss requires reading the dedup row from disk.
+//! evicted from the LRU. If the cache has seen all keys of a channel's log, then a key that is in none of the three
+//! parts is new. In all other cases, a cache miss requires reading the dedup row.
 
 use super::bloom::BloomFilter;
 use crate::limits;
@@ -22,7 +25,7 @@ pub struct Fingerprint(u128);
 pub struct DedupEntry {
     /// The position of the message in the channel's log.
     pub seq: u64,
-    /// The ID of the stored message, which is also returned to resends.
+    /// The ID of the stored message. The ack of a resend returns this ID too.
     pub message_id: i64,
     /// Hash of the payload. A resend with a different hash is a conflict.
     pub payload_hash: u64,
@@ -75,8 +78,8 @@ pub struct DedupCache {
 impl DedupCache {
     /// Creates an empty cache. `seeds` are random hash seeds.
     ///
-    /// The LRU uses about `bytes_max` bytes, capped at 16 times `limits::DEDUP_BYTES_MAX`. The Bloom filter adds a
-    /// quarter of that.
+    /// The LRU uses about `bytes_max` bytes, capped at 16 times `limits::DEDUP_BYTES_MAX`. The Bloom filter uses an
+    /// additional quarter of that amount.
     #[must_use]
     pub fn new(seeds: [u64; 2], bytes_max: usize) -> Self {
         Self {
@@ -91,7 +94,8 @@ impl DedupCache {
         }
     }
 
-    /// Computes the dedup key of a message. `channel` is (slot, channel number), which is unique within this store.
+    /// Computes the fingerprint of a message's dedup key. `channel` is (slot, channel number), which is unique within
+    /// this store.
     #[must_use]
     pub fn fingerprint(
         &self,
@@ -142,7 +146,7 @@ impl DedupCache {
 
     /// Returns `true` if `key` may have been evicted from the LRU.
     ///
-    /// A `false` result only covers evictions since [`Self::commit`] last returned `true`.
+    /// `false` only means that the key was not evicted since the Bloom filter was last cleared (see [`Self::commit`]).
     #[must_use]
     pub fn maybe_evicted(&self, key: Fingerprint) -> bool {
         self.evicted.contains((key.0 >> 64) as u64)

@@ -1,10 +1,11 @@
 //! Channel deletion, which ends the channel's current generation (cluster-and-raft 4.18, S80). A channel that is
-//! created again gets a new generation.
+//! created again gets a new generation. Deleted generations are called *stale*.
 //!
-//! The slot leader runs a fence round without electing a leader. Once a quorum has promised the next epoch, no more
-//! entries can be committed, and only then is the assignment marked as deleted. Every node applies that entry of the
-//! slot's log and removes its replica. A node that was offline learns of the deletion from the slot's log or from a
-//! replica of a newer generation.
+//! The slot leader fences the channel's replicas but does not elect a leader. Once a quorum has promised the next
+//! epoch, no more entries can be committed. Only then does the slot leader propose a command that marks the channel's
+//! assignment (its row of voters, epoch and leader) as deleted. Every node applies that command and removes its replica
+//! of the channel. A node that was offline learns of the deletion from the slot's log or from a replica of a newer
+//! generation.
 
 use super::purge::ObsoleteLog;
 use super::{Channel, Channels, Phase};
@@ -50,7 +51,7 @@ impl Channels {
         let Some(assignment) = assignment else { return self.on_no_assignment(ctx, slots, index) };
         let channel = &mut self.slab[index as usize];
         if assignment.voters == [ctx.replica()] && assignment.voters_out.is_empty() {
-            // With a single voter no fence round is needed: applying this command ends the only replica.
+            // With a single voter, no fencing is needed: applying this command removes the only replica.
             let last_seq = channel.last_seq().max(channel.head.row().end.index);
             let command = AssignCommand::Delete { generation: assignment.generation, last_seq };
             let (slot, channel, waiter) = (channel.slot, channel.key.clone(), channel.waiter(index));
@@ -80,7 +81,7 @@ impl Channels {
             channel.control.stop_managing();
             return channel.arm(ctx, index);
         }
-        // SENDs or reads are waiting, so continue with the next generation.
+        // SENDs or reads are waiting, so create the channel with a new generation.
         self.reconcile(ctx, slots, index);
     }
 
@@ -92,7 +93,8 @@ impl Channels {
         self.mark_stale(ctx, index, generation);
     }
 
-    /// Marks generations up to and including `generation` as deleted, and ends the running one if it is among them.
+    /// Marks generations up to and including `generation` as deleted. Ends the local replica's generation if it is one
+    /// of them.
     pub(super) fn mark_stale(&mut self, ctx: &mut Ctx, index: u32, generation: u64) {
         let channel = &mut self.slab[index as usize];
         channel.head.mark_stale(generation);
@@ -124,7 +126,7 @@ impl Channels {
         }
     }
 
-    /// Marks a log that no head row refers to as obsolete, and schedules the deletion of its rows.
+    /// Marks the log of the deleted head row `old_head` as obsolete, and schedules the deletion of the log's rows.
     fn mark_log_obsolete(&mut self, ctx: &mut Ctx, slot: crate::ids::SlotId, old_head: ChannelHead) {
         ctx.batch().put(Family::Raft, &keys::obsolete_log(slot, old_head.channel_no), &[]);
         ctx.persist(PersistWaiter::SyncOnly, PersistClass::Lazy);

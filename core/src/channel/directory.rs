@@ -1,4 +1,7 @@
-//! Creates the membership rows of a channel's participants, such as the two users of a person channel.
+//! Creates the membership rows of a channel's participants.
+//!
+//! A *participant* is a user whom the channel ID itself names, such as each of the two users of a person channel. A
+//! *membership row* is stored in the user's slot and adds the channel to that user's conversations.
 //!
 //! SENDACKs are held until these rows are committed, so that all participants already see the conversation when the
 //! first message is acknowledged (semantics 6.2.8, INV-34).
@@ -19,6 +22,7 @@ use wukong_proto::Text;
 /// Whether all participants have their membership row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DirectoryState {
+    /// The rows have not been requested, and they may or may not exist.
     Unknown,
     /// The rows were requested, and `missing` of them are not confirmed yet.
     Waiting {
@@ -37,12 +41,12 @@ pub(super) struct Directory {
     pending_acks: VecDeque<PendingAck>,
     /// When to request the missing rows again.
     retry_at: Instant,
-    /// Participants whose row is committed. Only used while other rows are missing.
+    /// Participants whose row is committed. Cleared when the last missing row is committed.
     recorded_uids: SmallVec<[Text; 2]>,
 }
 
 impl Directory {
-    /// Creates the directory of a channel. A channel without participants is ready immediately.
+    /// Creates the state for the channel `key`. A channel without participants is ready immediately.
     pub fn new(key: &ChannelKey, person_whitelist: bool) -> Self {
         let state = if kind::participants(key, person_whitelist).next().is_some() {
             DirectoryState::Unknown
@@ -85,11 +89,11 @@ impl Directory {
         if matches!(self.state, DirectoryState::Waiting { .. }) { self.retry_at } else { Instant::NEVER }
     }
 
-    /// Returns `true` if it is time to request the missing rows again.
+    /// Returns `true` if it is time to request the missing rows again. In that case, also drops the expired acks.
     pub fn on_tick(&mut self, now: Instant) -> bool {
         let due = self.retry_at <= now;
         if due {
-            // Drop expired acks. Their owners have already reported a timeout.
+            // The shards that own these connections have already reported a timeout to the clients.
             self.pending_acks.retain(|ack| ack.deadline() > now);
         }
         due
@@ -134,8 +138,8 @@ impl Directory {
         true
     }
 
-    /// Responds with `SendOutcome::Unknown` for all held acks. Called on leadership loss, because the next leader does
-    /// not know about them.
+    /// Responds with `SendOutcome::Unknown` for all held acks. Called when this replica loses leadership, because the
+    /// next leader does not know about these acks.
     pub fn abandon(&mut self, ctx: &mut Ctx) {
         for ack in self.pending_acks.drain(..) {
             ack.send_unknown(ctx);
@@ -152,7 +156,8 @@ impl Directory {
 impl Channels {
     /// Handles the response to a membership row request, and sends the held acks once all rows exist.
     ///
-    /// `recorded` is `true` if the row of `uid` is committed, and `false` if it may not be.
+    /// `recorded` is `true` if the row of `uid` is committed, and `false` if the request failed or its outcome is
+    /// unknown.
     pub fn on_membership(
         &mut self,
         ctx: &mut Ctx,

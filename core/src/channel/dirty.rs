@@ -1,9 +1,11 @@
-//! Activates a slot's dirty channels when the slot gets a new leader (cluster-and-raft 4.23).
+//! Activates (loads and ensures a leader for) a slot's dirty channels when the slot gets a new leader (cluster-and-raft
+//! 4.23).
 //!
-//! A dirty channel may have unfinished work, such as undistributed messages. In a cluster, activation is rate limited
-//! so that SENDs do not queue behind the elections of these channels.
+//! A dirty channel may have unfinished work, such as undistributed messages. Each node stores a *dirty row* for each
+//! such channel, and the dirty rows of one slot form its *dirty list*. In a cluster, activation is rate limited so that
+//! SENDs do not queue behind the elections of these channels.
 //!
-//! The leader's own dirty rows are not enough: two of three voters can commit a message, and the third can become the
+//! The leader's own dirty list is not enough: two of three voters can commit a message, and the third can become the
 //! next leader. A new leader therefore requests the dirty lists of the other voters, and repeats the request whenever a
 //! voter reconnects.
 
@@ -28,8 +30,8 @@ pub(super) enum DirtyTask {
     Local(ChannelKey),
     /// A channel that is dirty on the given voter.
     Remote(ChannelKey, Replica),
-    /// Requests the page of the given shard's dirty list that starts after this channel. Queuing the request limits
-    /// each voter to one page in the queue.
+    /// Requests the next page of the given shard's dirty list, starting after this channel. The request is queued
+    /// behind the current page, so the queue holds at most one page per voter and slot.
     NextPage(ChannelKey, ShardAddr),
 }
 
@@ -63,7 +65,8 @@ pub fn on_request(ctx: &mut Ctx, leader: ShardAddr, slot: SlotId, after: Option<
 
 /// Sends a loaded page of the dirty list to the slot leader.
 ///
-/// Sends nothing if the page is empty or the read failed. Anti-entropy finds the channels that are missed this way.
+/// Sends nothing if the page is empty or the read failed. After a failed read, anti-entropy later finds the channels
+/// that the leader missed.
 pub fn on_request_loaded(ctx: &mut Ctx, leader: ShardAddr, slot: SlotId, results: Option<Vec<QueryResult>>) {
     let Ok((rows, more)) = QueryResult::page(results) else { return };
     let channels: Vec<ChannelKey> = rows.iter().filter_map(|(key, _)| keys::parse_channel(key)).collect();
@@ -103,8 +106,8 @@ impl Channels {
         self.arm_dirty_timer(ctx);
     }
 
-    /// Drops the queued tasks that came from `process`, whose link went down. Its list is requested from the start when
-    /// it reconnects.
+    /// Drops the queued tasks that came from `process`, whose link went down. When that process reconnects, its dirty
+    /// list is requested again from the start.
     pub fn drop_remote_dirty(&mut self, process: ShardAddr) {
         self.dirty_queue.retain(|task| match task {
             DirtyTask::Local(_) => true,

@@ -1,8 +1,9 @@
-//! Message distribution in a cluster (semantics 5.9).
+//! Message distribution in a cluster (semantics 5.9). `distribute.rs` has the equivalent for a standalone node.
 //!
-//! Turns a channel's outgoing queue into pushes to its members, and tracks them in `PendingPushes`. When a route
-//! changes, credit returns or an ack arrives, slots that missed pushes catch up from memory or from the log.
-//! `distribute.rs` has the standalone equivalent.
+//! This module turns a channel's outgoing queue into pushes to the slots of the channel's members, and tracks the
+//! pushes in `PendingPushes`. A slot has *missed* a push if the push could not be sent to the slot's leader or was not
+//! accepted there. Missed pushes are resent, from memory or from the log, when a route changes, credit returns or an
+//! ack arrives.
 
 use super::distribute::{NO_CHANNEL, decode_records};
 use super::pending::{PendingPushes, PushSource};
@@ -25,14 +26,14 @@ use alloc::vec::Vec;
 /// The sets may contain stale slab indexes. These are harmless and only cause an extra check.
 #[derive(Clone, Debug)]
 pub(super) struct PushScheduler {
-    /// Pushes of transient commands that belong to no channel (see `push_to_users`).
+    /// Pushes of transient (not stored) commands that belong to no channel (see `push_to_users`).
     without_channel: PendingPushes,
     /// Channels to check on the next timer tick.
     needs_timer: BTreeSet<u32>,
     timer_at: Instant,
     /// (remote shard, channel) pairs where the channel has a push for the shard but no credit.
     waiting_for_credit: BTreeSet<(ShardAddr, u32)>,
-    /// The channel index at which the round-robin search for the next user of credit starts.
+    /// The slab index at which the round-robin search starts when credit returns and a waiting channel must be chosen.
     credit_cursor: u32,
 }
 
@@ -85,7 +86,7 @@ impl Channels {
 
     /// Sends the pending pushes of the commands queued by [`super::distribute::push_to_users`].
     ///
-    /// Always returns 1, the amount of work to count for this run.
+    /// Always returns 1, so that the shard's run loop counts this call as one handled event.
     pub fn dispatch_without_channel(&mut self, ctx: &mut Ctx) -> usize {
         let pending = &mut self.push_scheduler.without_channel;
         let source = PushSource { channel: NO_CHANNEL, slot: SlotId(0), visitor: None };
@@ -155,21 +156,22 @@ impl Channels {
         self.update_pending(ctx, 0..self.slab.capacity() as u32, |pending, ctx| pending.on_routes_changed(ctx));
     }
 
-    /// Fails the unacknowledged pushes to `process`, whose link went down and from which no more acks will arrive.
+    /// Fails the unacknowledged pushes to `process`. The link to that process went down, so their acks will never
+    /// arrive.
     pub fn fail_pushes_to(&mut self, ctx: &mut Ctx, process: ShardAddr) {
         self.push_scheduler.waiting_for_credit.retain(|(to, _)| !to.is_same_process(process));
         self.update_pending(ctx, 0..self.slab.capacity() as u32, |pending, ctx| pending.on_link_down(ctx, process));
     }
 
-    /// Handles the push timer: expires overdue acks and retries the pushes that slots have missed.
+    /// Handles the push timer: fails the pushes whose acks are overdue, and retries the pushes that slots have missed.
     pub fn on_pushes_timer(&mut self, ctx: &mut Ctx) {
         self.push_scheduler.timer_at = Instant::NEVER;
         let needs_timer = core::mem::take(&mut self.push_scheduler.needs_timer);
         self.update_pending(ctx, needs_timer.into_iter(), PendingPushes::on_timer);
     }
 
-    /// Applies `update` to the pushes without a channel and to those of the channels in `indexes`, then dispatches
-    /// each.
+    /// Applies `update` to the pending pushes of each channel in `indexes`, and to the pushes that belong to no
+    /// channel. After each update, sends the pushes that can now be sent.
     fn update_pending(
         &mut self,
         ctx: &mut Ctx,
@@ -202,10 +204,12 @@ impl Channels {
 }
 
 impl Channel {
-    /// Returns `true` if this leader must leave its pushes to the slot leader, which will take over the channel.
+    /// Returns `true` if this channel leader must not push, and must instead wait until the slot leader takes over the
+    /// channel.
     ///
-    /// A fence round elects the replica with the most up-to-date channel log, however far that node lags in the slot's
-    /// log. The member list on that node may therefore be older than the messages.
+    /// An election chooses the replica with the most up-to-date channel log, even if that node is far behind in the
+    /// slot's log. The member list on that node may therefore be older than the messages. Person and agent channels do
+    /// not wait, because the channel ID names their recipients.
     pub(super) fn is_waiting_for_slot_leader(&self) -> bool {
         self.non_colocated && self.leading && !self.outgoing.is_empty() && kind::pair(&self.key).is_none()
     }
@@ -216,13 +220,13 @@ impl Channel {
             offline::report_transient(ctx, &push.deliveries, &push.offline);
             let tasks =
                 offline::build_task_changes(ctx, (&self.key, self.head.row().generation), &push.seqs, &push.offline);
-            self.on_distributed(ctx, index, push.seqs.end.saturating_sub(1), tasks);
+            self.on_accepted_by_all(ctx, index, push.seqs.end.saturating_sub(1), tasks);
         }
     }
 
-    /// Returns the position of the oldest missed push that is in memory and can be resent now.
+    /// Returns the position in `PendingPushes` of the oldest missed push that is in memory and can be resent now.
     ///
-    /// Also starts loading the oldest such push that is only in the log.
+    /// Also starts loading the oldest missed push that can be resent but whose messages are only in the log.
     fn next_missed(&mut self, ctx: &mut Ctx, index: u32) -> Option<usize> {
         let hw = self.hw();
         let pending = self.outgoing.pending.as_mut()?;
@@ -234,7 +238,8 @@ impl Channel {
         in_memory
     }
 
-    /// Sends one missed or new push, or one page of a push. Returns `false` if nothing more can be sent now.
+    /// Sends one missed or new push. If the members are read in pages, sends to one page of members. Returns `false` if
+    /// nothing more can be sent now.
     fn step_dispatch(&mut self, ctx: &mut Ctx, index: u32) -> bool {
         if self.members.is_scanning() {
             return self.dispatch_page(ctx, index);
@@ -277,8 +282,8 @@ impl Channel {
         true
     }
 
-    /// Starts sending the push at `position`. `all_targets` is `None` if the members are too many to cache and must be
-    /// read in pages.
+    /// Starts sending the push at `position`. `all_targets` is `None` if the member list is too large to cache and must
+    /// be read in pages.
     fn dispatch_push(&mut self, ctx: &mut Ctx, index: u32, position: usize, all_targets: Option<&PushTargets>) {
         let source = PushSource { channel: self.to_ref(index), slot: self.slot, visitor: kind::visitor(&self.key) };
         let Some(pending) = &mut self.outgoing.pending else { return };

@@ -1,7 +1,12 @@
-//! Pushes a channel's committed messages to the recipients' push queues.
+//! Pushes a channel's committed messages to the slots of their recipients.
 //!
-//! The `distributed` watermark is the seq up to which every push queue has accepted the messages. This module has the
-//! outgoing queue and the standalone path, where a push cannot fail. In a cluster, `dispatch.rs` drains the same queue.
+//! A *target* is one such slot with its recipients. The slot's leader accepts a push by adding it to its *push queue*,
+//! and then sends an ack. The `distributed` watermark is the seq up to which every push queue has accepted the
+//! messages. *Transient* messages are not stored and have seq 0. A member list that is too large to cache is read in
+//! pages for each push, which is called a *member scan*.
+//!
+//! This module contains the channel's outgoing queue and the code for a standalone node, where a push cannot fail. In a
+//! cluster, `dispatch.rs` drains the same queue.
 
 use super::hook_tasks::PendingHookTasks;
 use super::pending::PendingPushes;
@@ -21,7 +26,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use wukong_proto::{ReasonCode, Text};
 
-/// The source of pushes that belong to no channel. No loaded channel has activation 0.
+/// The placeholder channel of pushes that belong to no channel. It matches no real channel, because activation numbers
+/// start at 1.
 pub(super) const NO_CHANNEL: ChannelRef = ChannelRef { index: 0, activation: 0 };
 
 /// A push that some of the recipients' push queues have not accepted yet.
@@ -31,13 +37,13 @@ struct PushInFlight {
     /// The highest seq in the push, or 0 if all its messages are transient.
     up_to: u64,
     /// Number of outstanding acks, plus one while a member scan is still sending pages.
-    remaining: u32,
+    outstanding_acks: u32,
     /// The recipients reported as offline so far.
     offline: Option<Box<OfflineRecipients>>,
 }
 
-/// Progress of loading the redelivery backlog: entries from before this replica became the leader that recipients may
-/// have missed.
+/// Progress of loading the *redelivery backlog*. The backlog consists of the entries that were appended before this
+/// replica became the leader and that recipients may have missed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RedeliveryState {
     /// There is no backlog left to load.
@@ -60,12 +66,13 @@ pub(super) struct OutgoingQueue {
     redelivery: RedeliveryState,
     /// `true` while the channel waits for push credit from a local shard.
     waiting_for_credit: bool,
-    /// Hook tasks that are not recorded yet. `None` until the channel needs a hook task.
+    /// Hook tasks that are not committed to the slot yet. `None` until the channel needs a hook task.
     pub hook_tasks: Option<Box<PendingHookTasks>>,
     /// The last seq of the redelivery backlog. It excludes the entries that this leader appends, even if a new epoch
     /// starts while the backlog is being read.
     redelivery_to: u64,
-    /// Replaces `pushes` and `redelivery` in a cluster. `None` while no push is pending.
+    /// The pushes in flight in a cluster, where `pushes` and `redelivery` are not used. `None` while no push is
+    /// pending.
     pub pending: Option<Box<PendingPushes>>,
 }
 
@@ -118,6 +125,8 @@ impl OutgoingQueue {
         self.redelivery = RedeliveryState::None;
     }
 
+    /// Returns `true` unless the channel waits for credit, for its redelivery backlog, or for hook tasks to be
+    /// committed.
     pub fn can_push(&self) -> bool {
         !self.waiting_for_credit
             && self.redelivery == RedeliveryState::None
@@ -136,8 +145,8 @@ impl OutgoingQueue {
         }
     }
 
-    /// Returns the next message if it has an audience. Such a message goes to its audience, whether or not they are
-    /// members (semantics 4.11.7).
+    /// Returns the next message if it has an audience. Such a message goes to all users in its audience, whether or not
+    /// they are members (semantics 4.11.7).
     pub fn next_with_audience(&self) -> Option<&Record> {
         self.queue.front().map(|d| &d.record).filter(|record| !record.audience().is_empty())
     }
@@ -153,8 +162,8 @@ impl OutgoingQueue {
         self.queue.drain(..count).collect()
     }
 
-    /// Registers the channel to wait if a local target shard has no push credit. Returns `true` if the channel is
-    /// waiting.
+    /// If a target's shard is on this node and the channel has no push credit for it, registers the channel to wait for
+    /// that credit. Returns `true` if the channel is waiting.
     ///
     /// A channel never blocks on the credit of a remote shard.
     pub fn wait_if_no_credit(&mut self, ctx: &mut Ctx, index: u32, targets: &PushTargets) -> bool {
@@ -168,43 +177,45 @@ impl OutgoingQueue {
         self.waiting_for_credit
     }
 
-    /// Moves `count` deliveries into a new push that expects `remaining` acks. Returns the push ID and the deliveries.
-    fn start_push(&mut self, ctx: &Ctx, count: usize, remaining: u32) -> (u64, Deliveries) {
+    /// Moves `count` deliveries into a new push that expects `outstanding_acks` acks. Returns the push ID and the
+    /// deliveries.
+    fn start_push(&mut self, ctx: &Ctx, count: usize, outstanding_acks: u32) -> (u64, Deliveries) {
         let deliveries = self.take(count);
         // Transient deliveries have seq 0.
         let up_to = deliveries.iter().map(|d| d.record.seq).max().unwrap_or(0);
         let id = self.next_push_id;
         self.next_push_id += 1;
-        let remaining = ctx.mutate(Mutant::DistributedOnSend, remaining, 0);
-        self.pushes.push_back(PushInFlight { id, up_to, remaining, offline: None });
+        let outstanding_acks = ctx.mutate(Mutant::DistributedOnSend, outstanding_acks, 0);
+        self.pushes.push_back(PushInFlight { id, up_to, outstanding_acks, offline: None });
         (id, deliveries)
     }
 
     /// Records that one target accepted a push, or one page of it.
     fn on_accepted(&mut self, push_id: u64, offline: Option<Box<OfflineRecipients>>) {
         if let Some(p) = self.pushes.iter_mut().find(|p| p.id == push_id) {
-            p.remaining = p.remaining.saturating_sub(1);
+            p.outstanding_acks = p.outstanding_acks.saturating_sub(1);
             OfflineRecipients::merge(&mut p.offline, offline);
         }
     }
 
     /// Removes and returns the oldest push if every push queue has accepted it.
     fn pop_accepted(&mut self) -> Option<PushInFlight> {
-        self.pushes.pop_front_if(|p| p.remaining == 0)
+        self.pushes.pop_front_if(|p| p.outstanding_acks == 0)
     }
 
     /// Records that one page of a push was sent to `target_count` targets.
     fn add_page(&mut self, push_id: u64, target_count: usize, is_last_page: bool) {
         if let Some(p) = self.pushes.iter_mut().find(|p| p.id == push_id) {
-            p.remaining += target_count as u32;
-            // Release the count that the member scan itself held.
-            p.remaining = p.remaining.saturating_sub(u32::from(is_last_page));
+            p.outstanding_acks += target_count as u32;
+            // A member scan starts with a count of 1, so that the push cannot complete between pages. Remove that 1
+            // after the last page.
+            p.outstanding_acks = p.outstanding_acks.saturating_sub(u32::from(is_last_page));
         }
     }
 }
 
 impl Channels {
-    /// Pushes committed messages while the targets have credit.
+    /// Pushes committed messages as long as there is credit for the target shards.
     pub(super) fn distribute(&mut self, ctx: &mut Ctx, index: u32) {
         if !ctx.config.is_standalone() {
             return self.dispatch(ctx, index);
@@ -215,7 +226,7 @@ impl Channels {
 
     /// Resumes distribution for a channel whose push credit has arrived.
     ///
-    /// Always returns 1, the amount of work to count for this run.
+    /// Always returns 1, so that the shard's run loop counts this call as one handled event.
     pub fn on_local_credit(&mut self, ctx: &mut Ctx, index: u32) -> usize {
         if let Some(channel) = self.slab.get_mut(index as usize) {
             channel.outgoing.waiting_for_credit = false;
@@ -260,8 +271,8 @@ impl Channels {
         let last_seq = channel.outgoing.redelivery_to;
         let fault = QueryResult::fault(results.as_deref());
         let records = decode_records(results);
-        // Prefer a retry to stopping the channel. A stop would lose the source connections of the newer messages, and
-        // those connections would later receive their own messages.
+        // Prefer a retry to stopping the channel. Only the queue in memory knows which connection sent each newer
+        // message. After a stop, those connections would receive their own messages.
         let is_retryable = fault != StoreFault::Corrupt;
         let is_retryable = ctx.mutate(Mutant::RedeliveryReadErrorStopsChannel, is_retryable, false);
         if records.is_none() && is_retryable {
@@ -302,11 +313,12 @@ fn local_shard_without_credit(ctx: &Ctx, targets: &PushTargets) -> Option<ShardA
 
 /// Pushes a transient command to exactly the users in `uids`, without a channel (semantics 4.11.4).
 ///
-/// Returns `RATE_LIMIT` if the queue is full or a local target shard has no credit, and `SUCCESS` otherwise.
+/// Returns `RATE_LIMIT` if the shard's queue of such commands is full or there is no push credit for a local target
+/// shard. Otherwise returns `SUCCESS`.
 pub fn push_to_users(ctx: &mut Ctx, uids: &[Text], event: &mut SendEvent) -> ReasonCode {
     let targets = group_by_slot(ctx, uids.iter().map(|u| &**u));
     let full = ctx.hook_sources.unsent_pushes.len() >= limits::OUTGOING_ENTRIES_MAX
-        || ctx.hook_sources.unsent_push_bytes >= limits::UNPUSHED_BYTES_MAX;
+        || ctx.hook_sources.unsent_push_bytes >= limits::UNSENT_PUSH_BYTES_MAX;
     if full || local_shard_without_credit(ctx, &targets).is_some() {
         ctx.counters.queue_refusals += 1;
         return ReasonCode::RATE_LIMIT;
@@ -381,7 +393,8 @@ impl Channel {
         ctx.load(LoadWaiter::ChannelRedelivery(index, self.replica_instance), [page]);
     }
 
-    /// Sends one push, or one page of a push. Returns `false` if nothing more can be sent now.
+    /// Sends one push. During a member scan, sends to one page of members. Returns `false` if nothing more can be sent
+    /// now.
     fn step_distribution(&mut self, ctx: &mut Ctx, index: u32) -> bool {
         if self.members.is_scanning() {
             return self.step_member_scan(ctx, index);
@@ -449,7 +462,7 @@ impl Channel {
     fn advance_distributed(&mut self, ctx: &mut Ctx, index: u32) {
         while let Some(push) = self.outgoing.pop_accepted() {
             let tasks = push.offline.map(|offline| offline::report(ctx, &offline, self.head.row().generation));
-            self.on_distributed(ctx, index, push.up_to, tasks.unwrap_or_default());
+            self.on_accepted_by_all(ctx, index, push.up_to, tasks.unwrap_or_default());
         }
     }
 }

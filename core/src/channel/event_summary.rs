@@ -1,6 +1,8 @@
 //! Adds the current state of each message's stream events to a read response (semantics 7.5.2).
 //!
-//! Only messages with the stream bit are looked up, one page at a time.
+//! Stream events update a message after it was sent, for example to append the text of an AI reply. Each lane of events
+//! has a *snapshot*, which is its accumulated content. Only messages that have the stream bit in their `setting` are
+//! looked up, one page of messages at a time.
 
 use super::Channels;
 use super::read::{empty_response, respond};
@@ -70,8 +72,8 @@ impl Channels {
             summary.loading.pop();
         }
         let get = |(_, _, key): &(i64, Text, Bytes)| {
-            // Pin the row until the load completes, so that changes applied in the meantime are seen together with the
-            // events in memory.
+            // Pin the row in the slot's overlay until the load completes. The read then sees changes that are applied
+            // during the load, so the row is consistent with the events that are buffered in memory.
             slots.start_read(slot, key);
             Query::Get { family: Family::Meta, key: key.clone() }
         };
@@ -110,11 +112,12 @@ impl Channels {
                 fault = Some(StoreFault::Corrupt);
                 continue;
             };
+            // Do not leave the loop early: `finish_read` must still unpin the remaining rows.
             if truncated {
                 continue;
             }
-            let mut events = events.filter(|e| e.belong_to(id)).unwrap_or_default();
-            self.streams.apply_overlay(&(channel.clone(), client_msg_no), &mut events);
+            let mut events = events.filter(|e| e.may_be_shown_with(id)).unwrap_or_default();
+            self.streams.apply_buffered_text(&(channel.clone(), client_msg_no), &mut events);
             summary.bytes += events.bytes();
             if summary.bytes > bytes_max && !summary.response.events.is_empty() {
                 if is_newest {
@@ -127,6 +130,7 @@ impl Channels {
                 // The snapshots exceed the response size limit. The client can get them from `/message/eventsync`.
                 events.lanes.iter_mut().for_each(|l| l.snapshot = Bytes::new());
             }
+            // The IDs of the applied events are not part of the response.
             events.applied = Vec::new();
             summary.response.events.insert(id, Box::new(events));
         }

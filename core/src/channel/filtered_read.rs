@@ -1,9 +1,10 @@
 //! Reads a log in which some messages are hidden from the viewer: messages with an audience that excludes the viewer
 //! (semantics 4.11.7), and deleted messages (semantics 6.9).
 //!
-//! The audience index and the set of deleted seqs identify the hidden messages. A page is therefore full no matter how
-//! many hidden messages it spans, and counting them does not read the log. Reads that stay above the last possibly
-//! hidden seq do not use this module.
+//! The *audience index* lists the seqs of all messages that have an audience and, for each user, the seqs among them
+//! that the user may see. This index and the set of deleted seqs identify the hidden messages without a read of the
+//! log. Hidden messages therefore do not count toward the limit of a page, and counting them is cheap. A read whose
+//! whole range lies above the last seq that can be hidden does not use this module.
 
 use super::read::empty_response;
 use super::read_range::{log_key, newest_range, window_range};
@@ -55,7 +56,7 @@ enum FilterPhase {
     Selecting,
     /// Reading the selected messages from the log.
     Reading,
-    /// Scanning the audience index to count the hidden messages among the viewer's unread ones.
+    /// Scanning the audience index to count how many of the viewer's unread messages are hidden.
     Counting,
 }
 
@@ -70,12 +71,13 @@ pub(super) struct FilteredRead {
     unscanned: SeqRange,
     /// Number of visible messages still to find.
     remaining: u64,
-    /// The ranges to read from the log. Ranges separated by only a few hidden messages are merged, which is cheaper
-    /// than another load.
+    /// The ranges to read from the log. Ranges separated by only a few hidden messages are merged, because reading
+    /// those messages is cheaper than another load.
     selected: VecDeque<SeqRange>,
     /// Remaining size budget of the response.
     bytes_left: usize,
-    /// `true` if the next index load must also read the viewer's sender row.
+    /// `true` if the next index load must also read the viewer's sender row, which holds the seq of the viewer's last
+    /// own message.
     needs_sender_row: bool,
     /// The highest seq among the viewer's own messages read so far, or 0.
     own_seen_seq: u64,
@@ -130,7 +132,7 @@ impl FilteredRead {
             bytes_left: bytes as usize,
             needs_sender_row: matches!(job.kind, ReadKind::Newest { .. }),
             own_seen_seq: 0,
-            response: ReadResponse { last: last_seq, deleted_to: deleted.floor(), ..empty_response(Ok(())) },
+            response: ReadResponse { last: last_seq, deleted_to: deleted.prefix_end(), ..empty_response(Ok(())) },
         })
     }
 
@@ -169,11 +171,12 @@ impl FilteredRead {
         self.remaining == 0 || self.unscanned.len() == 0
     }
 
-    /// Returns the query for the next page of the audience index of `uid`. The empty uid lists all messages that have
-    /// an audience.
+    /// Returns the query for the next page of the audience index of `uid`. The index of the empty uid lists all
+    /// messages that have an audience.
     fn index_query(&self, ctx: &Ctx, uid: &str) -> Query {
         let (page_sizes, SeqRange { lo, hi, reverse }) = (&ctx.config.page_sizes, self.unscanned);
-        // Start with a few rows for a small read. Adding `hidden` doubles the page size each time a page is not enough.
+        // Start with a few rows for a small read. Adding the number of hidden messages found so far roughly doubles the
+        // page size each time a page is not enough.
         let rows = self.remaining.saturating_add(self.response.hidden + u64::from(page_sizes.hidden));
         let (rows_max, bytes_max) = (rows.min(u64::from(page_sizes.audience)) as u32, limits::AUDIENCE_PAGE_BYTES);
         let key = |seq| keys::audience(self.slot, self.channel_no, uid, seq);
@@ -182,7 +185,8 @@ impl FilteredRead {
 
     fn start_counting(&mut self, job: &ReadJob) {
         let last_seq = self.response.last;
-        // The viewer's last own message may be uncommitted. If so, use their newest committed message that was read.
+        // The viewer's last own message may be uncommitted. If so, use the viewer's newest message among those that
+        // this read has seen, which are all committed.
         if self.response.own_last > last_seq && self.own_seen_seq > 0 {
             self.response.own_last = self.own_seen_seq;
         }
@@ -207,9 +211,10 @@ impl FilteredRead {
         self.on_index_page(ctx, &page, &visible_rows)
     }
 
-    /// Advances the scan using two index pages: all messages that have an audience, and those that the viewer may see.
+    /// Advances the scan using two pages of the audience index. `audience_rows` lists all messages that have an
+    /// audience, and `visible_rows` lists those that the viewer may see.
     ///
-    /// The second page reaches at least as far as the first.
+    /// `visible_rows` reaches at least as far in the scan order as `audience_rows`.
     fn on_index_page(&mut self, ctx: &Ctx, (audience_rows, more): &Page, (visible_rows, _): &Page) -> Option<()> {
         let mut visible_rows = visible_rows.iter().filter_map(|(key, _)| keys::parse_audience(key)).peekable();
         for (key, _) in audience_rows {
@@ -232,8 +237,8 @@ impl FilteredRead {
         Some(())
     }
 
-    /// Consumes the next `count` seqs, which no audience hides from the viewer. Deleted seqs among them are counted as
-    /// hidden.
+    /// Consumes the next `count` seqs. The caller has checked that no audience excludes the viewer from them. Deleted
+    /// seqs among them are counted as hidden.
     fn select(&mut self, ctx: &Ctx, mut count: u64) {
         while count > 0 && !self.is_scan_done() {
             let SeqRange { lo, hi, reverse } = self.unscanned;
@@ -249,8 +254,7 @@ impl FilteredRead {
         }
     }
 
-    /// Consumes the next `count` seqs, which are all visible, and selects them for reading during the `Selecting`
-    /// phase.
+    /// Consumes the next `count` seqs, which are all visible. In the `Selecting` phase, also selects them for reading.
     fn select_run(&mut self, ctx: &Ctx, count: u64) {
         let next = self.unscanned.take(count.min(self.remaining));
         self.remaining -= next.len();

@@ -1,7 +1,8 @@
 //! The head row of a channel's log on this replica, and the rows that are written with it (docs/internals/storage.md).
 //!
-//! The head row summarizes the log and is not rewritten on every append. The dirty row marks a log that may extend
-//! beyond its head row. The sender rows hold each sender's last seq and are written together with the head row.
+//! The *head row* summarizes the log and is not rewritten on every append. The *dirty row* marks a log that may contain
+//! entries that its head row does not reflect. A *sender row* holds the seq of one user's last message in the channel.
+//! Sender rows are written together with the head row.
 
 use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, ChannelNo, SlotId};
@@ -24,7 +25,7 @@ pub(super) struct HeadState {
     loaded: bool,
     /// `true` if the row is on disk or in a write batch.
     exists: bool,
-    /// `true` if the row must be included in the current write.
+    /// `true` if the head row must be added to the current write batch.
     write_needed: bool,
     /// `true` if the dirty row is on disk or in a write batch.
     dirty: bool,
@@ -33,10 +34,11 @@ pub(super) struct HeadState {
     has_deletions: bool,
     /// The last log index at the time the row was last written.
     written_end: u64,
-    /// Seqs that are not in the sender rows yet. Each sender has their last committed seq and any later ones, which may
-    /// still be truncated. Only a committed seq is written to a sender row.
+    /// Message seqs that are not in the sender rows yet, by sender. Each list holds the sender's last committed seq and
+    /// any later seqs, which may still be truncated. Only a committed seq is written to a sender row.
     senders: BTreeMap<Text, SmallVec<[u64; 2]>>,
-    /// When to write the row so that it catches up with `distributed`. `Instant::NEVER` if no flush is scheduled.
+    /// When to write the head row, so that its stored `distributed` watermark catches up. `Instant::NEVER` if no flush
+    /// is scheduled.
     flush_at: Instant,
     row: ChannelHead,
     /// Generations up to and including this one are deleted.
@@ -77,7 +79,8 @@ impl HeadState {
         self.dirty
     }
 
-    /// Returns the in-memory row. The log positions in it are those of the last read or write.
+    /// Returns the in-memory head row. Its log positions date from the last time that the row was loaded or written, so
+    /// they may be behind the log.
     pub const fn row(&self) -> &ChannelHead {
         &self.row
     }
@@ -138,15 +141,15 @@ impl HeadState {
         generation <= self.last_stale_generation
     }
 
-    /// Requests that the row be included in the current write.
+    /// Requests that the head row be added to the current write batch.
     pub const fn request_write(&mut self) {
         self.write_needed = true;
     }
 
     /// Records that the log now ends at `end`, and marks the channel as dirty.
     ///
-    /// The row is written with the first append and then every `page_sizes.head` entries. A delayed flush is also
-    /// scheduled.
+    /// Requests a write of the head row on the log's first append, and after that once per `page_sizes.head` entries.
+    /// Also schedules a delayed flush.
     pub fn on_append(&mut self, ctx: &mut Ctx, slot: SlotId, key: &ChannelKey, end: u64) {
         if !self.dirty {
             self.dirty = true;
@@ -163,8 +166,8 @@ impl HeadState {
         }
     }
 
-    /// Records that the message at `seq` has an audience. Reads rely on `audience_to`, so the row is written in the
-    /// same batch as the message.
+    /// Records that the message at `seq` has an audience. Reads use `audience_to` to decide whether they must filter
+    /// messages, so the head row is written in the same batch as the message.
     pub fn record_audience(&mut self, ctx: &Ctx, seq: u64) {
         self.row.audience_to = self.row.audience_to.max(seq);
         if ctx.has_mutant(Mutant::AudienceHeadWriteDelayed) {
@@ -253,7 +256,8 @@ impl HeadState {
         self.row.distributed = group.distributed();
         self.exists = true;
         self.written_end = self.row.end.index;
-        // Loading a dirty channel rereads the entries above the high watermark, which restores their sender seqs.
+        // If the channel is dirty, write only the committed seqs. The later seqs are not lost in a crash, because
+        // loading a dirty channel rereads the entries above the high watermark.
         let final_up_to = if self.dirty { self.row.hw } else { self.row.end.index };
         for (uid, mut seqs) in core::mem::take(&mut self.senders) {
             if let Some(value) = seqs.iter().copied().rfind(|seq| *seq <= final_up_to) {
@@ -268,8 +272,8 @@ impl HeadState {
         ctx.batch().put_with(Family::Raft, &keys::head(slot, key), |out| self.row.encode(out));
     }
 
-    /// Returns `true` if the channel can continue in its epoch without an election. This is the case when the same
-    /// process evicted it while quiesced and loaded it again.
+    /// Returns `true` if the channel can continue in its epoch without an election. This is the case when this process
+    /// led the channel, evicted it while it was quiesced, and has now loaded it again.
     pub fn can_resume(&self, ctx: &Ctx, assignment: &Assignment) -> bool {
         self.exists && !self.dirty && is_led_locally(ctx, &self.row, assignment)
     }

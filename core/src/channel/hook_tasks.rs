@@ -1,10 +1,11 @@
 //! Commits a channel's hook tasks to its slot before advancing `distributed` (docs/guide/hooks.md).
 //!
 //! After a crash, messages above `distributed` are redelivered, which recreates any missing tasks. SENDACKs and RECVs
-//! do not wait for this commit, and the commit does not wait for any receiver.
+//! do not wait for this commit, and the commit does not wait for any hook receiver.
 //!
-//! Tasks for stored messages are batched in *rounds*. The channels of a round propose their tasks in several *slices*,
-//! so that one turn does not do all the work. Tasks for offline recipients do not wait for a round.
+//! Tasks for stored messages are batched in *rounds*. A round includes all channels that were waiting when it started,
+//! and its length is the *batch delay*. These channels are divided into *slices* that propose their tasks at different
+//! times, so that one turn does not do all the work. Tasks for offline recipients do not wait for a round.
 
 use super::recent_cache::CachedRowIds;
 use super::{Channel, Channels};
@@ -26,7 +27,7 @@ use core::time::Duration;
 /// A channel leader's pushed messages whose hook tasks are not committed yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PendingHookTasks {
-    /// The last seq that all push queues have accepted.
+    /// The last seq that the slots of all recipients have accepted.
     accepted_seq: u64,
     /// The channel's rows in the shard's cache of recently appended messages.
     pub cached_rows: CachedRowIds,
@@ -48,8 +49,10 @@ impl PendingHookTasks {
         self.offline_tasks.len() >= limits::OFFLINE_LISTS_MAX
     }
 
-    /// Adds the channel to the ready list, the batching list or both, if it has accepted messages above `distributed`.
-    fn enlist(&mut self, ctx: &mut Ctx, index: u32, distributed: u64) {
+    /// Schedules the channel's hook tasks if it has accepted messages above `distributed`. Adds the channel to
+    /// `HookSources::ready` if tasks can be proposed now, and to `HookSources::batching` unless its batch delay has
+    /// passed.
+    fn schedule_tasks(&mut self, ctx: &mut Ctx, index: u32, distributed: u64) {
         if self.accepted_seq <= distributed {
             self.batch_due = false;
             return;
@@ -105,7 +108,8 @@ struct SliceSchedule {
 }
 
 impl SliceSchedule {
-    /// Returns a schedule that finishes within half of `round` and has at least `slice_len_min` channels per slice.
+    /// Returns a schedule that finishes within half of `round`. Each slice except the last has at least `slice_len_min`
+    /// channels.
     fn fast(round: Duration, channels: usize, slice_len_min: usize) -> Self {
         let slice_count = round.as_millis().div_ceil(2 * limits::HOOK_LINGER.as_millis()) as usize;
         Self { slice_len: channels.div_ceil(slice_count).max(slice_len_min), interval: limits::HOOK_LINGER }
@@ -113,8 +117,9 @@ impl SliceSchedule {
 
     /// Returns a schedule for a busy shard that appends `rate` messages per second.
     ///
-    /// Feeds start work as soon as a task is committed, and SENDs would queue behind a whole round of that work. The
-    /// slices are therefore spread over 90% of the round, and each one causes only a few hook calls.
+    /// The shard starts the hook calls for a task as soon as the task is committed. If all tasks of a round were
+    /// committed at once, SENDs would queue behind those calls. The slices are therefore spread over 90% of the round,
+    /// so that each slice causes only a few hook calls.
     fn spread(round: Duration, channels: usize, rate: usize) -> Self {
         let duration = round * 9 / 10;
         let slices_by_rate = rate * round.as_millis() as usize / 1_000 / limits::HOOK_BATCH_SLICE_MESSAGES;
@@ -129,7 +134,7 @@ impl SliceSchedule {
 pub(super) struct HookTaskBatcher {
     /// The earliest start of the next round.
     batch_until: Instant,
-    /// The earliest time of the next proposal of any kind.
+    /// The earliest time of the next proposal of any hook task. Proposals are at least `HOOK_LINGER` apart.
     linger_until: Instant,
     /// Channels of the current round that wait for their slice, sorted by slot. Handling them all in one turn would
     /// delay SENDs.
@@ -211,7 +216,8 @@ impl HookTaskBatcher {
 
 /// Returns the length of a round for `channels` channels and `rate` messages per second.
 ///
-/// A round costs about as much as one message per channel, so the delay grows when both values are high.
+/// For each channel, a round costs about as much as one message. Rounds therefore become longer, and so less frequent,
+/// when both the number of channels and the rate are high.
 fn scaled_batch_delay(base_delay: Duration, channels: usize, rate: usize) -> Duration {
     let factor = (channels / limits::HOOK_BATCH_SCALE_CHANNELS).min(rate / limits::HOOK_BATCH_SCALE_RATE);
     base_delay * factor.clamp(1, limits::HOOK_BATCH_SCALE_MAX) as u32
@@ -227,19 +233,19 @@ impl Channel {
             .map(|config| config.feed)
     }
 
-    /// Handles the acceptance of the messages up to `up_to` by all push queues. `tasks` are the hook tasks for their
-    /// offline recipients.
+    /// Called when the slots of all recipients have accepted the messages up to `up_to`. `tasks` are the hook tasks for
+    /// the recipients who were offline.
     ///
     /// Advances `distributed` immediately if no hook task is needed, and otherwise after the tasks are committed.
-    pub(super) fn on_distributed(&mut self, ctx: &mut Ctx, index: u32, up_to: u64, tasks: Vec<HookChange>) {
+    pub(super) fn on_accepted_by_all(&mut self, ctx: &mut Ctx, index: u32, up_to: u64, tasks: Vec<HookChange>) {
         let has_offline_tasks =
             self.outgoing.hook_tasks.as_ref().is_some_and(|pending| !pending.offline_tasks.is_empty());
         let needs_tasks = has_offline_tasks || !tasks.is_empty() || self.stored_feeds(ctx).next().is_some();
         let Some(group) = self.group.as_mut() else { return };
         if !needs_tasks {
             group.advance_distributed(up_to);
-            // Redelivery has no append that would schedule a head row flush, and a channel that is read constantly
-            // never quiesces. Schedule the flush here.
+            // Store the new watermark by scheduling a head row flush. Normally an append or quiescing does this, but
+            // redelivery appends nothing, and a channel that is read constantly never quiesces.
             if self.head.flush_at() == Instant::NEVER && self.head.is_behind(up_to) {
                 self.head.schedule_flush(ctx.now.mono);
                 self.arm(ctx, index);
@@ -249,7 +255,7 @@ impl Channel {
         let pending = self.outgoing.hook_tasks.get_or_insert_default();
         pending.accepted_seq = pending.accepted_seq.max(up_to);
         pending.offline_tasks.extend(tasks);
-        pending.enlist(ctx, index, group.distributed());
+        pending.schedule_tasks(ctx, index, group.distributed());
         if ctx.has_mutant(Mutant::DistributedBeforeHookTasks) {
             // Advance only the stored value, so that hook tasks are lost only after a crash.
             let mut advanced = group.clone();
@@ -265,6 +271,7 @@ impl Channel {
         let mut part = ChannelPart { index, offline_count: 0, up_to: pending.accepted_seq };
         for change in &pending.offline_tasks {
             if let (HookChange::Enqueue { task, .. }, true) = (change, builder.is_full()) {
+                // `distributed` must stay below the messages of the tasks that do not fit.
                 part.up_to = task.delivered_to;
                 break;
             }
@@ -273,6 +280,7 @@ impl Channel {
         }
         for feed in self.stored_feeds(ctx) {
             if !pending.batch_due || part.up_to <= delivered_to {
+                // The command has no tasks for stored messages, so it must not advance `distributed`.
                 part.up_to = delivered_to;
                 break;
             }
@@ -281,6 +289,7 @@ impl Channel {
                 generation: self.head.row().generation,
                 offline: Vec::new(),
             };
+            // `last` tells the slot that no more tasks follow for these seqs, so it can advance the feed's cursor.
             let last = true;
             let last = ctx.mutate(Mutant::HookTasksDuplicatedAfterCrash, last, false);
             builder.push(HookChange::Enqueue {
@@ -291,8 +300,8 @@ impl Channel {
         builder.parts.push(part);
     }
 
-    /// Reports this channel leader to a remote slot leader, because hook tasks cannot be proposed from here. The slot
-    /// leader then takes over the channel and redelivers its backlog.
+    /// If the slot leader is remote, reports to it that this replica leads the channel. Only the slot leader can
+    /// propose hook tasks, so it then takes over the channel and redelivers the messages above `distributed`.
     pub(super) fn notify_slot_leader(&self, ctx: &mut Ctx, slots: &Slots) {
         let leader = slots.leader(self.slot).filter(|leader| *leader != ctx.replica());
         if let (Some(to), Some(group)) = (leader, self.group.as_ref().filter(|group| group.is_epoch_committed())) {
@@ -338,14 +347,14 @@ impl Channels {
         ctx.arm(Timer::HookTasks, &mut batcher.timer_at, deadline);
     }
 
-    /// Takes up to `count` channels from the current round and marks them for the next command.
+    /// Takes up to `count` channels from the current round, and marks their tasks for stored messages as due.
     fn mark_batch_due(&mut self, ctx: &mut Ctx, count: usize) {
         let due_channels = &mut self.hook_batcher.due_channels;
         for index in due_channels.split_off(due_channels.len().saturating_sub(count)) {
             let distributed = self.slab.get(index as usize).map_or(0, Channel::distributed);
             if let Some(pending) = self.hook_tasks_mut(index) {
                 (pending.in_batching_list, pending.batch_due) = (false, true);
-                pending.enlist(ctx, index, distributed);
+                pending.schedule_tasks(ctx, index, distributed);
             }
         }
     }
@@ -390,7 +399,8 @@ impl Channels {
 
     /// Handles the outcome of a hook task command, and advances `distributed` for its channels on success.
     ///
-    /// After any other outcome the tasks are proposed again. This is idempotent and creates no duplicate tasks.
+    /// After any other outcome, the tasks are proposed again. That creates no duplicates, because the slot skips seqs
+    /// that it has already enqueued.
     pub fn on_hook_tasks_applied(&mut self, ctx: &mut Ctx, command_id: u64, outcome: &Outcome) {
         for ChannelPart { index, offline_count, up_to } in
             self.hook_batcher.commands.remove(&command_id).unwrap_or_default()
@@ -408,7 +418,7 @@ impl Channels {
                 group.advance_distributed(up_to);
                 channel.head.schedule_flush(ctx.now.mono);
             }
-            pending.enlist(ctx, index, group.distributed());
+            pending.schedule_tasks(ctx, index, group.distributed());
             if was_full {
                 channel.schedule(ctx, index);
             }

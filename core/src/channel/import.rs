@@ -1,7 +1,8 @@
 //! Admits imported messages to their channel (http-api 21.6).
 //!
-//! The source server has already authorized these messages, and it may have stored a resent message twice. They
-//! therefore skip both the authorization chain and deduplication. Only their seq decides whether they are accepted.
+//! Imported messages skip authorization, because the source server has already authorized them. They also skip
+//! deduplication: the source server may have stored a resent message twice, and both copies must keep their seqs. Only
+//! the seq decides whether a message is accepted.
 
 use super::Channels;
 use crate::ctx::{Ctx, ack_unstored};
@@ -17,9 +18,10 @@ impl Channels {
     #[cold]
     pub(super) fn admit_imported(&mut self, ctx: &mut Ctx, index: u32, mut event: Box<SendEvent>) {
         let channel = &self.slab[index as usize];
-        // The ready SENDs are appended in order or not at all, so this message's seq is already known.
+        // SENDs that were already admitted are appended in order or not at all, so the seq that this message would get
+        // is already known.
         let next_seq = channel.last_seq() + channel.admission.ready_len() as u64 + 1;
-        let Some(original) = event.original().filter(|original| original.seq == next_seq) else {
+        let Some(original) = event.import_source().filter(|original| original.seq == next_seq) else {
             return ack_unstored(ctx, &event, ReasonCode::IDEMPOTENCY_CONFLICT);
         };
         event.from_uid = original.from_uid.clone();
@@ -31,9 +33,10 @@ impl Channels {
     }
 }
 
-/// Restores the original message id and timestamp of an imported record, and marks the record as imported.
+/// Restores the original message ID and timestamp of an imported message, and marks it as imported.
 ///
-/// `drift_ms` keeps its current value, so that the message has the same age on the wall clock and on the steady clock.
+/// `drift_ms` (the steady clock time minus the wall clock time) keeps its current value, so that the message has the
+/// same age on both clocks.
 #[cold]
 pub(super) fn restore_original(record: &mut Record) {
     let Some(original) = record.extras.as_ref().and_then(|extras| extras.original.as_ref()) else { return };

@@ -1,7 +1,7 @@
 //! The last stage before the append: external interceptors check each message that is authorized and is not a duplicate
 //! (semantics 9.2.3).
 //!
-//! The messages of one sender are checked concurrently but continue in their original order. They do not block the
+//! The messages of one sender are checked concurrently but are appended in their original order. They do not block the
 //! messages of other senders.
 
 use super::Channels;
@@ -35,8 +35,8 @@ impl InterceptQueue {
         self.0.drain(..).map(|(a, _)| a)
     }
 
-    /// Returns whether `sender` has reached the per-sender limit. The limit covers all of a user's connections, so that
-    /// one user cannot fill the channel's queue.
+    /// Returns whether `sender` has `INTERCEPT_PER_CHANNEL_MAX` messages in this queue. The limit covers all of a
+    /// user's connections, so that one user cannot fill the queue.
     fn is_full_for(&self, sender: &Text) -> bool {
         let limit = limits::INTERCEPT_PER_CHANNEL_MAX;
         self.0.len() >= limit && self.0.iter().filter(|(a, _)| a.event.from_uid == *sender).count() >= limit
@@ -109,7 +109,7 @@ impl Channels {
                 Ok(payload) if admitted.event.deadline > ctx.now.mono => {
                     self.accept_send(ctx, channel_ref.index, with_payload(ctx, admitted, payload))
                 }
-                // The deadline has passed, so the connection's owner has already responded to the client.
+                // The deadline has passed, so the shard that owns the connection has already responded to the client.
                 Ok(_) => self.refuse_send(ctx, channel_ref.index, admitted, ReasonCode::SYSTEM_ERROR),
                 Err(reason) => self.refuse_send(ctx, channel_ref.index, admitted, reason),
             }
@@ -135,8 +135,8 @@ fn to_send_check(event: &mut SendEvent) -> SendCheck {
 
 /// Replaces the payload of `admitted` with the one that the interceptors returned.
 ///
-/// If the payload changed, the hash of the original payload is stored in the record. A replica that has only the log
-/// can then still recognize a resend (semantics 9.2.4).
+/// If the payload changed, the hash of the original payload is stored with the message. A resend carries the original
+/// payload, and with this hash a replica that has only the log can still recognize the resend (semantics 9.2.4).
 fn with_payload(ctx: &Ctx, mut admitted: AdmittedSend, payload: Bytes) -> AdmittedSend {
     if payload != admitted.event.payload {
         if ctx.has_mutant(Mutant::ChangedPayloadConflicts) {

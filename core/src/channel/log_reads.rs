@@ -1,7 +1,7 @@
 //! Reads channel logs from the store for lagging followers (cluster-and-raft 4.21).
 //!
 //! Each read can return 1 MiB, and a node that was offline lags in all channels at once. The number of concurrent reads
-//! is therefore limited.
+//! is therefore limited, to bound their memory.
 
 use super::Channels;
 use crate::ctx::{Ctx, LoadWaiter};
@@ -65,8 +65,8 @@ impl Channels {
         });
         self.complete_log_read(ctx, slots, read_id, entries);
         self.log_reads.in_flight.remove(&read_id);
-        // Complete queued reads with no entries. The Raft group then requests the entries that its follower needs now,
-        // unless the link to that follower has become full.
+        // Complete the queued reads with an empty result, because their seq ranges may be out of date. Each Raft group
+        // then requests the entries that its follower needs now, unless the link to that follower has become full.
         while self.log_reads.in_flight.len() < ctx.config.page_sizes.log_reads as usize
             && let Some(next) = self.log_reads.waiting.pop_front()
         {
@@ -74,7 +74,8 @@ impl Channels {
         }
     }
 
-    /// Fills the gaps that pruning left in `stored` with tombstones, so that replication always sees a contiguous log.
+    /// Inserts a tombstone for each pruned entry that is missing from `stored`, so that replication always sees a
+    /// contiguous log.
     ///
     /// `more` is `true` if the page ended before the requested range did.
     fn fill_tombstones(
@@ -92,6 +93,7 @@ impl Channels {
             if let Some(entry) = stored.next_if(|entry| entry.index == index) {
                 entries.push(entry);
             } else if (more && stored.peek().is_none()) || index > group.distributed() {
+                // This entry was not pruned: it is beyond the loaded page, or it is not distributed yet.
                 break;
             } else {
                 if ctx.has_mutant(Mutant::TombstonesNotSent) {

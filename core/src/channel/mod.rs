@@ -5,16 +5,19 @@
 //! keeps at most one append in flight, holds each ack until its entry is committed, and keeps each push until it is
 //! accepted.
 //!
+//! To *activate* a channel is to load it into memory. To *admit* a SEND is to authorize it and check that it is not a
+//! duplicate.
+//!
 //! A channel consists of these parts, each with its own file and private fields:
 //!
 //! - `Admission`: SENDs that wait to be appended.
 //! - `PolicyCache`: the data that decides who may send.
 //! - `AppendState`: acks that wait for a commit.
-//! - `HeadState`: the head row.
+//! - `HeadState`: the head row, which summarizes the log on disk.
 //! - `OutgoingQueue`: messages to distribute.
 //! - `MemberCache`: the recipients of those messages.
 //! - `ReadQueue`: reads that wait for the Raft group.
-//! - `Directory`: the membership rows of the participants.
+//! - `Directory`: the rows that add the channel to its participants' conversations.
 //! - `ControlState`: leader assignment and deletion.
 //! - `LoadState`: the state of the initial load.
 //!
@@ -113,15 +116,14 @@ struct Channel {
     group: Option<Box<RaftGroup>>,
     /// A unique number assigned when the channel is loaded. It distinguishes channels that reuse the same slab index.
     activation: u64,
-    /// Identifies the current Raft replica in memory. Results of operations that an earlier instance started are
-    /// ignored.
+    /// A number that changes whenever the channel's Raft group in memory is discarded, for example on deletion. Results
+    /// of operations that were started under an earlier number are ignored.
     replica_instance: u64,
     /// The time of the last activity, from which the idle timeouts count.
     last_active: Instant,
     /// The time for which the channel's timer is armed, or `Instant::NEVER`.
     timer_at: Instant,
-    /// The time at which to retry deferred work, such as SENDs that could not be authorized yet and a redelivery
-    /// backlog that could not be read.
+    /// The time at which to retry deferred work, such as authorizing SENDs or reading messages for redelivery.
     retry_at: Instant,
     slot: SlotId,
     phase: Phase,
@@ -129,7 +131,8 @@ struct Channel {
     fault: Option<StoreFault>,
     /// Whether this replica is the leader of the channel.
     leading: bool,
-    /// Whether this replica became the leader while another node led the slot, and that is still the case.
+    /// Whether this replica became the channel's leader while another node led the slot. Reset after this shard starts
+    /// to manage the channel as the slot leader.
     non_colocated: bool,
     /// Whether the channel was activated because it was dirty. Such a channel is activated again if an I/O error stops
     /// it.
@@ -142,12 +145,12 @@ struct Channel {
     /// The number of writes in flight. Entries loaded from the log count as durable, so the log must not be reloaded
     /// before these writes finish.
     writes_in_flight: u32,
-    /// The number of loads in flight that pin rows of the slot in memory.
+    /// The number of loads in flight that pin rows in the slot's overlay. The channel is not evicted until they finish.
     loads_in_flight: u8,
     admission: Admission,
     append_state: AppendState,
     outgoing: OutgoingQueue,
-    /// The parts of the channel's record and lists that were loaded to authorize SENDs.
+    /// The cached channel flags and list entries (member, deny and allow lists) that are needed to authorize SENDs.
     policy: Box<PolicyCache>,
     key: ChannelKey,
     head: HeadState,
@@ -167,16 +170,18 @@ pub struct Channels {
     by_key: Map<ChannelKey, u32>,
     slab: Slab<Channel>,
     dedup: DedupCache,
+    /// The next unused number for `Channel::activation` and `Channel::replica_instance`.
     next_activation: u64,
     /// The Raft configuration that all channel replicas share.
     group_config: Option<Arc<GroupConfig>>,
-    /// Raft inputs produced while outputs were being handled, each with its channel's index. They are processed after
-    /// those outputs.
+    /// Raft inputs that arose while Raft outputs were being handled, each with its channel's index. These inputs are
+    /// processed after the outputs.
     deferred_inputs: VecDeque<(u32, Input)>,
     /// The entries of the proposal that is being built, in order.
     staged: VecDeque<append::StagedEntry>,
     row_encoder: rows::RowEncoder,
-    /// Whether `step` is running. Nested calls add their input to `deferred_inputs`.
+    /// Whether `step`, which passes an input to a Raft group, is running. Nested calls add their input to
+    /// `deferred_inputs`.
     stepping: bool,
     /// The channel reads that are in flight.
     pub reads: read::Reads,
@@ -185,7 +190,7 @@ pub struct Channels {
     pruner: prune::Pruner,
     /// A reusable buffer for the keys that are built for each entry.
     scratch: bytes::BytesMut,
-    /// The indexes of channels that were stepped as leaders while a link was full.
+    /// The indexes of the channel leaders that may have paused replication because the link to a peer was full.
     paused: BTreeSet<u32>,
     open_limiter: open_limiter::OpenLimiter,
     recent_cache: recent_cache::RecentCache,
@@ -193,7 +198,7 @@ pub struct Channels {
     push_scheduler: dispatch::PushScheduler,
     /// The slab index at which the last scan for an evictable channel stopped.
     evict_cursor: usize,
-    /// Dirty channels that could not be activated yet for lack of capacity.
+    /// Dirty channels that could not be activated yet because the shard had no capacity for them.
     pub activation_backlog: VecDeque<ChannelKey>,
     /// Dirty channels that wait for rate-limited activation. Used only in a cluster.
     dirty_queue: VecDeque<dirty::DirtyTask>,
@@ -295,7 +300,8 @@ impl Channels {
         self.by_key.get(key).is_some_and(|i| self.slab[*i as usize].leading)
     }
 
-    /// Returns the channel at `index`, unless it was evicted since `activation`.
+    /// Returns the channel at `index` if its activation number is `activation`. Returns `None` if that channel has been
+    /// evicted.
     fn get(&mut self, index: u32, activation: u64) -> Option<&mut Channel> {
         self.slab.get_mut(index as usize).filter(|c| c.activation == activation)
     }
@@ -308,8 +314,8 @@ impl Channels {
     /// Handles a SEND that arrived at its channel's authority.
     ///
     /// Activates the channel if necessary and queues the SEND for admission. The SEND is rejected if the shard or the
-    /// channel is overloaded. A forwarded SEND is returned to its owner if the slot's leadership has changed or is
-    /// being transferred.
+    /// channel is overloaded. If the slot's leadership has changed or is being transferred, a forwarded SEND is
+    /// returned to the shard that owns the sender's connection.
     pub fn on_send(&mut self, ctx: &mut Ctx, slots: &mut Slots, mut event: Box<SendEvent>) {
         let Some(key) = &event.channel else {
             return ack_unstored(ctx, &event, ReasonCode::CHANNEL_ID_ERROR);
@@ -324,8 +330,8 @@ impl Channels {
                 return ctx.finish_send(&event, SendOutcome::Moved);
             }
         }
-        // Activating the channel would write to disk too. If this replica already leads the channel, the SEND
-        // continues, so that a resend can still be acked as a duplicate.
+        // Activating a channel writes to disk, so reject the SEND now if the disk is nearly full or overloaded. If this
+        // replica already leads the channel, let the SEND continue, so that a resend can still be acked as a duplicate.
         if ctx.space_low && !self.is_leader(key) {
             ctx.counters.space_refusals += 1;
             return ack_unstored(ctx, &event, ReasonCode::SYSTEM_ERROR);
@@ -351,9 +357,10 @@ impl Channels {
         channel.schedule(ctx, index);
     }
 
-    /// Updates the policy and member caches after a channel's record or one of its lists changed.
+    /// Updates the policy and member caches after a channel's `ChannelRecord` or its member, deny or allow list
+    /// changed.
     ///
-    /// The change also applies to the channel's command channel.
+    /// The change also applies to the channel's command channel, which stores its commands and shares these lists.
     pub fn on_record_changed(&mut self, ctx: &Ctx, key: &ChannelKey, record: &ChannelRecord) {
         let command_key = ChannelKey { id: channel::command_id(&key.id), kind: key.kind };
         for key in [key, &command_key] {
@@ -389,7 +396,7 @@ impl Channels {
         self.resume_admission(ctx, index, result);
     }
 
-    /// Resumes admission in a person channel after the recipient's lists were checked for `sender`.
+    /// Resumes admission in a person channel after `sender` was looked up in the recipient's deny and allow lists.
     ///
     /// If the recipient's slot is not ready yet, the check is retried later.
     pub fn on_contact_checked(

@@ -1,9 +1,9 @@
-//! Limits the number of channels that one user opens concurrently. A client opens a channel by sending the first
+//! Limits the number of new channels that one user opens concurrently. A client *opens* a channel by sending the first
 //! message to it.
 //!
-//! Opening a channel costs as much as six messages to an existing channel and needs several sequential writes. If one
-//! user opened hundreds of channels at once, they would fill the same turns and write batches and delay all other
-//! messages. Channels above the limit wait here, where they cause no work.
+//! Opening a channel is about six times as expensive as a message to an existing channel, and needs several sequential
+//! writes. If one user opened hundreds of channels at once, that work would fill the shard's turns and write batches
+//! and delay all other messages. Channels above the limit wait here, where they cause almost no work.
 
 use super::{Channel, Channels, Phase};
 use crate::ctx::Ctx;
@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 use slab::Slab;
 use wukong_proto::Text;
 
-/// The progress of a channel that a client's message opens.
+/// The progress of opening a channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OpenState {
     /// The channel is already open, or no client is opening it.
@@ -46,14 +46,16 @@ pub(super) struct OpenLimiter {
 }
 
 impl OpenLimiter {
-    /// Returns the number of channels that are being opened or wait to be opened.
+    /// Returns the number of channels that are being opened or wait to be opened. The result is also nonzero if only an
+    /// entry in `by_user` remains, so that such a leak is detected.
     pub fn len(&self) -> usize {
         self.by_channel.len().max(self.by_user.len())
     }
 
     /// Stops tracking a channel, for example because it is evicted.
     ///
-    /// This does not start the user's next channel. Waiting channels check for a free permit on their own timers.
+    /// This does not start the user's next channel. Each waiting channel uses its own timer to check whether the user
+    /// is below the limit again.
     pub fn remove(&mut self, handle: ChannelHandle) {
         let Some(uid) = self.by_channel.remove(&handle) else { return };
         let Some(user_opens) = self.by_user.get_mut(&uid) else { return };
@@ -75,11 +77,13 @@ impl Channels {
         if !channel.control.is_unassigned() {
             return true;
         }
+        // Only SENDs from clients are limited, not those from API calls.
         let Some(first_send) = channel.admission.queued().next().filter(|e| e.conn.id.call().is_none()) else {
             return true;
         };
         let (conn, uid) = (first_send.conn, first_send.from_uid.clone());
         let to = ctx.leader_for_key(&uid).shard;
+        // Charge the new channel to the user's rate limit.
         ctx.notify(to, Notification::NewChat { conn, uid: uid.clone() });
         let handle = (index, channel.activation);
         let user_opens = self.open_limiter.by_user.entry(uid.clone()).or_default();
@@ -104,8 +108,8 @@ impl Channels {
         }
     }
 
-    /// Lets a waiting channel check for a free permit. This is needed because the channels before it can fail or be
-    /// evicted without starting it.
+    /// Lets a waiting channel check whether its user is below the limit again. This is needed because the channels
+    /// ahead of it can fail or be evicted without starting the next channel.
     pub(super) fn on_opening_timer(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         if self.slab[index as usize].open_state == OpenState::Waiting {
             self.slab[index as usize].schedule_open_retry(ctx, index);
@@ -149,7 +153,8 @@ impl Channels {
 }
 
 impl Channel {
-    /// Returns whether this shard manages the channel and the channel is neither ready nor stopped.
+    /// Returns whether the channel is still being opened: this shard manages it, it is not stopped, and it still lacks
+    /// a local leader or its participants' membership rows.
     fn is_opening(&self) -> bool {
         self.control.is_managed() && self.phase != Phase::Stopped && !(self.leading && self.directory.is_ready())
     }

@@ -1,8 +1,9 @@
 //! Notifies channel leaders that a peer has reconnected or restored a snapshot, so that they contact the peer if it is
 //! missing entries (cluster-and-raft 4.19).
 //!
-//! The channels are notified one page at a time. Otherwise their messages would delay the slots' heartbeats on the
-//! link, and the peer would have to load more channels than it can in one heartbeat interval.
+//! The channels are notified in *pages* of `page_sizes.peer_up` channels, with a delay between pages. If all were
+//! notified at once, their Raft messages would delay the slots' heartbeats on the link. The peer would also have to
+//! load more channels than it can load in one heartbeat interval.
 
 use super::Channels;
 use crate::ctx::{Ctx, Timer};
@@ -26,6 +27,7 @@ impl PeerUpNotifier {
         Self { next_index: BTreeMap::new(), timer_at: Instant::NEVER }
     }
 
+    /// Returns the number of peers for which notifications are still pending.
     pub fn len(&self) -> usize {
         self.next_index.len()
     }

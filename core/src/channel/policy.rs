@@ -1,7 +1,12 @@
-//! Caches a channel's record and list entries at its authority, so that most SENDs are authorized without a store read
+//! Caches the data that a channel's authority needs to authorize SENDs, so that most SENDs need no store read
 //! (semantics 4.6.9).
 //!
-//! A change invalidates the cached data before the change is acknowledged.
+//! This data is the channel's *record* (a `ChannelRecord`, which holds its flags) and entries of its member, deny and
+//! allow lists. A person channel instead uses a *contact check*, which looks up the sender in the recipient's deny and
+//! allow lists.
+//!
+//! A change invalidates the cached data before the change is acknowledged. In a cluster, cached data may be used only
+//! under a valid lease from the node that leads the data's slot.
 
 use super::chain::{self, StageResult};
 use crate::ctx::{Ctx, LoadWaiter, RunKey};
@@ -18,7 +23,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wukong_proto::{ReasonCode, Text};
 
-/// The lists of a channel that contain one sender.
+/// Whether one sender is on each of a channel's lists.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SenderMetadata {
     /// Whether the sender is on the member list.
@@ -36,7 +41,8 @@ pub(super) enum SendDecision {
     Reject(ReasonCode),
     /// The SEND must wait for a load or a lease renewal, which has been requested.
     Wait,
-    /// The SEND must wait only for the lease on the system uids. SENDs of other senders may not need that lease.
+    /// The SEND must wait only for the lease on the cached list of system accounts. SENDs of other senders may not need
+    /// that lease.
     WaitForSystemUids,
 }
 
@@ -48,7 +54,7 @@ pub(super) struct PolicyCache {
     /// Whether the channel has a record.
     exists: bool,
     flags: ChannelFlags,
-    /// The head of each list, indexed by `ListKind`.
+    /// The metadata of each list, such as its size and generation, indexed by `ListKind`.
     lists: [ListHead; 3],
     /// The list entries of recent senders. Used only by channel types that have lists.
     senders: BTreeMap<Text, SenderMetadata>,
@@ -117,7 +123,8 @@ impl PolicyCache {
 
     /// Authorizes a SEND with the cached data. Requests any data or lease that is missing.
     ///
-    /// `queued` holds the SENDs that follow, whose senders are loaded in the same batch.
+    /// `queued` holds the SENDs behind `event`. If list entries must be loaded, the same load also reads the entries of
+    /// their senders.
     pub fn authorize<'a>(
         &mut self,
         ctx: &mut Ctx,
@@ -135,7 +142,8 @@ impl PolicyCache {
             ctx,
         };
         let stage_result = chain::authorize(&send);
-        // Check the leases even if data is missing, so that the renewal and the request share one round trip.
+        // Check the leases even if data is missing, so that the lease renewal and the request for the data run in
+        // parallel.
         let lease_wait =
             if ctx.config.is_standalone() { None } else { check_leases(ctx, (slot, key), event, stage_result) };
         match (stage_result, lease_wait) {
@@ -224,6 +232,7 @@ impl PolicyCache {
         if self.senders.len() + senders.len() > ctx.config.page_sizes.senders as usize {
             self.senders.clear();
         }
+        // Each sender has three rows, in the order of `ListKind::ALL`.
         for (uid, row) in senders.into_iter().zip(rows.chunks_exact(3)) {
             let metadata =
                 SenderMetadata { member: row[0].is_some(), denied: row[1].is_some(), allowed: row[2].is_some() };
@@ -249,17 +258,17 @@ impl PolicyCache {
     }
 }
 
-/// Checks the leases on all cached data that the decision for `event` depends on. Returns `None` if they are valid, and
-/// otherwise how the SEND must wait.
+/// Checks the leases on all cached data that the decision for `event` depends on. Returns `None` if they are all valid.
+/// Otherwise returns the decision that tells the SEND to wait.
 ///
-/// Every required lease is renewed, even if an earlier one has already been found expired.
+/// Checking a lease also starts its renewal, so all required leases are checked even after one was found expired.
 fn check_leases(
     ctx: &mut Ctx,
     (slot, key): (SlotId, &ChannelKey),
     event: &SendEvent,
     stage_result: StageResult,
 ) -> Option<SendDecision> {
-    // The channel's own record and lists are also stale once its slot has another leader.
+    // The cache of the channel's own record and lists is valid only while this shard leads the channel's slot.
     let mut leases_valid = ctx.check_lease(ctx.config.node) && ctx.slot_leader(slot).shard == ctx.me();
     if event.system {
         return (!leases_valid).then_some(SendDecision::Wait);
@@ -270,9 +279,15 @@ fn check_leases(
     if let Some(recipient) = recipient.filter(|_| !exempt) {
         leases_valid &= ctx.check_lease(ctx.leader_for_key(recipient).shard.node());
     }
-    // A SEND that is allowed anyway does not depend on the system uids. An unavailable leader of slot 0 therefore does
-    // not block all senders.
-    let needs_system_uids = (exempt || matches!(stage_result, StageResult::Reject(_)) || is_intercepted(ctx, event))
-        && !ctx.check_system_lease();
-    if leases_valid { needs_system_uids.then_some(SendDecision::WaitForSystemUids) } else { Some(SendDecision::Wait) }
+    // The list of system accounts is stored in slot 0. A SEND that is allowed for an ordinary user and is not
+    // intercepted does not depend on that list. Such SENDs therefore continue while the leader of slot 0 is
+    // unavailable.
+    let must_wait_for_system_uids =
+        (exempt || matches!(stage_result, StageResult::Reject(_)) || is_intercepted(ctx, event))
+            && !ctx.check_system_lease();
+    if leases_valid {
+        must_wait_for_system_uids.then_some(SendDecision::WaitForSystemUids)
+    } else {
+        Some(SendDecision::Wait)
+    }
 }

@@ -1,10 +1,11 @@
 //! Removes the rows of deleted messages from the store. Each replica prunes independently (semantics 6.9).
 //!
-//! Reads do not depend on pruning, because they use the slot's `Deletions` row. A row is pruned once this replica has
-//! it marked as distributed and this process has known about it for `prune_delay`. The delay lets a resend still find
-//! its original message.
+//! Reads do not depend on pruning, because they skip the seqs in the slot's `Deletions` row. A message is pruned once
+//! this replica's head row shows it as distributed and this process has known about its deletion for `prune_delay`.
+//! During the delay, a resend is still recognized as a duplicate, because the message's *dedup row* still exists.
 //!
-//! The pruned seqs are recorded when a job ends. A job that a crash interrupted starts again and finds fewer rows.
+//! The pruned seqs are recorded when a job ends. If a crash interrupts a job, the job starts again from the beginning
+//! and finds only the rows that it has not removed yet.
 
 use super::Channels;
 use crate::ctx::{Ctx, LoadWaiter, PersistWaiter, Timer};
@@ -36,7 +37,7 @@ enum PruneStage {
     DedupKeys(Vec<Record>, u64),
 }
 
-/// A job that prunes one log, identified by its slot and generation.
+/// A job that prunes one log. The job's ID is the log's slot and generation.
 #[derive(Clone, Debug)]
 struct PruneJob {
     id: JobId,
@@ -118,8 +119,8 @@ impl PruneJob {
         let first = rows.first().map(|(_, row)| row);
         Ok(match core::mem::replace(&mut self.stage, PruneStage::Deletions) {
             PruneStage::Deletions => {
-                // The row may be missing while a snapshot is being installed. The slot's list is scanned again
-                // afterward.
+                // The row may be missing while a snapshot is being installed. The slot's deletions table is scanned
+                // again after the installation.
                 let Some(row) = first else { return Ok(None) };
                 self.deleted = Deletions::decode(row)?;
                 self.pruned = QueryResult::decode_row(extra_results.pop()).ok().flatten().unwrap_or_default();
@@ -129,7 +130,7 @@ impl PruneJob {
                 if QueryResult::decode_row::<Assignment>(extra_results.pop())?
                     .is_some_and(|a| a.last_stale_generation() >= self.id.1)
                 {
-                    // The log is obsolete and is purged as a whole.
+                    // The channel was deleted, so `purge.rs` removes its whole log. Nothing is left to prune.
                     self.pruned = self.deleted.seqs.clone();
                 }
                 let head = first.map(ChannelHead::decode).transpose()?.filter(|head| head.generation == self.id.1);
@@ -173,12 +174,12 @@ impl PruneJob {
         Ok(PruneStage::DedupKeys(records, if more { self.to_prune.first_inside(seq + 1) } else { u64::MAX }))
     }
 
-    /// Deletes the log row of a message and its index rows. The sender row is kept, because it records how far the
-    /// sender has read.
+    /// Deletes the log row of a message and its index rows. The sender row (the seq of the sender's last message) is
+    /// kept, because it also shows how far the sender has read.
     fn delete_message(&self, ctx: &mut Ctx, record: &Record, dedup: QueryResult) {
         let (slot, key) = (self.id.0, self.dedup_key(record));
-        // A leader that has pruned this message treats a resend as a new message. This replica may already have that
-        // new message, which then owns the dedup row.
+        // After the leader has pruned this message, it treats a resend as a new message with the same dedup key. If
+        // this replica already has that new message, the dedup row refers to the new message and must be kept.
         let owns_dedup_row =
             QueryResult::decode_row::<DedupRow>(Some(dedup)).ok().flatten().is_some_and(|row| row.seq == record.seq);
         let owns_dedup_row = ctx.mutate(Mutant::PruneRemovesNewerDedupKey, owns_dedup_row, true);
@@ -311,9 +312,11 @@ impl Channels {
             match job.advance(ctx, page, extra_results) {
                 Ok(Some(stage)) => (job.stage, finished, retry_up_to) = (stage, false, None),
                 Ok(None) => retry_up_to = (job.pruned != job.deleted.seqs).then(|| job.deleted.seqs.last()),
+                // The job ends here, and is retried after a delay like a failed load.
                 Err(CorruptRow) => {}
             }
-            // Channels are not notified of deletions that arrive in a snapshot, so notify the channel now.
+            // Channels are not notified of deletions that arrive in a slot snapshot. In case this is such a deletion,
+            // notify the channel now.
             if let Some(key) = (was_head_stage && !finished).then(|| job.deleted.channel.clone()) {
                 self.record_deletions(&key);
             }

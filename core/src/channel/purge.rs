@@ -1,8 +1,9 @@
 //! Deletes obsolete logs, which no longer belong to any channel.
 //!
-//! A log is scanned one page at a time, because each row has a message id row in the `index` column family that must be
-//! deleted too. The log itself is removed at the end with one range delete. Deleting it page by page would be slower,
-//! because each read would have to skip more deleted rows (docs/internals/storage.md).
+//! Each message also has a row in the `index` column family, which is keyed by its message ID and must be deleted too.
+//! To find these IDs, the log is scanned one page at a time. The log itself is removed at the end with one range
+//! delete. Deleting the log page by page would be slower, because each read would have to skip more deleted rows
+//! (docs/internals/storage.md).
 
 use super::Channels;
 use crate::ctx::{Ctx, LoadWaiter, PersistWaiter, Timer};
@@ -126,7 +127,7 @@ impl Channels {
         self.obsolete_logs.finish_page(ctx, id, !more);
     }
 
-    /// Retries a failed load for the purging of obsolete logs.
+    /// Retries a failed read of an obsolete log or of a slot's list of obsolete logs.
     pub fn on_obsolete_timer(&mut self, ctx: &mut Ctx) {
         self.obsolete_logs.on_timer(ctx);
     }

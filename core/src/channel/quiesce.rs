@@ -1,8 +1,12 @@
 //! The per-channel timer, the shutdown flush, and the eviction of quiesced channels from memory (cluster-and-raft
 //! 4.19).
 //!
-//! The timer drives the Raft replica and the controller, writes the `distributed` seq to the head row, and retries
-//! requests for membership rows.
+//! A channel's *head row* is the stored summary of its log, and includes the seq up to which messages are
+//! `distributed`. A channel is *dirty* while its log may contain entries that the head row does not reflect. An idle
+//! channel *quiesces*: its Raft group stops its timers and messages, and the channel is no longer dirty.
+//!
+//! The timer drives the Raft replica and the controller that assigns the channel's leader. It also writes the
+//! `distributed` seq to the head row, and retries failed or deferred work.
 
 use super::{Channel, Channels, Phase};
 use crate::ctx::{Ctx, PersistWaiter, Timer};
@@ -56,32 +60,35 @@ impl Channels {
         channel.arm(ctx, index);
     }
 
-    /// Flushes one page of dirty channels during shutdown, starting at slab index `from`.
+    /// Flushes a limited number of dirty channels during shutdown, starting at slab index `from`.
     ///
     /// Each channel quiesces immediately if it can. Otherwise its head row is written, so that messages that were
     /// already distributed are not redelivered after the restart.
     ///
-    /// Returns the index at which to continue (`None` after the last page), and whether any channel still has work in
-    /// flight.
+    /// Returns the index at which to continue (`None` if no channels remain), and whether any of the visited channels
+    /// still has work in flight or any dirty channel waits for activation.
     pub fn flush_for_shutdown(&mut self, ctx: &mut Ctx, slots: &mut Slots, from: u32) -> (Option<u32>, bool) {
         if ctx.has_mutant(Mutant::HeadsNotFlushedOnShutdown) {
             return (None, false);
         }
         self.hook_batcher.flush_now = true;
-        let (mut written, mut has_pending) = (0, !self.activation_backlog.is_empty() || !self.dirty_queue.is_empty());
+        let (mut flushed_count, mut has_pending) =
+            (0, !self.activation_backlog.is_empty() || !self.dirty_queue.is_empty());
         for index in from..self.slab.capacity() as u32 {
             let Some(channel) =
                 self.slab.get_mut(index as usize).filter(|c| c.head.is_dirty() && c.phase != Phase::Stopped)
             else {
                 continue;
             };
-            if ctx.has_mutant(Mutant::ShutdownFlushSkipsChannel) && written >= ctx.config.page_sizes.shutdown_flush {
+            if ctx.has_mutant(Mutant::ShutdownFlushSkipsChannel)
+                && flushed_count >= ctx.config.page_sizes.shutdown_flush
+            {
                 return (Some(index + 1), has_pending);
             }
-            if written >= ctx.config.page_sizes.shutdown_flush {
+            if flushed_count >= ctx.config.page_sizes.shutdown_flush {
                 return (Some(index), has_pending);
             }
-            written += 1;
+            flushed_count += 1;
             if channel.leading && (channel.is_appending() || channel.distributed() < channel.hw())
                 || !channel.leading && ctx.config.is_standalone()
             {
@@ -97,7 +104,7 @@ impl Channels {
         (None, has_pending)
     }
 
-    /// Makes capacity for one more channel, evicting a quiesced channel if necessary.
+    /// Ensures that there is capacity for one more channel, evicting a quiesced channel if necessary.
     ///
     /// Returns `false` if a scan of limited length finds no channel to evict.
     pub(super) fn ensure_capacity(&mut self, ctx: &mut Ctx) -> bool {
@@ -125,7 +132,8 @@ impl Channels {
         self.open_limiter.remove((index, channel.activation));
     }
 
-    /// Evicts the channel and uses the free capacity for channels in `activation_backlog`.
+    /// Evicts the channel and uses the free capacity for channels in `activation_backlog`. A dirty channel that an I/O
+    /// error stopped is activated again first.
     fn evict_and_refill(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         let channel = &self.slab[index as usize];
         let retry_key = (channel.from_dirty_list && channel.fault == Some(StoreFault::Io)).then(|| channel.key.clone());
@@ -157,8 +165,8 @@ impl Channel {
         self.group.as_ref().is_none_or(|g| g.is_idle() && !g.is_handing_over() && (g.is_quiesced() || !g.is_leader()))
     }
 
-    /// Returns whether the channel can be evicted early to make capacity for another one. It must have been idle for
-    /// some time and have no state that would be lost.
+    /// Returns whether the channel can be evicted before `limits::EVICT_IDLE_TIMEOUT`, to free capacity for another
+    /// one. It must have been idle for some time and have no state that would be lost.
     fn can_evict_early(&self, now: Instant) -> bool {
         let idle = self.phase == Phase::Running && now >= self.last_active + limits::QUIESCE_IDLE_TIMEOUT;
         idle && self.is_group_idle()
@@ -169,8 +177,8 @@ impl Channel {
     }
 
     fn should_evict(&self, now: Instant) -> bool {
-        // A follower whose leader died before quiescing would stay dirty forever, so it may be evicted while dirty. Its
-        // dirty row stays on disk, as it does across a restart.
+        // A follower whose leader died before quiescing would stay dirty forever, so it may be evicted while dirty. The
+        // row that marks it as dirty stays on disk, as it does across a restart.
         let orphaned = !self.leading && !self.control.is_managed();
         let group_idle = self.is_group_idle() && (orphaned || !self.head.is_dirty());
         let expired = match self.phase {
@@ -181,7 +189,8 @@ impl Channel {
         expired && self.loads_in_flight == 0 && self.has_no_pending_work()
     }
 
-    /// Returns whether the stored head row is behind the messages that the recipients' push queues have accepted.
+    /// Returns whether the channel is running and has distributed messages that the stored head row does not count as
+    /// distributed yet.
     fn is_head_behind(&self) -> bool {
         self.is_running() && self.head.is_behind(self.distributed())
     }

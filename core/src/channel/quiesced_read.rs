@@ -1,13 +1,17 @@
-//! Serves reads of a quiesced channel in a cluster without waking its Raft group, holding an election or writing
-//! (cluster-and-raft 4.19).
+//! Serves reads of a quiesced channel in a cluster without waking its Raft group, holding an election or writing to
+//! disk (cluster-and-raft 4.19).
 //!
-//! The slot's leadership is confirmed first, so the channel's assignment is at least as recent as the read. The local
-//! rows are then known to be the complete log in two cases:
+//! Three stored rows are involved. The *assignment* names the channel's leader and voters. The *head row* says where a
+//! replica's log ends. The *dirty row* exists while a replica is not quiesced, and its head row may then be out of
+//! date.
 //!
-//! - The assignment names this process as the leader. No other replica has committed anything, and a load sees all
-//!   writes of this process.
+//! This shard first confirms that it still leads the slot, so the assignment that it loads is at least as recent as the
+//! read. If the local replica is quiesced, its log is known to be complete in two cases:
+//!
+//! - The assignment names this process as the leader. No other replica can have committed newer entries, and a load
+//!   sees all writes of this process.
 //! - A majority of the voters is quiesced with the same last seq. Any later committed entry would be on one of them,
-//!   and that voter would be dirty or have a longer log.
+//!   and that voter would be dirty or have a longer log. A *head request* asks another voter for its last seq.
 //!
 //! In all other cases the channel is activated, and its Raft group confirms the read.
 
@@ -34,7 +38,9 @@ use bytes::Bytes;
 #[derive(Clone, Debug)]
 struct HeadComparison {
     job: Box<ReadJob>,
+    /// The head row of the local replica.
     head: ChannelHead,
+    /// Whether any messages of the channel are deleted.
     has_deletions: bool,
     config: Config,
     /// The voters that are quiesced with the same log end. The local replica is the first.
@@ -51,7 +57,7 @@ pub(super) struct QuiescedReads {
     confirming: BTreeMap<u64, Box<ReadJob>>,
     /// Reads that wait for other voters, by read id. A higher id never has an earlier deadline.
     comparing: BTreeMap<u64, HeadComparison>,
-    /// The read ids and channels to request from each shard at the end of the turn.
+    /// The head requests to send to each shard at the end of the turn, as pairs of read id and channel.
     batched: BTreeMap<ShardAddr, Vec<(u64, ChannelKey)>>,
     /// Head requests from other nodes whose rows are being loaded, by load id. Each value holds the requester and its
     /// read ids.
@@ -72,6 +78,7 @@ impl QuiescedReads {
         self.confirming.len() + self.comparing.len() + self.batched.len() + self.serving.len()
     }
 
+    /// Records that messages of channel `key` were deleted, so that the reads in `comparing` hide those messages.
     pub fn record_deletions(&mut self, key: &ChannelKey) {
         self.comparing.values_mut().for_each(|c| c.has_deletions |= c.job.channel == *key);
     }
@@ -97,9 +104,10 @@ impl QuiescedReads {
     }
 }
 
-/// Returns the head row if the channel is quiesced, which means that it has no dirty row and the head row is exact.
+/// Returns the head row if the channel is quiesced, which means that it has no dirty row. The head row is then up to
+/// date.
 ///
-/// `results` must start with the head row, followed by the dirty row.
+/// `results` must start with the load results of the head row and of the dirty row, in that order.
 fn quiesced_head(results: &[QueryResult]) -> Option<ChannelHead> {
     let [QueryResult::Point(Some(head)), QueryResult::Point(None), ..] = results else { return None };
     ChannelHead::decode(head).ok()
@@ -113,7 +121,8 @@ const fn quiesced_end(head: &ChannelHead) -> QuiescedEnd {
     QuiescedEnd { generation: head.generation, last: head.end.index }
 }
 
-/// Returns the shard that hosts `slot` at another voter, or `None` if there is no link to that voter.
+/// Returns the shard that hosts `slot` on the node of `voter`. Returns `None` if there is no link to that node, or if
+/// the node now uses a different store.
 pub(super) fn voter_shard(ctx: &Ctx, voter: Replica, slot: SlotId) -> Option<ShardAddr> {
     let peer = ctx.peer(voter.node).filter(|peer| peer.store == voter.store)?;
     Some(ctx.linked_process(voter.node)?.with_shard(shard_of(slot, peer.shards)))
@@ -196,8 +205,8 @@ impl Channels {
         );
     }
 
-    /// Serves the read if a quorum matches. Otherwise waits for more responses while a quorum is still possible, or
-    /// falls back to the Raft group.
+    /// Serves the read if a quorum of voters has reported the same log end. Otherwise waits for more responses while a
+    /// quorum is still possible, or falls back to the Raft group.
     fn evaluate_heads(&mut self, ctx: &mut Ctx, slots: &mut Slots, read_id: u64, comparison: HeadComparison) {
         let has_quorum = comparison.config.has_quorum(|voter| comparison.matching.contains(&voter));
         let has_quorum = ctx.mutate(Mutant::QuiescedReadWithoutQuorum, has_quorum, true);
@@ -295,8 +304,8 @@ impl Channels {
 
 /// Sends the log ends to the requester.
 ///
-/// `results` holds the head row and the dirty row for each read id. A channel whose rows are missing is reported as not
-/// quiesced.
+/// `results` holds the load results of the head row and the dirty row for each read id. A channel for which `results`
+/// has no entries is reported as not quiesced.
 fn respond_with_ends(ctx: &mut Ctx, to: ShardAddr, read_ids: Vec<u64>, results: &[QueryResult]) {
     let mut heads = results.chunks_exact(2).map(quiesced_head);
     let ends =

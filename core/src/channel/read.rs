@@ -1,6 +1,11 @@
 //! Serves reads of a channel's log at its authority. Reads return only committed entries (semantics 6.4, 6.6).
 //!
-//! A read runs in stages, and each stage makes one load from the store.
+//! A read runs in stages, and each stage makes one load from the store. The *viewer* is the user on whose behalf the
+//! channel is read. These rows are loaded besides the messages:
+//!
+//! - The *head row* says where the log ends. It may be out of date while the channel has a *dirty row*.
+//! - The *assignment* names the channel's replicas, and shows whether the channel or any of its messages were deleted.
+//! - The viewer's *sender row* holds the seq of the last message that the viewer sent to the channel.
 
 use super::filtered_read::FilteredRead;
 use super::quiesced_read::QuiescedReads;
@@ -27,9 +32,9 @@ use wukong_proto::Text;
 enum ReadStage {
     /// Loads the channel's head row, dirty row and assignment.
     Head,
-    /// Loads the set of deleted seqs. Holds the log's head row and its last committed seq.
+    /// Loads the set of deleted seqs. Holds the log's head row and `last_seq`.
     Deletions(Box<ChannelHead>, u64),
-    /// Messages were deleted during the read, so the read must restart.
+    /// Messages were deleted during the read, so the read restarts when its current load completes.
     Outdated,
     /// Loads messages from a log in which some may be hidden from the viewer.
     Filtered(Box<FilteredRead>),
@@ -77,7 +82,8 @@ pub struct Reads {
 }
 
 impl Reads {
-    /// Makes the channel's reads in flight restart or reload the deletions, because more of its messages were deleted.
+    /// Makes the channel's reads in flight restart or reload the deleted seqs. Called when more messages of the channel
+    /// were deleted.
     pub(super) fn invalidate(&mut self, key: &ChannelKey) {
         self.quiesced.record_deletions(key);
         let started =
@@ -125,7 +131,8 @@ impl Channels {
         let read_id = self.reads.next_id;
         self.reads.next_id += 1;
         let get = |family, key| Query::Get { family, key };
-        // The applied assignment shows whether the log has been deleted.
+        // The assignment shows whether the log has been deleted. `start_read` and `finish_read` also return a version
+        // of this row that is applied but not durable yet.
         let assignment_key = keys::assignment(slot, &job.channel);
         slots.start_read(slot, &assignment_key);
         let queries = [
@@ -164,7 +171,7 @@ impl Channels {
         deleted: SeqSet,
         job: Box<ReadJob>,
     ) {
-        let (channel_no, last_seq) = (head.channel_no, job.kind.end_of(head.generation, last_seq));
+        let (channel_no, last_seq) = (head.channel_no, job.kind.last_visible_seq(head.generation, last_seq));
         if let Some(mut filtered) = FilteredRead::new_if_needed(&job, slot, head, last_seq, &deleted) {
             let queries = filtered.next_queries(ctx, &job, self.own_last_seq(&job));
             return self.start_stage(ctx, job, ReadStage::Filtered(Box::new(filtered)), queries);
@@ -245,7 +252,8 @@ impl Channels {
         self.by_key.get(&job.channel).and_then(|i| self.slab[*i as usize].head.last_seq_of(&job.viewer)).unwrap_or(0)
     }
 
-    /// Builds the index queries for a `Find` read: one per message id, one per `client_msg_no`, and a final barrier.
+    /// Builds the queries for a `Find` read: one index lookup per message id, one per `client_msg_no`, and a final
+    /// barrier query whose result is not used.
     fn location_queries(
         slot: SlotId,
         channel_no: ChannelNo,
@@ -263,8 +271,9 @@ impl Channels {
             let (rows_max, bytes_max) = (matches_max, limits::SYNC_BYTES_MAX);
             Query::Range { family: Family::Index, from, to, rows_max, bytes_max, reverse: false }
         };
-        // A load of only index rows need not see writes in flight, but committed entries may not be durable on this
-        // replica yet. Adding a row of another column family makes the load see all earlier writes.
+        // A load that reads only index rows may miss writes in flight. This read must see them, because committed
+        // entries may not be durable on this replica yet. Adding a row of another column family makes the load see all
+        // earlier writes.
         let barrier = Query::Get { family: Family::Raft, key: keys::dirty(slot, &job.channel) };
         ids.iter()
             .map(by_id)
@@ -399,7 +408,7 @@ impl Channels {
                 respond(ctx, &job, empty_response(Err(Refusal::Busy)));
             }
             ReadStage::Outdated => self.on_read(ctx, slots, job),
-            // The slot is no longer led here, and a snapshot may be replacing the deletions row.
+            // This shard no longer leads the slot, so a snapshot may be replacing the row of deleted seqs.
             ReadStage::Deletions(..) if !slots.leads(slot) => respond(ctx, &job, empty_response(Err(Refusal::Busy))),
             ReadStage::Deletions(head, last_seq) => {
                 match QueryResult::decode_row::<Deletions>(results.into_iter().next()) {
@@ -420,6 +429,7 @@ impl Channels {
                     ReadKind::Newest { .. } => Some((&job.viewer, own_last_seq)),
                     _ => None,
                 };
+                // A `Log` read, which hook feeds use, also returns expired messages. At time 0, no message has expired.
                 let now_ms = if matches!(job.kind, ReadKind::Log { .. }) { 0 } else { ctx.now.wall.0 };
                 let now_ms = ctx.mutate(Mutant::ExpiredServed, now_ms, 0);
                 match decode_rows(results, viewer, last_seq, limit, now_ms) {
@@ -465,17 +475,18 @@ impl Channels {
         self.start_stage(ctx, job, ReadStage::Filtered(filtered), queries);
     }
 
-    /// Completes a read after its range of messages was loaded. The read may first be deferred, continue with the next
-    /// page, or load event summaries.
+    /// Completes a read after its range of messages was loaded. Before it responds, the read may have to wait for a
+    /// commit, continue with the next page, or load event summaries.
     fn finish_read(&mut self, ctx: &mut Ctx, slots: &mut Slots, job: Box<ReadJob>, response: ReadResponse) {
         if response.own_last > response.last
             && let Some(index) = self.by_key.get(&job.channel).copied()
         {
-            // The viewer's newest message is not committed. Until it is, we cannot tell how far the viewer has read.
+            // The viewer's newest message is not committed. Messages up to the viewer's own last one count as read, so
+            // the read must wait until that seq is known.
             let channel = &mut self.slab[index as usize];
             if !channel.leading && !ctx.config.is_standalone() {
-                // After a quiesced read, nothing may be making this replica the leader, so a deferred read could wait
-                // forever.
+                // A quiesced read does not start an election, so this replica may never become the leader. A deferred
+                // read would then wait forever.
                 return self.read_via_raft(ctx, slots, *job);
             }
             channel.read_queue.defer(*job);
@@ -509,7 +520,8 @@ impl Channels {
         }
     }
 
-    /// Returns whether the channel is in memory and its log is no longer the one numbered `channel_no`.
+    /// Returns whether the channel is in memory and its log has been replaced, so that `channel_no` identifies an old
+    /// log.
     fn is_log_replaced(&self, key: &ChannelKey, channel_no: ChannelNo) -> bool {
         let channel = self.by_key.get(key).map(|i| &self.slab[*i as usize]);
         channel.is_some_and(|c| c.head.is_loaded() && c.channel_no() != channel_no)
@@ -535,6 +547,7 @@ impl Channels {
             [QueryResult::Point(Some(head)), QueryResult::Point(None), _] => {
                 let assignment = assignment_row.map(Assignment::decode).transpose().map(Option::unwrap_or_default);
                 match (ChannelHead::decode(head), assignment) {
+                    // The log belongs to a generation of the channel that was deleted.
                     (Ok(head), Ok(a)) if head.generation <= a.last_stale_generation() => {
                         respond(ctx, &job, empty_response(Ok(())))
                     }

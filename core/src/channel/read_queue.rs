@@ -1,7 +1,7 @@
 //! Serves reads of a channel that is in memory.
 //!
-//! The Raft group confirms the commit index for each read, so a read never sees less than an earlier read did. Reads
-//! wait in a queue until the group can confirm them.
+//! The Raft group confirms the commit index for each read (ReadIndex), so a read never sees an older state than an
+//! earlier read did. Reads wait in a queue until the group can confirm them.
 
 use super::read::{empty_response, respond};
 use super::{Channels, Phase};
@@ -62,8 +62,8 @@ impl ReadQueue {
 }
 
 impl Channels {
-    /// Activates the channel and serves the read through its Raft group. Responds with `Refusal::Busy` if the slot is
-    /// not led here or the channel cannot be activated.
+    /// Activates the channel and serves the read through its Raft group. Responds with `Refusal::Busy` if this shard
+    /// does not lead the slot or the channel cannot be activated.
     pub(super) fn read_via_raft(&mut self, ctx: &mut Ctx, slots: &mut Slots, job: ReadJob) {
         let can_serve = ctx.config.is_standalone() || slots.leads(ctx.leader_for_key(&job.channel.id).slot);
         match self.ensure_leader(ctx, slots, &job.channel).filter(|_| can_serve) {
@@ -91,7 +91,7 @@ impl Channels {
         let channel = &mut self.slab[index as usize];
         let Some(job) = channel.read_queue.take_confirming(read_id) else { return };
         if !confirmed {
-            // The leader's epoch is not committed yet, or no quorum responded.
+            // The leader has not committed its epoch marker yet, or no quorum responded.
             return channel.read_queue.defer(job);
         }
         let (head, last_seq, has_deletions) = (channel.head.row().clone(), channel.hw(), channel.head.has_deletions());

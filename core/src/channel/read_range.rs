@@ -10,7 +10,12 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::Text;
 
-/// Returns the range of a window read in a log that ends at `last_seq`, or `None` if it is empty (semantics 6.6).
+/// Returns the seq range of a window read (one page of message history) in a log that ends at `last_seq`, or `None` if
+/// the range is empty (semantics 6.6).
+///
+/// The window holds at most `limit` messages, from `start` (inclusive) toward `end` (exclusive; 0 means no bound). It
+/// extends toward newer messages if `pull_up` is `true`, and toward older ones otherwise. If `start` and `end` are both
+/// 0, it holds the newest messages.
 ///
 /// The result is `(lo, hi, reverse)`. Both bounds are inclusive, and `reverse` means that the scan starts at `hi`.
 #[must_use]
@@ -46,7 +51,7 @@ pub(super) fn newest_range(from: u64, count: u64, last_seq: u64) -> Option<(u64,
 /// Returns the seqs that the index rows in `results` point to, or `None` if a row is corrupt.
 ///
 /// The first `id_count` results are lookups by message id, and the others are lookups by `client_msg_no`. The last
-/// result is the barrier and is ignored.
+/// result is ignored. Its query only makes the load see all earlier writes (see `Channels::location_queries`).
 pub(super) fn decode_locations(
     channel_no: ChannelNo,
     results: &[QueryResult],
@@ -93,9 +98,11 @@ pub(super) fn decode_points(
     Some(ReadResponse { last: last_seq, records, ..empty_response(Ok(())) })
 }
 
-/// Decodes a page of log rows, optionally followed by the viewer's sender row. Returns `None` if a row is corrupt.
+/// Decodes a page of log rows, optionally followed by the row that stores the seq of the viewer's last own message.
+/// Returns `None` if a row is corrupt.
 ///
-/// `viewer` holds the viewer's uid and the seq of their last own message as known in memory.
+/// `viewer` holds the uid of the reading user. It also holds the seq of that user's last message if the seq is not
+/// stored in that row yet, and otherwise 0.
 pub(super) fn decode_rows(
     results: Vec<QueryResult>,
     viewer: Option<(&Text, u64)>,
@@ -108,11 +115,11 @@ pub(super) fn decode_rows(
     let full = more || rows.len() as u64 >= limit;
     let mut records = Vec::with_capacity(rows.len());
     let mut scanned = (u64::MAX, 0);
-    let mut own_seen_seq = 0;
+    let mut own_scanned_seq = 0;
     for (key, row) in rows {
         let record = Record::decode(keys::parse_log_seq(&key)?, &row).ok()?;
         if viewer.is_some_and(|(uid, _)| *uid == record.from_uid) {
-            own_seen_seq = record.seq.max(own_seen_seq);
+            own_scanned_seq = record.seq.max(own_scanned_seq);
         }
         scanned = (scanned.0.min(record.seq), scanned.1.max(record.seq));
         // Expired messages are hidden, but they still count toward the window, which is a seq range (semantics 6.6.3).
@@ -128,7 +135,7 @@ pub(super) fn decode_rows(
     let own_newest_seq = stored_seq.max(viewer.map_or(0, |(_, seq)| seq));
     // The viewer's newest message may be uncommitted. In that case use their newest scanned message, if there is one,
     // even if it has expired.
-    let own_last = if own_newest_seq > last_seq && own_seen_seq > 0 { own_seen_seq } else { own_newest_seq };
+    let own_last = if own_newest_seq > last_seq && own_scanned_seq > 0 { own_scanned_seq } else { own_newest_seq };
     let scanned = if scanned.1 == 0 { (0, 0) } else { scanned };
     Some(ReadResponse { last: last_seq, own_last, records, full, scanned, ..empty_response(Ok(())) })
 }

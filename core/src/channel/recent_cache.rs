@@ -1,6 +1,7 @@
 //! Caches the log rows that the channel leaders of a shard appended most recently.
 //!
-//! Hook feeds read most messages within seconds, and loading them from the store would account for about 5% of the cost
+//! A hook feed sends one kind of event to one hook receiver, such as stored messages to the webhook. Feeds read most
+//! messages within seconds of the append. Loading those messages from the store would account for about 5% of the cost
 //! of a message. The cache does not change the result of any read.
 
 use super::Channels;
@@ -27,7 +28,7 @@ pub(super) struct RecentCache {
 
 /// The cache ids of the last rows of one log.
 ///
-/// This is dropped when the replica stops leading, so it never refers to a truncated entry.
+/// The ids are dropped when the replica stops leading, so they never refer to a truncated entry.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CachedRowIds {
     ids: VecDeque<u64>,
@@ -43,7 +44,8 @@ pub(super) fn reader_count(ctx: &Ctx) -> u32 {
 }
 
 impl RecentCache {
-    /// Caches a row for `readers` feeds. Evicts the oldest rows if they are fully read or the cache is over its limits.
+    /// Caches a row for `readers` feeds. Evicts the oldest rows if all feeds have read them or the cache is over its
+    /// limits.
     pub fn add(&mut self, ctx: &Ctx, cached: &mut CachedRowIds, seq: u64, row: &Bytes, readers: u32) {
         if cached.last_seq + 1 != seq {
             cached.ids.clear();
@@ -62,8 +64,8 @@ impl RecentCache {
         }
     }
 
-    /// Returns the cached row for `seq` to one feed. The last feed releases the row, so the cache stays small while the
-    /// receivers keep up.
+    /// Returns the cached row for `seq`, and counts it as read by one feed. The last feed's read releases the row, so
+    /// the cache stays small while the feeds keep up.
     fn take(&mut self, cached: &CachedRowIds, seq: u64) -> Option<Bytes> {
         let at = (cached.ids.len() as u64).checked_sub(cached.last_seq.checked_sub(seq)? + 1)?;
         let (row, readers) = self.rows.get_mut(cached.ids[at as usize].checked_sub(self.first_id)? as usize)?;
@@ -83,7 +85,7 @@ impl Channels {
     pub(super) fn read_recent(&mut self, job: &ReadJob) -> Option<ReadResponse> {
         let ReadKind::Log { from, to, .. } = job.kind else { return None };
         let channel = &self.slab[*self.by_key.get(&job.channel)? as usize];
-        let last_seq = job.kind.end_of(channel.head.row().generation, channel.hw());
+        let last_seq = job.kind.last_visible_seq(channel.head.row().generation, channel.hw());
         let cached = &channel
             .outgoing
             .hook_tasks

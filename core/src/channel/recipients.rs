@@ -1,7 +1,8 @@
 //! Determines the recipients of a channel's messages (semantics 5.2, 5.4): the two users of a person channel, or the
 //! members stored in the slot's rows.
 //!
-//! A small member list is cached until it changes. A large one is read page by page for every push.
+//! A small member list is cached until it changes. A large one is *scanned*, that is, read page by page, for every push
+//! (batch of messages).
 
 use super::Channels;
 use super::policy::PolicyCache;
@@ -23,7 +24,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use wukong_proto::Text;
 
-/// Recipients grouped by slot. The leader of each slot is looked up for every push.
+/// Recipients grouped by slot. They are not grouped by shard, because a slot's leader can change between pushes.
 ///
 /// On a standalone node slots never move, so the lowest slot of each shard represents all slots of that shard.
 pub(super) type PushTargets = SmallVec<[(SlotId, Arc<[Text]>); 2]>;
@@ -33,7 +34,7 @@ pub(super) type PushTargets = SmallVec<[(SlotId, Arc<[Text]>); 2]>;
 pub(super) enum Recipients {
     /// All recipients are cached. The flag is `true` if they can never change, as in a person channel.
     Cached(PushTargets, bool),
-    /// A load is in flight. It caches either all recipients or none.
+    /// A load is in flight. The next state is `Cached` if all recipients fit in one page, and `TooMany` otherwise.
     Loading,
     /// The recipients have not been loaded, or were invalidated.
     Unknown,
@@ -52,7 +53,7 @@ pub(super) struct MemberScan {
     previous_last_uid: Text,
     /// The last uid of the most recently loaded page. Empty before the first page is loaded.
     last_uid: Text,
-    /// The generation of the member list that is being scanned.
+    /// The generation (version) of the member list that is being scanned.
     generation: u64,
     /// The id of the page load in flight.
     load_id: u64,
@@ -60,7 +61,8 @@ pub(super) struct MemberScan {
     has_more: bool,
 }
 
-/// Groups `uids` by slot. The slots are in ascending order, and the uids of each slot keep their order.
+/// Groups `uids` by slot, or by shard on a standalone node. The groups are in ascending order, and the uids of each
+/// group keep their order.
 pub(super) fn group_by_slot<'a>(ctx: &Ctx, uids: impl Iterator<Item = &'a str>) -> PushTargets {
     let (mut by_slot, standalone) = (BTreeMap::<SlotId, Vec<Text>>::new(), ctx.config.is_standalone());
     for uid in uids {
@@ -93,7 +95,7 @@ impl Recipients {
 #[derive(Clone, Debug)]
 pub(super) struct MemberCache {
     recipients: Recipients,
-    /// The current push, if it has several pages of recipients.
+    /// The scan for the current push, if its recipients span several pages.
     scan: Option<Box<MemberScan>>,
     /// The id of the latest load. Results with another id are stale.
     load_id: u64,
@@ -104,7 +106,8 @@ pub(super) struct MemberCache {
 impl MemberCache {
     pub fn new(ctx: &Ctx, key: &ChannelKey, activation: u64) -> Self {
         let recipients = Recipients::for_channel(ctx, key);
-        // Derive load ids from the activation, so that a channel never accepts the load result of another channel.
+        // `activation` is unique for each channel in memory. Starting the load ids from it prevents this channel from
+        // accepting a load result of an earlier channel with the same slab index.
         Self { recipients, scan: None, load_id: activation << 24, retry_at: Instant::NEVER }
     }
 
@@ -138,9 +141,10 @@ impl MemberCache {
         }
     }
 
-    /// Invalidates the cached recipients after a list changed. The next push reloads them.
+    /// Invalidates the cached recipients after the channel's [`ChannelRecord`] or one of its user lists changed. The
+    /// next push reloads them.
     pub fn on_record_changed(&mut self, ctx: &Ctx, record: &ChannelRecord) {
-        // A scan in progress continues in the new list, after the last member that it reached.
+        // A scan in progress continues in the new member list, after the last member that it reached.
         if let Some(scan) = &mut self.scan {
             scan.generation = record.list(ListKind::Members).generation;
         }
@@ -150,7 +154,8 @@ impl MemberCache {
         self.invalidate();
     }
 
-    /// Starts loading the recipients. Loads the channel's record first if `policy` does not have it.
+    /// Starts loading the recipients. If `policy` does not have the [`ChannelRecord`], loads that first, because it
+    /// holds the generation of the member list.
     pub fn load(&mut self, ctx: &mut Ctx, (slot, key): (SlotId, &ChannelKey), index: u32, policy: &PolicyCache) {
         self.recipients = Recipients::Loading;
         (self.load_id, self.retry_at) = (self.load_id + 1, Instant::NEVER);
@@ -196,8 +201,8 @@ fn members_query(ctx: &Ctx, slot: SlotId, key: &ChannelKey, generation: u64, aft
     Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false }
 }
 
-/// Groups a page of members by slot. The channel's visitor is always part of the first page, regardless of the uid
-/// order.
+/// Groups a page of members by slot. The visitor of a customer service or visitors channel is always part of the first
+/// page, regardless of the uid order.
 fn page_targets(ctx: &Ctx, key: &ChannelKey, uids: &[Text], is_first_page: bool) -> PushTargets {
     let visitor = kind::visitor(key);
     let others = uids.iter().map(|u| &**u).filter(|u| Some(*u) != visitor);
@@ -205,13 +210,14 @@ fn page_targets(ctx: &Ctx, key: &ChannelKey, uids: &[Text], is_first_page: bool)
 }
 
 impl Channels {
-    /// Handles a loaded channel record or page of members, and continues the distribution.
+    /// Handles a loaded [`ChannelRecord`] or page of members, and continues to distribute messages.
     ///
     /// `results` is `None` if the load failed. The load is then retried later.
     pub fn on_members_loaded(&mut self, ctx: &mut Ctx, index: u32, load_id: u64, results: Option<Vec<QueryResult>>) {
         let Some(channel) = self.slab.get_mut(index as usize) else { return };
         if channel.members.load_id != load_id {
-            // The result is stale because of a change during the load. Reload the members if they are still needed.
+            // The result is stale, for example because the members changed during the load. Reload the members if they
+            // are still needed.
             match (&channel.members.scan, &channel.members.recipients) {
                 (Some(scan), _) if scan.load_id == load_id => {
                     channel.members.load_next_page(ctx, (channel.slot, &channel.key), index)
@@ -274,7 +280,7 @@ impl Channels {
         if ctx.has_mutant(Mutant::FailedMemberReadNotRetried) {
             return;
         }
-        // A change since the failure may already have reset the state to `Unknown`.
+        // If the members changed after the failure, the state may already be `Unknown`.
         if matches!(channel.members.recipients, Recipients::Loading) {
             channel.members.recipients = Recipients::Unknown;
         }

@@ -1,5 +1,9 @@
 //! Drives a channel's Raft replica: passes inputs to the `RaftGroup` and handles its outputs, such as writes, messages,
-//! commits and reports.
+//! commits and reports to the slot leader.
+//!
+//! The slot leader manages the group. It stores the *assignment*, which names the channel's leader and replicas. Before
+//! it chooses a new leader, its *controller* sends a *fence*, which makes the replicas reject messages from older
+//! epochs. A *generation* distinguishes a channel from a deleted one with the same id.
 
 use super::{Channel, Channels, Phase};
 use crate::ctx::{Ctx, PersistWaiter};
@@ -23,7 +27,7 @@ use bytes::Bytes;
 impl Channels {
     /// Passes one input to the channel's Raft group and handles all resulting outputs.
     pub(super) fn step(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32, input: Input) {
-        // This call is nested in another step, which processes the input after its own outputs.
+        // If this call is nested in another step, queue the input. The outer step processes it after its own outputs.
         if self.stepping {
             return self.deferred_inputs.push_back((index, input));
         }
@@ -103,6 +107,7 @@ impl Channels {
         }
         match channel.phase {
             Phase::Loading => channel.load_state.buffer_input(generation, input),
+            // A stopped channel no longer takes part in its Raft group.
             Phase::Stopped => {}
             Phase::Running => self.step_generation(ctx, slots, index, generation, input),
         }
@@ -111,8 +116,9 @@ impl Channels {
     /// Handles an input from another node for the local replica of channel `key`.
     ///
     /// A fence, an assignment or a message from the channel's leader loads the replica into memory. This is needed
-    /// because a quiesced leader does not know that a follower restarted or was evicted, and continues where it
-    /// stopped. Its only message may be the heartbeat that confirms a read.
+    /// because a quiesced leader does not know that a follower restarted or was evicted, so it resumes without sending
+    /// a new assignment. Even a heartbeat must load the replica, because a leader that only confirms a read sends
+    /// nothing else.
     pub fn on_peer_input(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &ChannelKey, generation: u64, input: Input) {
         if ctx.has_mutant(Mutant::EvictedFollowerNotReloaded)
             && !self.by_key.contains_key(key)
@@ -143,8 +149,9 @@ impl Channels {
     /// Aborts the leadership handovers to `peer` after the link to it was lost.
     pub fn on_peer_down(&mut self, ctx: &mut Ctx, slots: &mut Slots, peer: Replica) {
         let is_handing_over = |c: &Channel| c.group.as_ref().is_some_and(|g| g.is_handing_over());
-        let waiting: Vec<u32> = self.slab.iter().filter(|(_, c)| is_handing_over(c)).map(|(i, _)| i as u32).collect();
-        for index in waiting {
+        let handing_over: Vec<u32> =
+            self.slab.iter().filter(|(_, c)| is_handing_over(c)).map(|(i, _)| i as u32).collect();
+        for index in handing_over {
             self.step(ctx, slots, index, Input::PeerDown { peer, order: CampaignOrder::Ascending });
         }
     }
@@ -158,7 +165,8 @@ impl Channels {
         })
     }
 
-    /// Resumes replication in the channels that were paused by a full link. Called when a link has capacity again.
+    /// Resumes replication in the channels that paused because too much data was queued on the link to a peer. Called
+    /// when a link has capacity again.
     pub fn resume_paused(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         for index in core::mem::take(&mut self.paused) {
             self.step(ctx, slots, index, Input::Tick);
@@ -169,8 +177,8 @@ impl Channels {
     fn after_step(&mut self, ctx: &mut Ctx, index: u32) {
         let Some(channel) = self.slab.get_mut(index as usize) else { return };
         if channel.head.needs_write() {
-            // The step's writes normally include the head row. If a write of it is still needed, for example for the
-            // hard state, write it separately.
+            // The step's writes normally include the head row. If the head row still needs a write, for example for the
+            // Raft hard state, write it separately.
             channel.write_head(ctx);
         }
         if channel.admission.has_ready() && channel.is_serving() && !channel.is_appending() {
@@ -219,7 +227,7 @@ impl Channels {
                 } else if let Some(to) = slots.leader(slot) {
                     ctx.send_report(to, &key, generation, report);
                 }
-                // The epoch may be committed now, so retry the reads that waited for that.
+                // The leader's epoch marker may be committed now, so retry the reads that waited for that commit.
                 self.retry_reads(ctx, slots, index);
             }
             Output::Quiesced { .. } => ctx.counters.channels_quiesced += 1,
@@ -289,8 +297,8 @@ impl Channels {
         channel.schedule(ctx, index);
     }
 
-    /// Clears the leader state if this replica was the leader. SENDs that were not acked yet are rejected or end with
-    /// an unknown outcome.
+    /// Clears the leader state if this replica was the leader. Queued SENDs are rejected, and appended SENDs that were
+    /// not acked yet end with an unknown outcome.
     pub(super) fn step_down(&mut self, ctx: &mut Ctx, index: u32) {
         let channel = &mut self.slab[index as usize];
         if !core::mem::replace(&mut channel.leading, false) {

@@ -1,5 +1,7 @@
-//! Translates the writes of a Raft replica into store rows: the log, its indexes, the epoch markers, the head row and
-//! the dirty row (docs/internals/storage.md).
+//! Translates the writes of a channel's Raft replica into store rows (docs/internals/storage.md).
+//!
+//! These are the log rows, their indexes, the epoch markers (the first log item of each leader), the *head row* that
+//! summarizes the log, and the *dirty row*, which exists while the head row may be out of date.
 
 use super::{Channel, Channels, recent_cache};
 use crate::ctx::Ctx;
@@ -33,12 +35,12 @@ impl RowEncoder {
 }
 
 impl Channels {
-    /// Adds the rows for one Raft write operation to the current batch.
+    /// Adds the rows for one Raft write operation to the current write batch.
     ///
     /// # Errors
     ///
-    /// Fails if the leader sent an entry that is not a valid message of this channel, or requested an operation that
-    /// this version does not support.
+    /// Fails if the leader sent an entry that is not a valid message of this channel, or if the operation is a snapshot
+    /// or a log compaction, which channel logs do not support.
     pub(super) fn write_op(&mut self, ctx: &mut Ctx, index: u32, op: Op) -> Result<(), CorruptRow> {
         let channel = &mut self.slab[index as usize];
         match op {
@@ -74,8 +76,8 @@ impl Channels {
         Ok(())
     }
 
-    /// Writes one epoch marker or entry. An entry that this leader proposed has its record in `staged`. Any other entry
-    /// came from another leader and is decoded from its row.
+    /// Writes one epoch marker or entry. If this replica proposed the entry, its [`Record`] is the first in `staged`.
+    /// Otherwise the entry was received from the leader, and its row is decoded.
     fn append_item(&mut self, ctx: &mut Ctx, index: u32, item: Item) -> Result<(), CorruptRow> {
         let channel = &mut self.slab[index as usize];
         let entry = match item {
@@ -106,8 +108,8 @@ impl Channels {
                 }
                 if record.is_tombstone() {
                     ctx.batch().put(Family::Log, &keys::log(channel.slot, channel.channel_no(), entry.index), row);
-                    // A tombstone is already committed and distributed. Write the head row with it, so that this is
-                    // still known after a restart.
+                    // A tombstone replaces a pruned message, so it is already committed and distributed. Write the head
+                    // row in the same batch, so that the replica still knows this after a restart.
                     channel.head.request_write();
                     channel.last_active = ctx.now.mono;
                     return Ok(());
@@ -130,7 +132,8 @@ impl Channels {
 impl Channel {
     /// Writes the log row of an entry and its index rows.
     ///
-    /// `hash` is the payload hash for the dedup row, or `None` if the entry has no dedup key.
+    /// `hash` is the payload hash for the dedup row, which detects duplicate SENDs. It is `None` if the message has no
+    /// `client_msg_no`, and no dedup row is written then.
     fn write_entry_rows(
         &mut self,
         ctx: &mut Ctx,

@@ -1,7 +1,7 @@
 //! Prepares the channels of a slot for a transfer of the slot's leadership (cluster-and-raft 4.23).
 //!
-//! The old leader quiesces the channels if it has time. The new leader activates requested channels immediately, and
-//! [dirty](super::dirty) channels at a limited rate.
+//! The old leader quiesces the channels if it has time. The new leader activates a channel immediately when a request
+//! needs it. It activates the remaining [dirty](super::dirty) channels, which were not quiesced, at a limited rate.
 
 use super::{Channel, Channels};
 use crate::ctx::Ctx;
@@ -26,8 +26,8 @@ impl Channels {
         self.slab.iter().filter(|(_, c)| !idle(c)).map(|(_, c)| c.slot).collect()
     }
 
-    /// Returns whether `member` is more than `limits::BALANCE_LAG_MAX` entries behind in any active channel of `slot`.
-    /// Scans all channels.
+    /// Returns whether the replica `member` is more than `limits::BALANCE_LAG_MAX` entries behind in any channel of
+    /// `slot` that is not quiesced. Scans all channels.
     #[must_use]
     pub fn is_member_lagging(&self, slot: SlotId, member: Replica) -> bool {
         let mut groups = self.slab.iter().filter(|(_, c)| c.slot == slot).filter_map(|(_, c)| c.group.as_ref());

@@ -1,9 +1,12 @@
-//! Handles message events, such as streamed text (semantics 7). Events run at the channel's authority, so that they are
-//! distributed in order with the channel's messages.
+//! Handles message events, which update a message that was already sent, for example with streamed text (semantics 7).
+//! Events run at the channel's authority, so that they are distributed in order with the channel's messages.
 //!
-//! Deltas are accumulated in memory. The first delta of a lane and all other events are proposed as commands to the
-//! slot. The events of one message are processed sequentially: while a command is in flight, later events wait in a
-//! queue.
+//! Each event belongs to a *lane*, which is one stream of updates to the message. A lane's *snapshot* is its full
+//! content, and a *delta* is an event that appends to it.
+//!
+//! Deltas are accumulated in memory. The first delta of a lane, and every event that is not a delta, is proposed as a
+//! Raft command to the slot. The events of one message are processed sequentially: while a command is in flight, later
+//! events wait in a queue.
 
 use super::{Channels, Phase};
 use crate::api::EventResponse;
@@ -35,7 +38,8 @@ use wukong_proto::{Event, Flags, Text};
 struct LaneBuffer {
     /// The stored snapshot plus the deltas received since. `None` if all of the text is stored.
     text: Option<SnapshotBuilder>,
-    /// The size in bytes of the lane's stored snapshot, which `text` started from and will replace.
+    /// The size in bytes of the lane's stored snapshot. `text` starts as a copy of that snapshot, and later replaces
+    /// it.
     stored_bytes: usize,
     /// The seq of the lane's last stored event.
     seq: u64,
@@ -47,7 +51,7 @@ struct LaneBuffer {
 #[derive(Clone, Debug, Default)]
 struct Stream {
     lanes: BTreeMap<Text, LaneBuffer>,
-    /// The id of the message that `lanes` belongs to if that message has an audience, and otherwise 0.
+    /// The id of the message that `lanes` belongs to, if that message is restricted to an audience. Otherwise 0.
     restricted_message_id: i64,
     /// The total size of the message's stored snapshots, in bytes.
     stored_bytes: usize,
@@ -107,11 +111,12 @@ fn normalize_event_type(event_type: &Text) -> Text {
     Text::from(event_type.trim().to_lowercase())
 }
 
-/// Methods of [`EventJob`] that need this crate's types.
+/// Helper methods for [`EventJob`]. This is a trait because `EventJob` is defined in another crate.
 trait EventJobExt {
     fn kind(&self) -> EventKind;
     fn lane(&self) -> Text;
-    /// Returns the hook parameters for this event if it ends one or more lanes and a feed subscribes to the channel.
+    /// Returns the hook parameters for this event if it ends one or more lanes and a hook feed subscribes to the
+    /// channel.
     fn hook_params(&self, ctx: &Ctx) -> Option<StreamHookParams>;
     fn message_key(&self) -> MessageKey;
     fn respond(&self, ctx: &mut Ctx, result: Result<(u64, LaneStatus), Refusal>);
@@ -184,19 +189,19 @@ impl Stream {
         self.stored_bytes + self.lanes.values().map(|buffer| buffer.quota_bytes() - buffer.stored_bytes).sum::<usize>()
     }
 
-    /// Returns whether storing `snapshots` keeps the message within its quota. Text in memory is already counted, so
-    /// only the growth of each lane needs free capacity.
+    /// Returns whether the message stays within `limits::EVENT_SNAPSHOT_BYTES_MAX` if `snapshots` are stored. Text in
+    /// memory is already counted, so only the growth of each lane needs free capacity.
     fn has_capacity_for(&self, snapshots: &[(Text, Bytes)]) -> bool {
         let growth = |(lane, snapshot): &(Text, Bytes)| {
             snapshot.len().saturating_sub(self.lanes.get(lane).map_or(0, LaneBuffer::quota_bytes))
         };
-        let fits_in_entry =
+        let fits_in_command =
             snapshots.iter().map(|(_, snapshot)| snapshot.len()).sum::<usize>() <= limits::EVENT_SNAPSHOT_BYTES_MAX;
         let available = limits::EVENT_SNAPSHOT_BYTES_MAX.saturating_sub(self.quota_bytes());
-        fits_in_entry && snapshots.iter().map(growth).sum::<usize>() <= available
+        fits_in_command && snapshots.iter().map(growth).sum::<usize>() <= available
     }
 
-    /// Returns the seq of the lane if `job` is a delta that was already added.
+    /// Returns the seq of the lane's last stored event if `job` is a delta that was already added.
     fn duplicate_seq(&self, job: &EventJob) -> Option<u64> {
         let buffer = self.lanes.get(&job.lane()).filter(|_| job.kind() == EventKind::Delta)?;
         buffer.recent_delta_ids.contains(&delta_id(job)).then_some(buffer.seq)
@@ -303,8 +308,8 @@ impl Stream {
 impl Channels {
     /// Handles a message event that arrived at its channel's authority. The response is sent to `job.reply_to`.
     ///
-    /// The event is rejected with `Refusal::Busy` if the slot is not led here or the message's queue is full. It is
-    /// rejected with `Refusal::StreamFull` if it would exceed the shard's limit on streams.
+    /// The event is rejected with `Refusal::Busy` if this shard does not lead the slot or the message's queue is full.
+    /// It is rejected with `Refusal::StreamFull` if too many messages of this shard are already receiving events.
     pub fn on_event(&mut self, ctx: &mut Ctx, slots: &mut Slots, job: Box<EventJob>) {
         let message_key = job.message_key();
         let exists = self.streams.streams.contains_key(&message_key);
@@ -336,8 +341,8 @@ impl Channels {
                 }
                 return;
             };
-            // The buffered text belongs to another message with the same `client_msg_no`, such as one without a
-            // session. The readers of that message see this buffer, so the two must not share it.
+            // The buffered text belongs to another message that has the same `client_msg_no` and possibly a different
+            // audience. Sharing the buffer would show this event's text to the readers of that message.
             if !stream.lanes.is_empty() && stream.restricted_message_id != job.audience_session.message_id {
                 job.respond(ctx, Err(CLIENT_MSG_NO_IN_USE));
                 continue;
@@ -397,7 +402,7 @@ impl Channels {
             let refusal =
                 if outcome == Outcome::Corrupt { Refusal::Store(StoreFault::Corrupt) } else { Refusal::Timeout };
             job.respond(ctx, Err(refusal));
-            // The stored state is now unknown, so the buffered text may no longer continue it correctly.
+            // The stored snapshot is now unknown, so the buffered text may no longer be its correct continuation.
             return self.remove_stream(ctx, &message_key);
         };
         match outcome.result {
@@ -426,9 +431,9 @@ impl Channels {
             return self.add_delta(ctx, slots, message_key, job);
         }
         let (seq, status) = (outcome.lane.seq, outcome.lane.status);
-        let is_end = matches!(job.kind(), EventKind::End(_)) && !outcome.lane.snapshot.is_empty();
+        let is_end_with_snapshot = matches!(job.kind(), EventKind::End(_)) && !outcome.lane.snapshot.is_empty();
         let has_explicit_snapshot = !parse_end_payload(&job.event.payload).snapshot.is_empty();
-        let payload = if is_end && !has_explicit_snapshot {
+        let payload = if is_end_with_snapshot && !has_explicit_snapshot {
             with_snapshot(&job.event.payload, &outcome.lane.snapshot)
         } else {
             job.event.payload.clone()
@@ -500,20 +505,20 @@ impl Channels {
     }
 
     /// Discards the buffered text of deleted messages, so that ending a lane cannot store that text again.
-    pub fn end_streams(&mut self, ctx: &mut Ctx, key: &ChannelKey, client_msg_nos: Vec<Text>) {
+    pub fn remove_message_streams(&mut self, ctx: &mut Ctx, key: &ChannelKey, client_msg_nos: Vec<Text>) {
         let channel = crate::ids::channel::base_key(key);
         client_msg_nos.into_iter().for_each(|client_msg_no| self.remove_stream(ctx, &(channel.clone(), client_msg_no)));
     }
 
-    /// Discards the streams of `slot` after its leadership moved. The new leader does not know about the text buffered
-    /// here.
+    /// Discards the buffered text and the pending events of all messages in `slot` after its leadership moved. The new
+    /// leader does not know about the text buffered here.
     pub(super) fn remove_slot_streams(&mut self, ctx: &mut Ctx, slot: SlotId) {
         let in_slot = |(channel, _): &&MessageKey| slot_of(&channel.id, ctx.config.slots) == slot;
         let to_remove: Vec<MessageKey> = self.streams.streams.keys().filter(in_slot).cloned().collect();
         to_remove.iter().for_each(|message_key| self.remove_stream(ctx, message_key));
     }
 
-    /// Discards the streams that have been idle for `limits::STREAM_IDLE_TIMEOUT`.
+    /// Discards the event state of the messages that have received no event for `limits::STREAM_IDLE_TIMEOUT`.
     pub fn on_stream_timer(&mut self, ctx: &mut Ctx) {
         self.streams.timer_at = Instant::NEVER;
         let now = ctx.now.mono;
@@ -545,7 +550,7 @@ impl Streams {
     }
 
     /// Replaces the stored snapshots in `events` with the newer text buffered in memory (semantics 7.5.2).
-    pub fn apply_overlay(&self, message_key: &MessageKey, events: &mut MessageEvents) {
+    pub fn apply_buffered_text(&self, message_key: &MessageKey, events: &mut MessageEvents) {
         for (key, buffer) in self.streams.get(message_key).into_iter().flat_map(|s| &s.lanes) {
             let lane = events.lanes.iter_mut().find(|l| l.key == *key && l.has_unsaved_deltas);
             if let (Some(lane), Some(text)) = (lane, &buffer.text) {

@@ -19,8 +19,8 @@ pub(super) struct ConnectRateExceeded;
 /// The rate limit state of one address.
 #[derive(Clone, Copy, Debug)]
 struct AddressState {
-    /// When the connection bucket is full again. Each connection moves this time forward by one interval. The burst
-    /// size limits how far it may be in the future.
+    /// When the connection bucket is full again. Each connection moves this time forward by `1 / connects_per_second`
+    /// seconds. The burst size limits how far this time may be in the future.
     connects_refill_at: Instant,
     /// When the failed login bucket is full again.
     failed_logins_refill_at: Instant,
@@ -39,16 +39,16 @@ impl AddressState {
 #[derive(Clone, Debug)]
 pub(super) struct AddressLimiter {
     limits: AddressLimits,
-    /// Minimum average time between failed logins of one address on this shard. Faster failures get a delayed response
-    /// once the burst is used up.
+    /// Minimum average time between failed logins of one address on this shard. If an address fails more often and has
+    /// used up its burst allowance, the responses are delayed.
     failed_login_interval: Duration,
     states: Map<Network, AddressState>,
     /// The keys of `states`, each exactly once, in the order in which they are checked for eviction.
     eviction_queue: VecDeque<Network>,
 }
 
-/// Number of addresses checked for eviction per new connection. It is above one so that the table can shrink faster
-/// than it grows.
+/// Number of addresses checked for eviction per new connection. A connection adds at most one address, so a value above
+/// one lets the table shrink faster than it grows.
 const EVICT_SCAN_PER_CONNECT: usize = 4;
 
 impl AddressLimiter {
@@ -79,10 +79,11 @@ impl AddressLimiter {
         max > 0 && self.states.get(&network).is_some_and(|state| state.unauthenticated >= max)
     }
 
-    /// Admits a new connection and counts it as unauthenticated until [`Self::release_unauthenticated`] is called.
+    /// Admits a new connection unless its address exceeds the connection rate. Counts the connection as unauthenticated
+    /// until [`Self::release_unauthenticated`] is called with the returned address.
     ///
     /// Returns `Ok(None)` if the connection is admitted but not counted because the address table is full. The
-    /// per-shard limits still apply to it.
+    /// per-shard limits still apply to the connection.
     pub fn try_connect(&mut self, now: Instant, network: Network) -> Result<Option<Network>, ConnectRateExceeded> {
         self.evict_idle(now);
         let fresh = AddressState { connects_refill_at: now, failed_logins_refill_at: now, unauthenticated: 0 };
@@ -113,7 +114,7 @@ impl AddressLimiter {
         let Some(state) = self.states.get_mut(&network) else { return Duration::ZERO };
         let (burst_window, delay_max) = (limits::FAILED_LOGIN_BURST_WINDOW, limits::FAILED_LOGIN_DELAY_MAX);
         let refill_at = state.failed_logins_refill_at.max(now);
-        // Cap the penalty, so that an address that has failed for hours recovers as quickly as any other.
+        // Cap the refill time, so that an address whose logins have failed for hours recovers as quickly as any other.
         state.failed_logins_refill_at = (refill_at + self.failed_login_interval).min(now + burst_window + delay_max);
         refill_at.since(now).saturating_sub(burst_window)
     }

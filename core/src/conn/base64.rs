@@ -1,12 +1,13 @@
 //! Fast base64 for message encryption. It processes groups of 48 bytes with arithmetic that the compiler can vectorize.
 //!
-//! A message needs about 1,500 bytes of base64. With one table lookup per byte, that was a quarter of the CPU cost of a
-//! message. When decoding, the last group, which may be partial or padded, is left to the `base64` crate.
+//! A typical message needs about 1,500 bytes of base64. An implementation with one table lookup per byte took a quarter
+//! of the CPU time of a message. When decoding, the last group, which may be partial or padded, is left to the `base64`
+//! crate.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-/// Number of raw bytes in a group. A group encodes without padding to exactly one MD5 block.
+/// Number of raw bytes in a group. A group encodes to 64 characters without padding, which is exactly one MD5 block.
 pub const GROUP_BYTES: usize = 48;
 /// Number of base64 characters in an encoded group.
 pub const GROUP_CHARS: usize = text_len(GROUP_BYTES);

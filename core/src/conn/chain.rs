@@ -1,5 +1,7 @@
 //! The checks that a SEND passes on the shard that owns its connection, before it is forwarded to the channel authority
 //! (semantics 2.6, 4.4).
+//!
+//! Each check is a *stage*, and the ordered list of stages is the *chain*.
 
 use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, ShardAddr, SlotLeader, channel, kind};
@@ -15,7 +17,8 @@ pub enum StageResult {
     Continue,
     /// Forward the SEND to this slot leader. Only the last stage returns this.
     Route(SlotLeader),
-    /// There is no credit for this local shard. The SEND and all later SENDs of its connection must wait.
+    /// There is no credit to send to the given shard, which is on this node. The SEND and all later SENDs of its
+    /// connection must wait.
     Wait(ShardAddr),
     /// Reject the SEND with this reason code.
     Reject(ReasonCode),
@@ -23,7 +26,7 @@ pub enum StageResult {
 
 /// The context in which a stage checks a SEND.
 pub struct SenderContext<'a> {
-    /// State shared by all state machines of the shard.
+    /// The shard's shared context, such as its clock, configuration and credits.
     pub ctx: &'a mut Ctx,
     /// `true` if the sender's user record has the send ban flag.
     pub send_ban: bool,
@@ -54,6 +57,7 @@ pub(crate) fn run_chain(ctx: &mut Ctx, send_ban: bool, event: &mut SendEvent) ->
             result => return result,
         }
     }
+    // Not reached, because the last stage never returns `Continue`.
     StageResult::Reject(ReasonCode::SYSTEM_ERROR)
 }
 
@@ -67,7 +71,8 @@ fn validate(sender: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResul
     }
     match channel::stored_key(&event.from_uid, &event.channel_id, event.channel_type) {
         Ok(mut key) => {
-            // Commands go to a separate log so that they do not consume chat sequence numbers (semantics 4.3).
+            // Command messages go to a separate log, so that they do not consume the seqs of chat messages (semantics
+            // 4.3).
             let is_command = event.flags.sync_once();
             let is_command = sender.ctx.mutate(Mutant::CommandInChatLog, is_command, false);
             if is_command {
@@ -80,7 +85,8 @@ fn validate(sender: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResul
     }
 }
 
-/// Rejects a SEND from a visitor unless the channel is open to that visitor (semantics 3.2.4).
+/// Rejects a SEND from a visitor (a uid that ends in `___vstr`) unless that visitor may send to the channel (semantics
+/// 3.2.4).
 fn check_visitor(_: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResult {
     let is_open = |key: &ChannelKey| kind::is_open_to_visitor(key, &event.from_uid);
     if kind::is_visitor(&event.from_uid) && !event.channel.as_ref().is_some_and(is_open) {
@@ -94,7 +100,8 @@ fn check_send_ban(sender: &mut SenderContext<'_>, _: &mut SendEvent) -> StageRes
     if sender.send_ban { StageResult::Reject(ReasonCode::SEND_BAN) } else { StageResult::Continue }
 }
 
-/// Selects the channel authority as the destination, or waits if it is a local shard and there is no credit for it.
+/// Selects the channel authority as the destination. Returns `Wait` if the authority is on this node and there is no
+/// credit to send to it.
 fn route(sender: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResult {
     let ctx = &sender.ctx;
     let Some(channel) = &event.channel else {

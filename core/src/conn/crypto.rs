@@ -1,13 +1,14 @@
 //! Payload encryption for client connections: the key exchange during CONNECT, decryption of SEND payloads, and
 //! encryption of RECV payloads (wire-protocol 7).
 //!
-//! Encryption is `E(x) = base64(AES-128-CBC(PKCS7(x)))`. A frame's `MsgKey` is the lowercase hex MD5 of `E(sign)`,
-//! where `sign` is the concatenation of some header fields and the whole encrypted payload. `Signer` computes it
-//! incrementally, so a message costs two AES-CBC passes, one MD5 pass, and a 48-byte intermediate buffer.
+//! Encryption is `E(x) = base64(AES-128-CBC(PKCS7(x)))`. A frame's `MsgKey` is a signature, despite its name. It is the
+//! lowercase hex MD5 of `E(sign)`, where `sign` is the concatenation of some header fields and the whole encrypted
+//! payload. `Signer` computes the `MsgKey` incrementally, so a message costs two AES-CBC passes, one MD5 pass, and a
+//! 48-byte intermediate buffer.
 //!
-//! Each connection stores only 32 bytes of key material, and the AES round keys are expanded for every message.
-//! Expansion takes tens of nanoseconds, while an expanded key of the `aes` crate takes 704 bytes because it is sized
-//! for the portable implementation.
+//! Each connection stores only 32 bytes of key material, and the AES round keys are expanded again for every message.
+//! This trades a little time for memory: the expansion takes tens of nanoseconds, while storing an expanded key of the
+//! `aes` crate would take 704 bytes, the size that its portable implementation needs.
 
 use super::base64::{GROUP_BYTES, GROUP_CHARS, encode, encode_last, text_len};
 use aes::cipher::inout::InOutBuf;
@@ -110,8 +111,9 @@ impl core::error::Error for DecryptError {}
 
 /// Scratch buffers that one shard reuses for all messages. They hold no state between calls.
 ///
-/// [`encrypt_recv`] stores slices of a buffer in the frame. The buffer is reused if the previous frame has been
-/// dropped, which is the usual case because frames are encoded immediately. Otherwise a new buffer is allocated.
+/// A frame that [`encrypt_recv`] has encrypted refers to slices of one of these buffers. That buffer can be reused only
+/// after the frame has been dropped, which is the usual case because frames are encoded immediately. Otherwise a new
+/// buffer is allocated.
 #[derive(Clone, Default)]
 pub struct CryptoBuffers {
     decrypted: Vec<u8>,
@@ -132,6 +134,7 @@ pub fn parse_client_key(text: &str) -> Result<[u8; 32], KeyError> {
     if text.is_empty() {
         return Err(KeyError::Empty);
     }
+    // 44 characters without padding decode to 33 bytes, so the buffer has one spare byte.
     let mut key = [0; 33];
     if text.len() == text_len(32) && matches!(STANDARD.decode_slice(text, &mut key), Ok(32)) {
         Ok(core::array::from_fn(|at| key[at]))
@@ -260,7 +263,8 @@ pub fn encrypt_into(keys: &SessionKeys, recv: &Recv, plaintext: &[u8], out: &mut
     signer.finish()
 }
 
-/// Computes `base64(AES-128-CBC(PKCS7(x)))` incrementally and passes the output to a sink, one group at a time.
+/// Computes `base64(AES-128-CBC(PKCS7(x)))` incrementally. Passes the output to a sink after every group of 48 input
+/// bytes.
 struct StreamEncryptor<'k> {
     cbc: Encryptor<'k>,
     group: [u8; GROUP_BYTES],
@@ -320,6 +324,7 @@ impl<'k> Signer<'k> {
     }
 
     fn write_decimal(&mut self, negative: bool, mut number: u64) {
+        // Space for 20 digits and a sign. The byte before the first digit keeps its initial `-`.
         let mut digits = [b'-'; 21];
         let mut at = digits.len();
         while number > 0 || at == digits.len() {

@@ -1,5 +1,8 @@
-//! Message delivery on the owner shard: builds the RECV frame for one recipient, encrypts it, and writes it to the
-//! connection (semantics 5.6).
+//! Message delivery on the shard that owns the connection: builds the RECV frame for one recipient, encrypts it, and
+//! writes it to the connection (semantics 5.6).
+//!
+//! A connection is *lagging* if its client reads more slowly than messages arrive. Stored messages for such a
+//! connection are *withheld*: they are not written now, but are read from the log later.
 
 use super::lagging::DeliveryDecision;
 use super::{ConnState, Conns, crypto};
@@ -23,7 +26,7 @@ impl Conns {
     /// Writes a message and tracks it for retry, or withholds it if the connection is lagging.
     ///
     /// `is_catch_up` is `true` for a message that was withheld earlier and has now been read from the log. Such a
-    /// message is not withheld for lagging again.
+    /// message is written even if the connection is still lagging.
     pub(super) fn deliver_or_withhold(
         &mut self,
         ctx: &mut Ctx,
@@ -33,6 +36,7 @@ impl Conns {
     ) {
         let sessions = self.map.len().saturating_sub(self.unauthenticated.len() + self.refused.len());
         let Some(conn) = self.map.get_mut(&id) else { return };
+        // An imported message was already delivered by the server that it came from.
         if delivery.record.is_imported() {
             return;
         }
@@ -42,7 +46,8 @@ impl Conns {
                 if conn.state == ConnState::Active { WithholdReason::Expired } else { WithholdReason::Closing };
             return ctx.record_delivery_step(delivery, || conn.timeline_step(id, StepKind::Withheld(reason)));
         }
-        // A message that is redelivered from the log has no origin. Do not echo it to the connection that sent it.
+        // A message must not be echoed to the connection that sent it. If the message was read from the log,
+        // `delivery.origin` does not name that connection, so look it up in `self.origins`.
         let may_be_origin =
             delivery.origin.is_none() && delivery.event.is_none() && delivery.record.from_uid == conn.uid;
         if may_be_origin && self.origins.contains(delivery.record.message_id, id) {

@@ -1,5 +1,5 @@
 //! Inbound data of a client connection: detects the protocol, decodes frames, and handles CONNECT, SEND, RECVACK and
-//! PING (wire-protocol 8). SEND payloads are decrypted here, on the owner shard.
+//! PING (wire-protocol 8). SEND payloads are decrypted here, on the shard that owns the connection.
 
 use super::send::CachedSendBan;
 use super::wire::{ConnDecoder, DecodeResult};
@@ -27,7 +27,7 @@ enum FrameFlow {
 }
 
 impl Conns {
-    /// Handles bytes read from a connection's socket. Empty `bytes` only reset the idle timeout.
+    /// Handles bytes read from a connection's socket. If `bytes` is empty, only the idle timeout is reset.
     pub fn on_received(&mut self, ctx: &mut Ctx, id: ConnId, bytes: Bytes) {
         let Some(conn) = self.map.get_mut(&id) else {
             return;
@@ -44,7 +44,7 @@ impl Conns {
         conn.traffic.in_packet_bytes += bytes.len() as u64;
         if !conn.protocol_detected {
             match detect(&bytes) {
-                // The first bytes of a TLS handshake look like a CONNECT that is too short.
+                // The first bytes of a TLS handshake would be detected as a CONNECT that is too short, so exclude them.
                 Detection::Detected(Protocol::Binary, _) if ForeignProtocol::guess(&bytes) != ForeignProtocol::Tls => {
                     conn.protocol_detected = true
                 }
@@ -66,12 +66,12 @@ impl Conns {
         }
         conn.decoder.feed(bytes);
         conn.fully_decoded = false;
-        let max = match conn.state {
+        let buffered_max = match conn.state {
             ConnState::Authenticating => limits::AUTH_BUFFER_BYTES_MAX,
             _ => limits::INBOUND_BYTES_MAX,
         };
         self.run(ctx, id);
-        if self.map.get(&id).is_some_and(|c| c.decoder.buffered() > max) {
+        if self.map.get(&id).is_some_and(|c| c.decoder.buffered() > buffered_max) {
             self.close(ctx, id, CloseReason::Violation);
         }
     }
@@ -81,20 +81,20 @@ impl Conns {
     #[must_use]
     pub fn read_capacity(&self, id: ConnId) -> usize {
         match self.map.get(&id) {
-            // Input from a refused connection is read and discarded, so that the runtime notices when the client closes
-            // it.
+            // After a login was refused, input is read and discarded, so that the runtime notices when the client
+            // closes the connection.
             Some(conn) if conn.state == ConnState::AwaitConnect || conn.is_refused() => {
                 limits::UNAUTHENTICATED_BYTES_MAX
             }
-            // Also stop reading while complete frames are buffered. A client that sends faster than the server decodes
-            // then gets backpressure and is not disconnected.
+            // Do not read while the connection is blocked or complete frames are still buffered. A client that sends
+            // faster than the server decodes then gets backpressure and is not disconnected.
             Some(conn) if conn.is_blocked() || !conn.fully_decoded => 0,
             _ => usize::MAX,
         }
     }
 
-    /// Handles buffered frames until no complete frame is left or the connection is blocked. After a full batch,
-    /// reschedules the connection so that other work can run.
+    /// Handles buffered frames until no complete frame is left or the connection is blocked. After `page_sizes.drain`
+    /// frames, reschedules the connection so that other work can run.
     pub fn run(&mut self, ctx: &mut Ctx, id: ConnId) {
         for frames_handled in 0.. {
             if ctx.has_mutant(Mutant::BufferedFramesNotDecoded) && frames_handled == ctx.config.page_sizes.drain {
@@ -176,7 +176,8 @@ impl Conns {
                 self.on_ping(ctx, id);
             }
             (_, Frame::Disconnect(_)) => self.close(ctx, id, CloseReason::PeerDisconnect),
-            // Some clients send an EVENT after each CONNACK, or a SEND before they have read the CONNACK.
+            // These frames are ignored and do not close the connection. Some clients send an EVENT after each CONNACK.
+            // Some send a SEND before they have read the CONNACK, and resend it afterward.
             (_, Frame::Pong | Frame::Sub(_) | Frame::Event(_) | Frame::Send(_)) => ctx.counters.frames_ignored += 1,
             (_, _) => self.on_unexpected_frame(ctx, id, &request_id),
         }
@@ -223,7 +224,8 @@ impl Conns {
         self.start_login(ctx, Box::new(event));
     }
 
-    /// Assigns a message ID to a SEND and processes it. If no ID is available, blocks the connection until one is.
+    /// Assigns a message ID to a SEND and processes it. If no ID is available, blocks the connection until one is. If
+    /// that wait has already timed out, rejects the SEND instead.
     fn on_send(&mut self, ctx: &mut Ctx, id: ConnId, send: Send, request_id: Text) -> FrameFlow {
         let Some(message_id) = self.ids.next_id(ctx) else {
             // No further frames of this connection are decoded while the SEND waits for an ID.
@@ -231,12 +233,13 @@ impl Conns {
                 if conn.id_wait_timed_out {
                     conn.usage.add(ctx, id, &conn.uid, send.payload.len());
                     self.renew_pause(ctx, id);
-                    self.refuse_without_id(ctx, id, send, request_id);
+                    self.reject_send_without_message_id(ctx, id, send, request_id);
                     return FrameFlow::Continue;
                 }
                 conn.waits_for_id = true;
                 conn.blocked_send = Some(Box::new((send, request_id)));
-                // The timeout runs from when the SEND was decoded. Keep the earlier deadline if it has waited before.
+                // The timeout starts when the SEND is decoded. If this SEND has waited before, keep its earlier
+                // deadline.
                 conn.blocked_send_deadline = conn.blocked_send_deadline.min(ctx.now.mono + ctx.config.timeouts.send);
                 let deadline = conn.blocked_send_deadline;
                 self.arm_if_earlier(ctx, id, deadline);
@@ -248,7 +251,8 @@ impl Conns {
         FrameFlow::Continue
     }
 
-    /// Handles a new block of message IDs becoming durable, and resumes the connections that were waiting for an ID.
+    /// Called when the reservation of a new block of message IDs is durable. Resumes the connections that were waiting
+    /// for an ID.
     pub fn on_id_block_reserved(&mut self, ctx: &mut Ctx) {
         self.ids.on_reserved();
         if ctx.has_mutant(Mutant::OnlyOneIdWaiterWoken) {
@@ -262,7 +266,7 @@ impl Conns {
         }
     }
 
-    /// Records the pending ack of a SEND, decrypts the payload, and passes the SEND to the chain.
+    /// Records the pending ack of a SEND, decrypts the payload, and passes the SEND on to the checks in `chain.rs`.
     fn process_send(&mut self, ctx: &mut Ctx, id: ConnId, message_id: i64, mut send: Send, request_id: Text) {
         ctx.counters.sends += 1;
         let Some(conn) = self.map.get_mut(&id) else {
@@ -282,7 +286,7 @@ impl Conns {
             // A JSON-RPC message always has a `client_msg_no`. It defaults to the message ID (wire-protocol 9.2).
             send.client_msg_no = Text::from(message_id.to_string());
         }
-        ctx.record_step(|| conn.sent_timeline_step(id, message_id, &send));
+        ctx.record_step(|| conn.timeline_step_for_send(id, message_id, &send));
         conn.pending_acks.push_back(PendingAck {
             message_id,
             client_seq: send.client_seq,
@@ -304,9 +308,9 @@ impl Conns {
         let payload = match decrypted {
             Ok(payload) => payload,
             Err(_) if conn.before_connack => {
-                // The client sent this before it had the session keys, and resends it once it has them (wire-protocol
-                // 15.4). Drop it silently, because the client would mistake a rejection for the response to the resent
-                // SEND.
+                // The client sent this SEND before it had the session keys, and resends it once it has them
+                // (wire-protocol 15.4). Drop it silently, because the client would mistake a rejection for the response
+                // to the resent SEND.
                 conn.pending_ack_bytes -= send.payload.len();
                 conn.pending_ack_count -= 1;
                 conn.pending_acks.pop_back();

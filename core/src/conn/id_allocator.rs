@@ -1,11 +1,12 @@
 //! Allocation of message IDs (decisions D14).
 //!
-//! An ID consists of 41 bits of milliseconds since 2010-11-04 (from `SteadyClock`), 10 bits of node ID, 4 bits of shard
-//! ID, and an 8-bit counter.
+//! An ID consists of 41 bits of milliseconds since 2010-11-04, 10 bits of node ID, 4 bits of shard ID, and an 8-bit
+//! counter. The time comes from `SteadyClock`, which is not affected by jumps of the wall clock.
 //!
-//! IDs are allocated from blocks. The end of a block is made durable before the block is used, so neither a restart nor
-//! a clock that jumps back can cause a duplicate ID (INV-11). While the next block is being persisted, the rest of the
-//! current block is used, even if its time range has passed.
+//! IDs are allocated from *blocks*, each of which covers a range of time. A shard *reserves* a block by storing the
+//! block's end in its reservation row, and uses the block only after that write is durable. Therefore neither a restart
+//! nor a clock that jumps back can cause a duplicate ID (INV-11). While the next reservation is being written, the rest
+//! of the current block is used, even if its time range has passed.
 
 use crate::ctx::{Ctx, LoadWaiter, PersistWaiter};
 use crate::error::StoreFault;
@@ -25,7 +26,8 @@ const IDS_PER_MS: u64 = 256;
 /// The next block is reserved when fewer than this many milliseconds of the current block remain.
 const RESERVE_AHEAD_MS: u64 = limits::ID_BLOCK_MS / 2;
 
-/// A durably reserved range of IDs, in units of `Unix milliseconds * IDS_PER_MS + counter`.
+/// A durably reserved range of IDs. Within a block, an ID is represented by its *unit*, which is
+/// `Unix milliseconds * IDS_PER_MS + counter`.
 #[derive(Clone, Copy, Debug)]
 struct IdBlock {
     /// The next unused unit.
@@ -48,8 +50,8 @@ pub struct MessageIdAllocator {
 }
 
 impl MessageIdAllocator {
-    /// Creates the allocator and starts loading the previous reservations of all shards, and the steady clock row that
-    /// another shard may already have written.
+    /// Creates the allocator and starts loading the previous reservations of all shards. Also loads the steady clock
+    /// row, which another shard may already have written.
     pub fn boot(ctx: &mut Ctx) -> Self {
         let get = |key| Query::Get { family: Family::Raft, key };
         let blocks = Query::Range {
@@ -74,6 +76,7 @@ impl MessageIdAllocator {
     /// Returns the fault if the load failed for a reason other than corruption. No ID may be allocated in that case.
     pub fn on_blocks_loaded(&mut self, ctx: &mut Ctx, results: Option<Vec<QueryResult>>) -> Result<(), StoreFault> {
         let fault = QueryResult::fault(results.as_deref());
+        // `fault` is also `Corrupt` if every query succeeded, so this returns only for other failures.
         if fault != StoreFault::Corrupt {
             return Err(fault);
         }
@@ -97,10 +100,10 @@ impl MessageIdAllocator {
         Ok(())
     }
 
-    /// Recovers from a corrupt reservation row, using the newest message ID of each slot.
+    /// Recovers from a corrupt reservation row, using the newest stored message ID of each slot.
     ///
-    /// A message that was not stored may have had a higher ID, but not one from a later block. Allocation therefore
-    /// resumes two block lengths after the newest stored ID.
+    /// A message that was not stored may have had a higher ID. As a safety margin, allocation resumes at least two
+    /// block lengths after the newest stored ID.
     ///
     /// # Errors
     /// Returns the fault if the newest ID of any slot cannot be read.
@@ -112,6 +115,7 @@ impl MessageIdAllocator {
         };
         let newest_ids: Option<Vec<i64>> = results.and_then(|pages| pages.into_iter().map(newest_id).collect());
         let max_id = newest_ids.ok_or(fault)?.into_iter().max().unwrap_or(0);
+        // The timestamp is above the lowest 22 bits, which hold the node ID, the shard ID and the counter.
         self.start(ctx, (max_id.max(0) as u64 >> 22) + ID_EPOCH_MS + 2 * limits::ID_BLOCK_MS);
         Ok(())
     }
@@ -163,7 +167,7 @@ impl MessageIdAllocator {
         if self.next_block.is_some() && self.current.is_some_and(|b| b.next >= b.end || clock_unit >= b.end) {
             self.current = self.next_block.take();
         }
-        let id = self.current.as_mut().and_then(|b| {
+        let allocated_unit = self.current.as_mut().and_then(|b| {
             // Follow the clock while it is inside the block. After that, use up the remaining IDs.
             let unit = if clock_unit < b.end { b.next.max(clock_unit) } else { b.next };
             (unit < b.end).then(|| {
@@ -175,12 +179,12 @@ impl MessageIdAllocator {
         if self.reserving.is_none() && self.next_block.is_none() {
             let expires_soon = self.current.is_none_or(|b| clock_unit + RESERVE_AHEAD_MS * IDS_PER_MS >= b.end);
             if expires_soon || remaining < RESERVE_AHEAD_MS * IDS_PER_MS / 4 {
-                // If no caller is waiting yet, the write does not need its own sync and becomes durable with the next
-                // one.
-                let class = if id.is_none() { PersistClass::Sync } else { PersistClass::Lazy };
+                // If no caller is waiting for an ID yet, the write does not need its own sync. It becomes durable with
+                // the next sync.
+                let class = if allocated_unit.is_none() { PersistClass::Sync } else { PersistClass::Lazy };
                 self.reserve(ctx, class);
             }
-        } else if id.is_none() && self.reserving.is_some() && !self.sync_requested {
+        } else if allocated_unit.is_none() && self.reserving.is_some() && !self.sync_requested {
             // A caller is now waiting for the lazily written reservation, so request a sync.
             self.sync_requested = true;
             let key = keys::id_block(ctx.config.shard);
@@ -188,7 +192,7 @@ impl MessageIdAllocator {
             ctx.batch().put_with(Family::Raft, &key, |out| row.encode(out));
             ctx.persist(PersistWaiter::SyncOnly, PersistClass::Sync);
         }
-        let unit = id?;
+        let unit = allocated_unit?;
         let ms = unit / IDS_PER_MS - ID_EPOCH_MS;
         let node = u64::from(ctx.config.node.0) << 12;
         let shard = u64::from(ctx.config.shard.0 & 0xf) << 8;
@@ -198,7 +202,7 @@ impl MessageIdAllocator {
 
 /// Starts the steady clock above the timestamp of every ID that any shard has reserved.
 ///
-/// The first shard of this incarnation to get here stores the clock, and the other shards reuse it.
+/// After each server start, the first shard that calls this function stores the clock, and the other shards reuse it.
 fn start_steady_clock(ctx: &mut Ctx, blocks: Option<QueryResult>, steady_row: Option<QueryResult>) {
     let steady_row = QueryResult::decode_row::<SteadyTimeRow>(steady_row).ok().flatten();
     let incarnation = ctx.incarnation.0;

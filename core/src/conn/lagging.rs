@@ -1,9 +1,10 @@
-//! Catch-up for connections that read more slowly than messages arrive (semantics 2.4.4).
+//! Catch-up for connections whose clients read more slowly than messages arrive (semantics 2.4.4).
 //!
-//! A connection is *lagging* from the time its output buffer exceeds a threshold until the buffer drains to half of it.
-//! During that time, stored messages are not written but only recorded as missed. Afterwards they are read back from
-//! the log, page by page. New messages of a channel queue up after its missed ones, which preserves order. This way, a
-//! client that keeps reading is not disconnected by a burst of messages.
+//! A connection is *lagging* from the time its output buffer exceeds a threshold until the buffer drains to half of
+//! that threshold. During that time, stored messages are not written to the connection, but are recorded as *missed*.
+//! Afterwards the connection *catches up*: the shard reads the missed messages from the channel logs, page by page, and
+//! delivers them. New messages of a channel are queued behind its missed ones, which preserves order. This way, a burst
+//! of messages does not disconnect a client that keeps reading.
 
 use super::{ConnState, Conns};
 use crate::ctx::Ctx;
@@ -26,7 +27,7 @@ struct MissedMessage {
     seq: u64,
     /// Identifies the message, because `seq` may refer to a different one after the channel is deleted and recreated.
     message_id: i64,
-    /// Payload size.
+    /// Payload size in bytes.
     bytes: u32,
     /// A copy of [`Delivery::redelivered`].
     redelivered: bool,
@@ -39,13 +40,14 @@ pub(super) struct LagState {
     lagging_since: Option<Instant>,
     /// The missed messages of each channel, in push order.
     missed: BTreeMap<ChannelKey, VecDeque<MissedMessage>>,
-    /// The channels to read, in round-robin order. A read in flight always belongs to the first channel.
+    /// The channels that have missed messages, in round-robin order. A log read in flight always belongs to the first
+    /// channel.
     channel_queue: VecDeque<ChannelKey>,
     /// Total number of missed messages in all channels.
     count: usize,
-    /// Number of messages in the page that is being read. 0 if no read is in flight.
+    /// Number of messages in the page that is being read from the log. 0 if no log read is in flight.
     page_len: usize,
-    /// Number of consecutive failed reads.
+    /// Number of consecutive failed log reads.
     failed_reads: u8,
     /// The earliest time to retry after a failed read.
     retry_at: Option<Instant>,
@@ -67,9 +69,9 @@ impl LagState {
         self.page_len > 0
     }
 
-    /// Returns `true` if the client is considered to be still reading: it is not lagging, or has lagged for less than
-    /// `LAGGING_TIMEOUT`.
-    pub fn is_reading(&self, now: Instant) -> bool {
+    /// Returns `true` if the client is considered to be still reading from its socket: the connection is not lagging,
+    /// or has lagged for less than `LAGGING_TIMEOUT`.
+    pub fn is_client_reading(&self, now: Instant) -> bool {
         self.lagging_since.is_none_or(|since| now < since + limits::LAGGING_TIMEOUT)
     }
 
@@ -78,7 +80,8 @@ impl LagState {
         if ctx.has_mutant(Mutant::LaggingThresholdIgnored) {
             return DeliveryDecision::Write;
         }
-        // The page in flight may be one large message, and the output buffer may not have space for a second one.
+        // The page that is being read may consist of one large message. Until that page arrives, withhold other large
+        // messages, because the output buffer may not have space for both.
         let fits = !self.is_awaiting_page() || delivery.size() as usize <= ctx.config.outbound_lagging / 4;
         let record = &delivery.record;
         let lagging = self.lagging_since.is_some();
@@ -93,8 +96,8 @@ impl LagState {
         if !lagging && fits && !has_missed {
             return DeliveryDecision::Write;
         }
-        let is_reading = self.is_reading(ctx.now.mono);
-        let missed_max = ctx.config.missed_max * if is_reading { limits::MISSED_READING_FACTOR } else { 1 };
+        let client_is_reading = self.is_client_reading(ctx.now.mono);
+        let missed_max = ctx.config.missed_max * if client_is_reading { limits::MISSED_READING_FACTOR } else { 1 };
         if !has_missed {
             if self.missed.len() >= missed_max {
                 ctx.counters.lagging_too_many_channels += 1;
@@ -143,8 +146,9 @@ impl LagState {
         Some((channel, self.missed.get_mut(channel)?))
     }
 
-    /// Removes the current page from the missed messages and returns the deliveries for `records`. Messages that have
-    /// been deleted or have expired are skipped permanently.
+    /// Removes the current page from the missed messages, and returns deliveries for the `records` that the log read
+    /// returned. A missed message without a matching record has been deleted or has expired, and is skipped
+    /// permanently.
     fn complete_page(&mut self, records: Vec<Record>) -> Deliveries {
         let mut records = records.into_iter().peekable();
         let mut deliveries = Deliveries::new();
@@ -170,8 +174,10 @@ impl Conns {
         self.map.values().filter(|conn| conn.lag.is_some()).count()
     }
 
-    /// Marks a connection as lagging or no longer lagging. In the latter case, starts the catch-up. Closes the
-    /// connection instead if too many connections are lagging already.
+    /// Marks a connection as lagging or no longer lagging.
+    ///
+    /// If `lagging` is `true` and too many connections are lagging already, closes the connection instead. If `lagging`
+    /// is `false`, starts the catch-up.
     pub(super) fn set_lagging(&mut self, ctx: &mut Ctx, id: ConnId, lagging: bool) {
         if lagging && self.lagging_count >= limits::LAGGING_CONNS_MAX {
             return self.close(ctx, id, CloseReason::SlowReader);

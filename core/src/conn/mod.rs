@@ -65,15 +65,15 @@ enum ConnState {
     AwaitConnect,
     /// Waiting for the user authority's verdict on the CONNECT.
     Authenticating,
-    /// The login failed, and the CONNACK with this reason is delayed until the deadline. The connection is not
+    /// The login failed. The CONNACK with this reason is delayed until `Conn::deadline`. The connection is not
     /// registered at the user authority.
     RefusalDelayed(ReasonCode),
-    /// The refusal has been sent. The connection is closed at the deadline.
+    /// The CONNACK that refuses the login has been sent. The connection is closed at `Conn::deadline`.
     Refused,
     /// Logged in.
     Active,
-    /// Kicked. SENDs are still acknowledged, but no new messages are delivered. The connection is closed at the
-    /// deadline.
+    /// Kicked. SENDs are still acknowledged, but no new messages are delivered. The connection is closed at
+    /// `Conn::deadline`.
     Draining(CloseReason),
     /// The runtime has been asked to close the socket. Waiting for `Input::ConnClosed`.
     Closing,
@@ -84,11 +84,13 @@ enum ConnState {
 struct PendingAck {
     message_id: i64,
     client_seq: u32,
-    /// The value to echo in the SENDACK: the `client_msg_no` from protocol version 6, or the JSON-RPC request ID.
+    /// The value to echo in the SENDACK: the JSON-RPC request ID, or the `client_msg_no` in binary protocol version 6
+    /// and later. Empty in earlier versions.
     echo: Text,
     flags: Flags,
+    /// When the SEND times out and gets a SENDACK with `SystemError`.
     deadline: Instant,
-    /// Payload size as received.
+    /// Payload size in bytes, before decryption.
     bytes: u32,
     /// `true` if the SENDACK has been written. The entry is removed when it reaches the front of the queue.
     acked: bool,
@@ -101,8 +103,9 @@ struct Handshake {
     client_version: u8,
     /// The client's X25519 public key. `None` for JSON-RPC, which is not encrypted.
     client_key: Option<[u8; 32]>,
+    /// The client's clock in the CONNECT, in milliseconds. The CONNACK reports the difference from the server's clock.
     client_timestamp: i64,
-    /// The address under which `AddressLimiter` counts this connection. `None` if it is not counted.
+    /// The client address under which `AddressLimiter` counts this connection. `None` if no per-IP limit applies to it.
     network: Option<Network>,
 }
 
@@ -127,12 +130,12 @@ struct Conn {
     fully_decoded: bool,
     /// `true` while decoding bytes that arrived before the CONNACK was written.
     before_connack: bool,
-    /// `true` while a SEND waits for credit for a local shard.
+    /// `true` while a SEND waits for credit to be forwarded to a local shard.
     waits_for_credit: bool,
     device_flag: u8,
     /// Device level: 0 is slave, 1 is master.
     level: u8,
-    /// `true` from when the output buffer exceeds the lagging threshold until it drains to half of it.
+    /// `true` from when the output buffer exceeds the lagging threshold until it drains to half of that threshold.
     lagging: bool,
     send_ban: CachedSendBan,
     usage: UnreportedUsage,
@@ -157,11 +160,12 @@ struct Conn {
     frames: Frames,
     /// Pending acks in ascending order of message ID.
     pending_acks: VecDeque<PendingAck>,
+    /// The RECVs that the client has not acknowledged yet.
     unacked: UnackedRecvs,
     /// Catch-up state. Present from when the connection starts lagging until it has caught up.
     lag: Option<Box<LagState>>,
     keys: Option<SessionKeys>,
-    /// Present until the login succeeds or fails.
+    /// Present until the login is accepted, the refusal is sent, or the connection is closed.
     handshake: Option<Box<Handshake>>,
     traffic: Traffic,
     opened_at: Instant,
@@ -199,7 +203,8 @@ impl Conn {
 /// All client connections of one shard.
 #[derive(Clone, Debug)]
 pub struct Conns {
-    /// The entries are boxed because about a third of a hash table is empty, and growing it moves every entry.
+    /// The values are boxed to keep the hash table small: about a third of its buckets are empty, and growing it moves
+    /// every entry.
     map: Map<ConnId, Box<Conn>>,
     /// The keys of `map`, for iteration in a deterministic order.
     sorted_ids: BTreeSet<ConnId>,
@@ -328,7 +333,8 @@ impl Conns {
     /// Applies the connection limits to a new connection. At a per-shard or per-IP limit, the oldest unauthenticated
     /// connection is closed to admit the new one.
     ///
-    /// Returns the address under which the connection is counted, if any.
+    /// Returns the client address under which the per-IP limits count the new connection, if any. An error is the
+    /// reason to close the new connection.
     fn admit_unauthenticated(
         &mut self,
         ctx: &mut Ctx,
@@ -360,7 +366,8 @@ impl Conns {
         Ok(network)
     }
 
-    /// Stops tracking a connection as unauthenticated, after its login has succeeded or failed.
+    /// Stops tracking a connection as unauthenticated, after its login has ended or it has been closed. Returns `None`
+    /// if that was already done.
     fn finish_handshake(&mut self, id: ConnId) -> Option<Box<Handshake>> {
         let conn = self.map.get_mut(&id)?;
         let handshake = conn.handshake.take()?;
@@ -371,8 +378,10 @@ impl Conns {
         Some(handshake)
     }
 
-    /// Returns the best connection to evict: the oldest refused one, or else the one that has waited longest to log in.
-    /// The runtime closes it when there is no capacity for new sockets.
+    /// Returns the connection to evict first: the oldest refused one, or else the one that has waited longest to log
+    /// in.
+    ///
+    /// The runtime closes this connection when there is no capacity for a new socket.
     #[must_use]
     pub fn oldest_unauthenticated(&self) -> Option<ConnId> {
         let refused = self.refused.first().map(|(_, conn)| *conn);
@@ -422,7 +431,8 @@ impl Conns {
         }
         conn.pending_acks.clear();
         (conn.pending_ack_count, conn.pending_ack_bytes) = (0, 0);
-        // Buffered output is either written or dropped within seconds, so stop counting it.
+        // The runtime writes or drops the remaining output within seconds, so stop counting it toward the shard's
+        // output buffer limit.
         let before = core::mem::take(&mut conn.output_bytes);
         self.output_buffers.update(id, before, 0);
     }
@@ -471,8 +481,8 @@ impl Conns {
         if conn.state == ConnState::Closing {
             return;
         }
-        // Frames of many connections share one chunk of memory. Copy small frames for a slow connection so that it does
-        // not keep whole chunks alive.
+        // The frames of many connections share one chunk of memory. For a slow connection, copy small frames out of
+        // their chunks. Otherwise each waiting frame would keep a whole chunk allocated.
         let should_copy =
             conn.output_bytes >= limits::FRAME_CHUNK_BYTES / 2 && frame.len() < limits::FRAME_CHUNK_BYTES / 2;
         let frame = if should_copy { Bytes::copy_from_slice(&frame) } else { frame };
@@ -485,7 +495,7 @@ impl Conns {
         }
         conn.frames.push(frame);
         if conn.output_bytes > ctx.config.outbound_max {
-            // The client is not reading, so the buffered output is useless. The client syncs after it reconnects.
+            // The client is not reading. After it reconnects, it fetches the messages that it has missed.
             self.close(ctx, id, CloseReason::SlowReader);
         } else if conn.output_bytes > ctx.config.outbound_lagging && !conn.lagging && conn.state == ConnState::Active {
             self.set_lagging(ctx, id, true);
@@ -533,6 +543,7 @@ impl Conns {
         // JSON-RPC connections have no client key and are not encrypted.
         let mut server_key = Text::EMPTY;
         if let Some(client_key) = handshake.client_key {
+            // 32 bytes for the server's secret key, and 16 bytes for the salt.
             let mut random = [0; 48];
             self.secret_rng.fill(&mut random);
             let secret: [u8; 32] = core::array::from_fn(|i| random[i]);
@@ -543,6 +554,7 @@ impl Conns {
             }
         }
         let ack = ConnAck {
+            // The binary CONNACK reports the server's version only to clients of version 4 or later.
             server_version: (handshake.client_version > 3 || conn.decoder.is_json()).then_some(conn.version),
             time_diff: (ctx.now.wall.0 as i64).wrapping_sub(handshake.client_timestamp),
             reason: ReasonCode::SUCCESS,
@@ -588,7 +600,7 @@ impl Conns {
         }
     }
 
-    /// Kicks an active connection: stops deliveries and closes it after `close_delay` (semantics 3.4).
+    /// Kicks an active connection: stops delivering messages to it, and closes it after `close_delay` (semantics 3.4).
     ///
     /// If `disconnect` is `Some`, a DISCONNECT frame with that text is sent first.
     pub fn on_kick(
@@ -627,10 +639,11 @@ impl Conns {
         self.rearm(ctx, id);
     }
 
-    /// Writes the SENDACK for a pending SEND. Each SEND gets exactly one SENDACK, so later results for it are ignored.
+    /// Writes the SENDACK for a pending SEND. A SEND gets at most one SENDACK, so later results for the same SEND are
+    /// ignored.
     ///
     /// `ack_id` is the message ID that was assigned when the SEND was decoded. `message_id` is the ID to report to the
-    /// client. They differ, for example, if the SEND is a duplicate of a stored message.
+    /// client. The two IDs differ if, for example, the SEND is a duplicate of a stored message.
     pub fn on_send_ack(
         &mut self,
         ctx: &mut Ctx,
@@ -684,6 +697,7 @@ impl Conns {
             return;
         }
         if was_full {
+            // The pending ack limit had stopped decoding. Resume it.
             ctx.run_queue.push_back(crate::ctx::RunKey::Conn(conn));
         }
         if self.shutting_down && self.map.get(&conn).is_some_and(|c| c.pending_ack_count == 0) {

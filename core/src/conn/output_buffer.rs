@@ -1,4 +1,5 @@
-//! The limit on the total size of the output buffers of one shard.
+//! The limit on the total size of the output buffers of one shard. A connection's *output buffer* holds the bytes that
+//! wait to be written to its socket.
 //!
 //! Above the limit, the connection with the largest buffer is closed. Clients that do not read therefore cannot exhaust
 //! the memory, however many of them there are.
@@ -16,12 +17,13 @@ use crate::mutants::Mutant;
 pub(super) struct OutputBufferUsage {
     /// Limit for `bytes`.
     max: usize,
+    /// Total size of all output buffers in bytes.
     bytes: usize,
-    /// Sizes are compared in buckets of `1 << bucket_shift` bytes. The shift is chosen so that `max` is roughly 65,536
-    /// buckets.
+    /// Sizes are compared in units of `1 << bucket_shift` bytes, called buckets, so that small changes do not update
+    /// `by_size`. The shift is chosen so that `max` is between 65,536 and 131,072 buckets.
     bucket_shift: u32,
-    /// Connections ordered by buffer size in buckets. Buffers smaller than one bucket are omitted, so clients that keep
-    /// up do not appear here.
+    /// (Buffer size in buckets, connection). Buffers smaller than one bucket are omitted, so clients that read promptly
+    /// do not appear here.
     by_size: BTreeSet<(usize, ConnId)>,
 }
 
@@ -76,7 +78,7 @@ impl Conns {
         if core::mem::replace(&mut ctx.config.output_buffer_max, limits.output_buffer_max) == limits.output_buffer_max {
             return;
         }
-        // The bucket size depends on the limit, so rebuild the index.
+        // The bucket size depends on the limit, so rebuild the size tracking for all connections.
         self.output_buffers = OutputBufferUsage::new(limits.output_buffer_max);
         for id in &self.sorted_ids {
             self.output_buffers.update(*id, 0, self.map.get(id).map_or(0, |conn| conn.output_bytes));

@@ -1,8 +1,9 @@
-//! The owner's side of presence in a cluster (semantics 3.8). The slot leader's side is in `user/slot_presence.rs`.
+//! The owner's side of *presence* in a cluster: keeping each slot leader informed about the connections of its users
+//! (semantics 3.8). The owner is the shard that holds the socket. The slot leader's side is in `user/slot_presence.rs`.
 //!
-//! When a slot gets a new leader, the owner sends it the connections of that slot's users. This is a *presence resync*,
-//! and logins wait until it completes. Connections that stay without a leader are closed, so that their clients
-//! reconnect to another node and sync.
+//! When a slot gets a new leader, the owner sends that leader the *sessions* (logged-in connections) of the slot's
+//! users. This is a *presence resync*, and logins wait until it completes. If a slot has no known leader for too long,
+//! its sessions are closed, so that their clients reconnect to another node and fetch the messages that they missed.
 
 use super::Conns;
 use crate::ctx::{Ctx, Timer};
@@ -24,13 +25,13 @@ struct SlotConns {
     /// The leader to which the last resync was sent. CONNECTs and close notifications go to this leader, even if the
     /// routing table has changed, so that they cannot overtake the resync.
     resync_target: Route,
-    /// `true` once `resync_target` has acknowledged the resync. Logins are forwarded only then.
-    registered: bool,
+    /// `true` once `resync_target` has acknowledged the resync. Until then, logins are not forwarded.
+    resync_acked: bool,
     /// When the sessions are closed if the slot still has no leader. `None` if no such timeout is running.
     close_at: Option<Instant>,
     /// Logged-in connections and their login sequence numbers.
     sessions: BTreeMap<ConnId, LoginSeq>,
-    /// CONNECTs that have no verdict yet. The flag is `true` if the CONNECT has been sent to any leader.
+    /// CONNECTs that have no verdict yet. The flag is `true` if the CONNECT has been sent at least once.
     pending_logins: BTreeMap<ConnId, (Box<ConnectEvent>, bool)>,
 }
 
@@ -39,9 +40,10 @@ struct SlotConns {
 pub(super) struct OwnerPresence {
     /// Indexed by slot. Empty on a standalone node.
     by_slot: Vec<SlotConns>,
-    /// Since when this node has had no links to a majority of nodes, or has known no leader for any slot.
+    /// When this node lost its quorum: it has no links to a majority of nodes, or no slot has a known leader. `None`
+    /// while it has a quorum.
     no_quorum_since: Option<Instant>,
-    /// `true` if `no_quorum_since` is at least `PARTITION_TIMEOUT` ago.
+    /// `true` if the quorum has been lost for at least `PARTITION_TIMEOUT`.
     partitioned: bool,
     timer_at: Instant,
 }
@@ -80,10 +82,11 @@ impl Conns {
             return self.close(ctx, id, CloseReason::ConnectUnavailable);
         }
         let Some(slot_conns) = self.presence.slot_mut(slot_leader.slot) else {
+            // A standalone node needs no resync.
             return self.forward_login(ctx, slot_leader.shard, event);
         };
-        slot_conns.pending_logins.insert(id, (event.clone(), slot_conns.registered));
-        if slot_conns.registered {
+        slot_conns.pending_logins.insert(id, (event.clone(), slot_conns.resync_acked));
+        if slot_conns.resync_acked {
             let leader = slot_conns.resync_target.leader;
             self.forward_login(ctx, leader, event);
         }
@@ -97,10 +100,11 @@ impl Conns {
         ctx.send_work(to, Work::Connect(event));
     }
 
-    /// Updates the presence state for a verdict. Returns `true` if the verdict completes the login.
+    /// Updates the presence state for the user authority's verdict on a login. Returns `false` if the caller must
+    /// ignore the verdict.
     ///
-    /// An acceptance from a previous leader is ignored, because the resync sent to the current leader did not include
-    /// this connection.
+    /// An acceptance from a previous leader is ignored. The resync did not include this connection, so the current
+    /// leader does not know it and must accept the CONNECT itself.
     pub(super) fn apply_verdict(&mut self, ctx: &mut Ctx, id: ConnId, verdict: ConnectVerdict) -> bool {
         let Some(conn) = self.map.get(&id) else { return false };
         let Some(slot_conns) = self.presence.slot_mut(ctx.leader_for_key(&conn.uid).slot) else { return true };
@@ -109,13 +113,13 @@ impl Conns {
         }
         match verdict {
             ConnectVerdict::Accepted { login_seq, .. }
-                if slot_conns.registered && login_seq.epoch == slot_conns.resync_target.epoch =>
+                if slot_conns.resync_acked && login_seq.epoch == slot_conns.resync_target.epoch =>
             {
                 slot_conns.pending_logins.remove(&id);
                 slot_conns.sessions.insert(id, login_seq);
             }
             ConnectVerdict::Accepted { .. } => return false,
-            // The CONNECT may already have been resent to the next leader, so unregister it there.
+            // The CONNECT may already have been resent to the next leader, so unregister the connection there.
             ConnectVerdict::Refused(_) | ConnectVerdict::Unavailable => self.unregister(ctx, id),
         }
         true
@@ -130,7 +134,7 @@ impl Conns {
             .get(&conn.id)
             .and_then(|c| self.presence.by_slot.get(usize::from(ctx.leader_for_key(&c.uid).slot.0)));
         slot_conns
-            .filter(|slot_conns| slot_conns.registered && from != slot_conns.resync_target.leader && from != ctx.me())
+            .filter(|slot_conns| slot_conns.resync_acked && from != slot_conns.resync_target.leader && from != ctx.me())
             .is_some_and(|slot_conns| {
                 slot_conns
                     .sessions
@@ -153,8 +157,9 @@ impl Conns {
         ctx.notify(to, Notification::ConnClosed { conn: ctx.local_address(id), uid });
     }
 
-    /// Handles a change of routes or links. Sends a resync to each new slot leader, and starts the partition timeout
-    /// for slots without a leader or if the quorum is lost.
+    /// Handles a change of routes or links by sending a resync to each new slot leader.
+    ///
+    /// Starts the partition timeout for each slot that has no leader, and for the whole node if it has lost its quorum.
     pub fn resync_presence(&mut self, ctx: &mut Ctx) {
         if ctx.config.is_standalone() {
             return;
@@ -166,7 +171,7 @@ impl Conns {
             else {
                 continue;
             };
-            (slot_conns.resync_target, slot_conns.registered) = (route, false);
+            (slot_conns.resync_target, slot_conns.resync_acked) = (route, false);
             if route.leader == ShardAddr::NONE {
                 slot_conns.close_at.get_or_insert(now + limits::PARTITION_TIMEOUT);
             } else {
@@ -175,6 +180,7 @@ impl Conns {
             }
         }
         let nodes = &ctx.config.replicas;
+        // The 1 counts this node.
         let has_quorum = 2 * (1 + nodes.iter().filter(|r| ctx.linked_process(r.node).is_some()).count()) > nodes.len();
         if has_quorum
             && self.presence.by_slot.iter().any(|slot_conns| slot_conns.resync_target.leader != ShardAddr::NONE)
@@ -186,7 +192,7 @@ impl Conns {
         self.close_partitioned(ctx);
     }
 
-    /// Sends the slot's sessions to its leader in pages. Always sends at least one page.
+    /// Sends the slot's sessions to its leader in pages. Sends one empty page if there are no sessions.
     fn send_resync(&self, ctx: &mut Ctx, slot: SlotId) {
         let SlotConns { resync_target, sessions, .. } = &self.presence.by_slot[usize::from(slot.0)];
         let entry = |(id, login_seq): (&ConnId, &LoginSeq)| {
@@ -216,14 +222,14 @@ impl Conns {
 
     /// Handles a leader's acknowledgment of a resync, and forwards the pending logins to that leader.
     ///
-    /// `missed` lists connections that were absent from some leader's registry and may have missed messages. They are
-    /// closed so that their clients reconnect and sync.
+    /// `missed` lists connections that were absent from the registry of this leader or an earlier one, so they may have
+    /// missed messages. These connections are closed, so that their clients reconnect and fetch those messages.
     pub fn on_registered(&mut self, ctx: &mut Ctx, slot: SlotId, epoch: Epoch, missed: Vec<ConnId>) {
         let is_current = |slot_conns: &&mut SlotConns| {
             slot_conns.resync_target.epoch == epoch && slot_conns.resync_target.leader != ShardAddr::NONE
         };
         let Some(slot_conns) = self.presence.slot_mut(slot).filter(is_current) else { return };
-        slot_conns.registered = true;
+        slot_conns.resync_acked = true;
         let (leader, mut logins) = (slot_conns.resync_target.leader, Vec::new());
         for (event, sent) in slot_conns.pending_logins.values_mut() {
             ctx.counters.connects_retried += u64::from(core::mem::replace(sent, true));
@@ -236,8 +242,8 @@ impl Conns {
         logins.into_iter().for_each(|event| self.forward_login(ctx, leader, event));
     }
 
-    /// Closes the connections that have been without a slot leader or a quorum for too long. The closes are spread over
-    /// time so that the clients do not all reconnect at once.
+    /// Closes the connections that have been without a slot leader or a quorum for too long. Sessions are closed
+    /// gradually, so that their clients do not all reconnect at once.
     pub fn close_partitioned(&mut self, ctx: &mut Ctx) {
         if ctx.has_mutant(Mutant::PartitionedNodeKeepsClients) {
             return;

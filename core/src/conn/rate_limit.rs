@@ -1,8 +1,10 @@
-//! The owner's side of rate limiting. The user authority's side is in [`crate::user::rate_limit`].
+//! Rate limiting on the owner, which is the shard that holds the socket. The user authority's side is in
+//! [`crate::user::rate_limit`].
 //!
 //! When a user exceeds a limit, the owner pauses decoding on the connection, so further frames wait in the socket.
-//! PINGs wait too, so a single pause lasts at most [`limits::RATE_LIMIT_PAUSE_MAX`]. After that, frames are handled up
-//! to and including the next SEND.
+//! PINGs are among those frames, and a client that gets no PONG times out. A single pause therefore lasts at most
+//! [`limits::RATE_LIMIT_PAUSE_MAX`]. After that, the owner handles frames up to and including the next SEND, and pauses
+//! again if the user is still over the limit.
 
 use super::{ConnState, Conns};
 use crate::ctx::rate_limit::RateLimiter;
@@ -22,7 +24,8 @@ use wukong_proto::Text;
 pub(super) struct Pause {
     /// When the connection is within its limits again.
     until: Instant,
-    /// When decoding resumes. `Instant::NEVER` means that it has resumed and continues through the next SEND.
+    /// When decoding resumes. `Instant::NEVER` means that decoding has already resumed, and may continue until one SEND
+    /// has been handled.
     resume_at: Instant,
 }
 
@@ -43,11 +46,11 @@ impl Pause {
 pub(super) struct UnreportedUsage {
     messages: u32,
     bytes: u32,
-    /// Tracks the usage that was reported to an authority on another shard, so that a connection that exceeds the
-    /// user's limits on its own throttles itself.
+    /// A second rate limiter, used while the user authority is on another shard. It counts only the reported usage of
+    /// this connection, and throttles the connection if that usage alone exceeds the user's limits.
     ///
-    /// The authority's throttle notification takes time and can be lost with a link. Until it arrives, nothing else
-    /// would slow down SENDs that this shard rejects locally.
+    /// The authority's throttle notification takes time to arrive, and is lost if the link goes down. Without this
+    /// limiter, nothing would slow down a flood of SENDs that this shard rejects without forwarding them.
     local_limiter: Option<Box<RateLimiter>>,
 }
 
@@ -103,7 +106,7 @@ impl Conns {
         }
     }
 
-    /// Throttles a connection until `until`. An existing pause is never shortened.
+    /// Throttles a connection until `until`. If it is already throttled until a later time, that time is kept.
     pub fn on_throttle(&mut self, ctx: &mut Ctx, conn_ref: ConnRef, until: Instant) {
         // A kicked connection can still send until it is closed, so it must be throttled too.
         let accepts_input = |state| matches!(state, ConnState::Active | ConnState::Draining(_));
@@ -124,18 +127,20 @@ impl Conns {
         }
     }
 
-    /// Pauses a throttled connection again after a SEND, because only one SEND may pass per pause.
+    /// Pauses a throttled connection again after a SEND, because only one SEND may be handled between two pauses.
     pub(super) fn renew_pause(&mut self, ctx: &mut Ctx, id: ConnId) {
         if let Some(until) = self.map.get(&id).and_then(|c| c.pause.as_ref()).map(|p| p.until) {
             self.pause(ctx, id, until);
         }
     }
 
+    /// Pauses decoding until `until`, but for at most `RATE_LIMIT_PAUSE_MAX`. Ends the throttling if `until` has
+    /// passed.
     fn pause(&mut self, ctx: &mut Ctx, id: ConnId, until: Instant) {
         let now = ctx.now.mono;
         let Some(conn) = self.map.get_mut(&id) else { return };
-        // The pause has expired and its timer is due. Let the timer end it, because only the timer resumes decoding of
-        // the buffered frames.
+        // If the pause has expired but still blocks decoding, its timer is due. Let the timer end the pause, because
+        // only the timer resumes decoding of the buffered frames.
         let ends_by_timer = until <= now && conn.pause.as_ref().is_some_and(|p| p.is_blocking());
         let ends_by_timer = ctx.mutate(Mutant::RateLimitResumeLost, ends_by_timer, false);
         if ends_by_timer {

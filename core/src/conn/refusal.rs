@@ -1,7 +1,8 @@
 //! Handling of refused logins.
 //!
-//! The CONNACK is sent immediately, unless the client's address has too many failed logins. The connection then stays
-//! open for a few seconds, because some clients reconnect in an endless loop within half a second of each close.
+//! The CONNACK with the failure reason is sent immediately, or after a delay if the client's address has too many
+//! failed logins. The connection stays open for a few seconds after the CONNACK. Some clients reconnect within half a
+//! second of every close, so closing immediately would cause a fast, endless loop.
 
 use super::{Conn, ConnState, Conns};
 use crate::ctx::Ctx;
@@ -27,8 +28,8 @@ fn record_refusal(ctx: &mut Ctx, id: ConnId, conn: &Conn, error: LoginError) {
 }
 
 impl Conns {
-    /// Handles a login that the user authority refused. Delays the CONNACK if the address has too many failed logins,
-    /// and discards all further input.
+    /// Handles a login that the user authority refused. Discards all further input from the connection, and delays the
+    /// CONNACK if the client's address has too many failed logins.
     pub(super) fn on_login_refused(&mut self, ctx: &mut Ctx, id: ConnId, error: LoginError) {
         let now = ctx.now.mono;
         let Some(conn) = self.map.get_mut(&id).filter(|c| c.state == ConnState::Authenticating) else {
@@ -63,6 +64,7 @@ impl Conns {
             return;
         };
         let ack = ConnAck {
+            // The CONNACK reports the server's version only to clients of version 4 or later.
             server_version: conn.handshake.as_ref().filter(|h| h.client_version > 3).map(|_| conn.version),
             time_diff: 0,
             reason,

@@ -1,6 +1,7 @@
 //! Resends RECVs that the client has not acknowledged (semantics 5.7).
 //!
-//! Unacknowledged RECVs are stored with their connection, so a RECVACK is handled on the owner shard.
+//! Unacknowledged RECVs are kept in memory with their connection, so the shard that holds the socket handles a RECVACK
+//! without involving other shards.
 
 use super::Conns;
 use crate::ctx::{Ctx, RunKey, Timer};
@@ -40,7 +41,8 @@ pub(super) struct UnackedRecvs {
     scheduled: bool,
 }
 
-/// Schedules RECV retries for all connections of a shard. Failed catch-up reads are retried through the same queue.
+/// Schedules RECV retries for all connections of a shard. The same queue schedules retries of the log reads of lagging
+/// connections (see `lagging.rs`).
 #[derive(Clone, Debug)]
 pub(super) struct RetryScheduler {
     /// Connections ordered by the time of their next check.
@@ -55,8 +57,10 @@ impl RetryScheduler {
         Self { queue: BTreeSet::new(), timer_at: Instant::NEVER, bytes: 0 }
     }
 
-    /// Tracks a RECV for retry before it is written, unless the connection has too many unacknowledged RECVs (semantics
-    /// 5.7.4). `sessions` is the number of sessions that share the shard's memory budget.
+    /// Starts tracking a RECV that is about to be written, so that it can be resent. If the connection has too many
+    /// unacknowledged RECVs, the RECV is not tracked and is never resent (semantics 5.7.4).
+    ///
+    /// `sessions` is the number of logged-in connections that share the shard's memory budget for unacknowledged RECVs.
     pub fn track(
         &mut self,
         ctx: &mut Ctx,
@@ -66,7 +70,7 @@ impl RetryScheduler {
         sessions: usize,
     ) {
         // When the shard is over its budget, each session is limited to an equal share. Clients that acknowledge
-        // promptly stay below it.
+        // promptly stay below their share.
         let total_max = ctx.config.unacked_max;
         let fair_share = if self.bytes > total_max { total_max / sessions.max(1) } else { usize::MAX };
         let bytes = delivery.record.payload.len();
@@ -128,7 +132,8 @@ impl UnackedRecvs {
 
     /// Returns the next RECV that is due and reschedules it.
     ///
-    /// Drops RECVs that have expired or reached the retry limit. The client gets the latter when it syncs.
+    /// Drops RECVs that have expired or reached the retry limit. After the retry limit, the client gets the message
+    /// only by fetching it from the server.
     fn poll_due(&mut self, now: Now, total_bytes: &mut usize) -> Option<Arc<Delivery>> {
         loop {
             let entry = self.entries.front_mut().filter(|entry| entry.due <= now.mono)?;
@@ -166,15 +171,16 @@ impl Conns {
         let command =
             Box::new(Command::User(UserCommand::AckCommands { uid: conn.uid.clone(), up_to, clear_unacked: false }));
         let leader = ctx.leader_for_key(&conn.uid);
-        // Call ID 0 means that no caller waits for the result. If the proposal fails, the next command sync returns the
-        // command again.
+        // Call ID 0 means that no caller waits for the result. If the proposal fails, the client gets the command again
+        // the next time it fetches its commands.
         ctx.send_to_leader(
             leader,
             ShardRequest::Propose { reply_to: ctx.local_address(0), slot: leader.slot, command },
         );
     }
 
-    /// Resends up to one batch of RECVs that were not acknowledged in time. Returns the units of work done.
+    /// Resends up to one batch of RECVs that were not acknowledged in time. Returns the cost for the turn's event
+    /// budget: the number of resent RECVs, but at least 1 per connection checked.
     pub fn on_retry_timer(&mut self, ctx: &mut Ctx) -> usize {
         ctx.arm(Timer::RecvRetry, &mut self.retries.timer_at, Instant::NEVER);
         let mut handled = 0;
@@ -196,14 +202,14 @@ impl Conns {
         handled
     }
 
-    /// Resends the due RECVs of one connection and returns their number. The bytes per call are limited so that the
-    /// retries do not make a reading client lag.
+    /// Resends the due RECVs of one connection and returns their number. Each call resends a limited number of bytes,
+    /// so that the retries alone do not make the connection lag.
     fn resend_due(&mut self, ctx: &mut Ctx, id: ConnId) -> usize {
         let (now, mut count, mut bytes) = (ctx.now.mono, 0, 0);
         while let Some(conn) = self.map.get_mut(&id) {
-            // One large RECV can make a reading client lag briefly. Do not delay its other retries by a full interval
-            // in that case.
-            if conn.lagging && !conn.lag.as_ref().is_some_and(|lag| lag.is_reading(now)) {
+            // One large RECV can make a connection lag briefly although its client is reading. Postpone the retries by
+            // a full interval only if the client has stopped reading.
+            if conn.lagging && !conn.lag.as_ref().is_some_and(|lag| lag.is_client_reading(now)) {
                 conn.unacked.postpone(now);
             }
             if !conn.lagging

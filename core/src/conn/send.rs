@@ -1,9 +1,10 @@
-//! Forwards decoded SENDs to their channel authority. A SEND runs through the checks in `chain.rs`, and is queued if it
-//! must wait (semantics 4.4).
+//! Forwards decoded SENDs to their channel authority (semantics 4.4). A SEND first passes the *chain*, which is the
+//! sequence of checks in `chain.rs`. It is queued if it cannot be checked or forwarded yet.
 //!
-//! A connection receives its user's send ban with the login verdict and caches it. Like all cached user data, the value
-//! is protected by a lease (`ctx/lease.rs`), whether or not the connection is still registered. After an invalidation,
-//! the next SEND requests the value again.
+//! One check is the user's *send ban*, a flag that forbids the user to send. A connection receives the flag with its
+//! login verdict and caches it. Like all cached user data, the flag may be used only under a lease (`ctx/lease.rs`).
+//! This also holds after the connection has been unregistered from the user authority. After an invalidation, the next
+//! SEND requests the flag again.
 
 use super::Conns;
 use super::chain::{StageResult, run_chain};
@@ -20,8 +21,8 @@ use wukong_proto::{ReasonCode, Text};
 /// A connection's cached copy of its user's send ban.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CachedSendBan {
-    /// The value of [`Ctx::contact_version`] before the ban was requested. The cache is stale if the version has
-    /// changed.
+    /// The value of [`Ctx::contact_version`] when the ban was requested. The cached ban is stale if the version has
+    /// changed since.
     cache_version: u32,
     /// Whether the user has a send ban. `None` if unknown.
     pub banned: Option<bool>,
@@ -33,8 +34,8 @@ impl CachedSendBan {
         Self { cache_version: ctx.contact_version(uid), banned: None }
     }
 
-    /// Returns whether the user has a send ban. Returns `None` if the SEND must wait for a lookup or a lease. The
-    /// connection's queued SENDs are run again afterwards.
+    /// Returns whether the user has a send ban, or `None` if the SEND must wait for a lookup or a lease. When that wait
+    /// ends, `Conns::run_sends` retries the connection's queued SENDs.
     fn get(&mut self, ctx: &mut Ctx, id: ConnId, uid: &Text) -> Option<bool> {
         let cached = self.banned.filter(|_| self.cache_version == ctx.contact_version(uid));
         let cached = ctx.mutate(Mutant::SendBanStale, cached, self.banned);
@@ -57,8 +58,8 @@ impl CachedSendBan {
     }
 }
 
-/// The queued SENDs of one connection. The first SEND waits for exactly one thing: the send ban, a lease, or credit.
-/// The queue can outlive the connection.
+/// The queued SENDs of one connection. The first SEND waits for a send ban lookup, a lease or credit, and the others
+/// wait behind it. The queue can outlive the connection.
 #[derive(Clone, Debug)]
 struct SendQueue {
     ban: CachedSendBan,
@@ -69,11 +70,12 @@ struct SendQueue {
 #[derive(Clone, Debug, Default)]
 pub(super) struct SendQueues {
     queues: BTreeMap<ConnId, SendQueue>,
-    /// Total size of the queued SENDs.
+    /// Total size of the queued SENDs in bytes.
     pub bytes: usize,
 }
 
-/// The connections that sent the most recent messages, in ascending order of message ID.
+/// The IDs of the most recent messages in ascending order, each with the connection that sent the message (its
+/// *origin*).
 ///
 /// A new channel leader redelivers messages from its log, which does not store the origin. This list prevents such a
 /// message from being echoed to the connection that sent it.
@@ -95,7 +97,7 @@ impl MessageOrigins {
 
 impl Conns {
     /// Allocates a new message ID for retrying a SEND, or returns `None` if no ID is available. Records `conn` as the
-    /// origin of the new ID too, so that the message is not echoed to it (INV-16).
+    /// origin of the new ID, so that the message is not echoed to that connection (INV-16).
     pub fn next_retry_id(&mut self, ctx: &mut Ctx, conn: ConnId) -> Option<i64> {
         let message_id = self.ids.next_id(ctx)?;
         if conn.call().is_none() {
@@ -104,8 +106,8 @@ impl Conns {
         Some(message_id)
     }
 
-    /// Forwards a SEND, or queues it after the waiting SENDs of the same connection. Rejects it if it must wait and the
-    /// queues are full.
+    /// Forwards a SEND, or queues it if it must wait or if earlier SENDs of its connection are waiting. If the shard's
+    /// queues are full, rejects the SEND instead of queuing it.
     pub(super) fn send(&mut self, ctx: &mut Ctx, mut ban: CachedSendBan, event: Box<SendEvent>) {
         let id = event.conn.id;
         if !ctx.config.is_standalone() {
@@ -126,7 +128,7 @@ impl Conns {
         queue.events.push_back(event);
     }
 
-    /// Runs the chain, then forwards or rejects the SEND. Returns the SEND if it must wait.
+    /// Runs the chain, then forwards or rejects the SEND. If the SEND must wait, hands it back to the caller.
     fn try_forward(
         &mut self,
         ctx: &mut Ctx,
@@ -181,8 +183,8 @@ impl Conns {
         handled
     }
 
-    /// Handles the response to a send ban lookup. `None` means that the lookup failed, and the SEND that caused it is
-    /// rejected.
+    /// Handles the response to a send ban lookup. `banned` is `None` if the lookup failed. In that case, the SEND that
+    /// caused the lookup is rejected.
     pub fn on_send_ban(&mut self, ctx: &mut Ctx, id: ConnId, banned: Option<bool>) {
         let Some(queue) = self.send_queues.queues.get_mut(&id) else { return };
         queue.ban.banned = banned;

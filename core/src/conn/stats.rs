@@ -1,4 +1,5 @@
-//! Connection statistics (http-api 11.3), timeline steps and in-flight counts for monitoring.
+//! Monitoring of connections: per-connection statistics (http-api 11.3), in-flight counts, and steps for the
+//! *timeline*, which records what happened to recent messages and connections.
 
 use super::{Conn, ConnState, Conns};
 use crate::ctx::Ctx;
@@ -16,8 +17,14 @@ impl Conn {
         TimelineStep { device: Some(device), ..TimelineStep::for_user(&self.uid, kind) }
     }
 
-    /// Builds the `Sent` step, which is the first step in a message's timeline.
-    pub(super) fn sent_timeline_step<'a>(&'a self, id: ConnId, message_id: i64, send: &'a Send) -> TimelineStep<'a> {
+    /// Builds the timeline step for a SEND that the client sent on this connection. It is the first step of the
+    /// message.
+    pub(super) fn timeline_step_for_send<'a>(
+        &'a self,
+        id: ConnId,
+        message_id: i64,
+        send: &'a Send,
+    ) -> TimelineStep<'a> {
         let kind = StepKind::Sent { channel_id: Snippet::from(&send.channel_id), channel_type: send.channel_type };
         TimelineStep { message_id, client_msg_no: Snippet::from(&send.client_msg_no), ..self.timeline_step(id, kind) }
     }
@@ -30,7 +37,8 @@ impl Conns {
         let Some(conn) = self.map.get(&id) else { return };
         match conn.state {
             ConnState::Active => ctx.record_step(|| conn.timeline_step(id, StepKind::Disconnected(reason))),
-            // A kicked client usually disconnects before the server closes it. Report the kick as the reason anyway.
+            // A kicked client usually disconnects before the server closes the connection. Report the kick as the
+            // reason anyway.
             ConnState::Draining(reason) => {
                 ctx.record_step(|| conn.timeline_step(id, StepKind::Disconnected(Some(reason))))
             }

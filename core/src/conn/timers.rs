@@ -9,8 +9,10 @@ use crate::time::Instant;
 use wukong_proto::{ReasonCode, Send, SendAck, Text};
 
 impl Conns {
-    /// Arms the timer for the connection's earliest deadline. Incoming data does not rearm the timer. Instead, the idle
-    /// deadline is checked again when the timer fires.
+    /// Arms the timer for the connection's earliest deadline.
+    ///
+    /// Incoming data moves the idle deadline but does not rearm the timer. The timer may therefore fire early, and
+    /// `on_timer` checks the idle deadline again.
     pub(super) fn rearm(&mut self, ctx: &mut Ctx, id: ConnId) {
         let Some(conn) = self.map.get_mut(&id) else {
             return;
@@ -54,6 +56,7 @@ impl Conns {
                 ConnState::RefusalDelayed(reason) => return self.send_refusal(ctx, id, reason),
                 ConnState::Refused => CloseReason::ConnectRefused,
                 ConnState::Draining(reason) => reason,
+                // These states have no timeout.
                 ConnState::Active | ConnState::Closing => return,
             };
             return self.close(ctx, id, reason);
@@ -71,15 +74,17 @@ impl Conns {
             self.time_out_blocked_send(ctx, id);
         }
         while let Some(ack_id) = self.first_overdue_ack(id, now) {
-            // The outcome is unknown. The client resends with the same `client_msg_no` (semantics 3.1.5).
+            // The message may or may not have been stored. The client resends it with the same `client_msg_no`, so that
+            // a duplicate is detected (semantics 3.1.5).
             ctx.counters.sendacks_timed_out += 1;
             self.on_send_ack(ctx, id, ack_id, ack_id, 0, ReasonCode::SYSTEM_ERROR);
         }
         self.rearm(ctx, id);
     }
 
-    /// Rejects the SEND that timed out waiting for a message ID, and resumes decoding. Later SENDs have waited too, so
-    /// they are rejected without waiting if there is still no ID.
+    /// Rejects the SEND that timed out while waiting for a message ID, and resumes decoding.
+    ///
+    /// SENDs buffered behind it have already been delayed, so they are rejected immediately if there is still no ID.
     fn time_out_blocked_send(&mut self, ctx: &mut Ctx, id: ConnId) {
         let Some(conn) = self.map.get_mut(&id) else { return };
         conn.blocked_send_deadline = Instant::NEVER;
@@ -88,14 +93,15 @@ impl Conns {
             (conn.waits_for_id, conn.id_wait_timed_out) = (false, true);
             ctx.run_queue.push_back(RunKey::Conn(id));
         }
-        self.refuse_without_id(ctx, id, send, request_id);
+        self.reject_send_without_message_id(ctx, id, send, request_id);
     }
 
-    /// Rejects a SEND that got no message ID and was therefore never forwarded.
-    pub(super) fn refuse_without_id(&mut self, ctx: &mut Ctx, id: ConnId, send: Send, request_id: Text) {
+    /// Rejects a SEND with `SystemError` because no message ID was available for it. The SEND was never forwarded, and
+    /// its SENDACK and timeline steps have message ID 0.
+    pub(super) fn reject_send_without_message_id(&mut self, ctx: &mut Ctx, id: ConnId, send: Send, request_id: Text) {
         let Some(conn) = self.map.get_mut(&id) else { return };
         let format = conn.wire_format();
-        ctx.record_step(|| conn.sent_timeline_step(id, 0, &send));
+        ctx.record_step(|| conn.timeline_step_for_send(id, 0, &send));
         ctx.record_send_ack(0, (0, 0), ReasonCode::SYSTEM_ERROR, None);
         let ack = SendAck {
             flags: send.flags,
@@ -108,6 +114,7 @@ impl Conns {
         self.put_send_ack(ctx, id, &ack, format);
     }
 
+    /// Returns the message ID of the oldest SEND without a SENDACK, if that SEND has timed out.
     fn first_overdue_ack(&self, id: ConnId, now: Instant) -> Option<i64> {
         let pending = self.map.get(&id)?.pending_acks.iter().find(|pending| !pending.acked)?;
         (pending.deadline <= now).then_some(pending.message_id)

@@ -1,7 +1,7 @@
 //! Tracks unauthenticated connections by age.
 //!
-//! At a connection limit, the oldest one is closed to admit a new one. Idle or slow clients therefore cannot lock out
-//! others.
+//! When a connection limit is reached, the oldest unauthenticated connection is closed to admit a new one. Clients that
+//! connect but do not log in therefore cannot lock out others.
 
 use super::address::Network;
 use crate::ids::ConnId;

@@ -2,7 +2,8 @@
 //! protocol.
 //!
 //! JSON-RPC connections are never encrypted, and their requests have IDs that the responses must echo (semantics
-//! 3.1.6).
+//! 3.1.6). A *document* is one JSON-RPC request, notification or response. The `put_*` methods encode a frame in the
+//! connection's protocol and queue it for writing.
 
 use super::{ConnState, Conns};
 use crate::ctx::Ctx;
@@ -118,7 +119,8 @@ impl ConnDecoder {
     }
 
     /// Decodes the next frame of an unauthenticated connection. The frame may have at most `UNAUTHENTICATED_BYTES_MAX`
-    /// bytes, which is enough for a CONNECT, regardless of how it is split across reads.
+    /// bytes, which is enough for a CONNECT. The limit applies in the same way however the frame is split across socket
+    /// reads.
     pub fn next_unauthenticated(&mut self) -> DecodeResult {
         let before = self.buffered();
         let next = self.next();
@@ -139,8 +141,10 @@ impl ConnDecoder {
         }
     }
 
-    /// Records a CONNECT and returns the protocol version that the client requests. A JSON-RPC client that specifies no
-    /// version gets the newest one.
+    /// Records a CONNECT and returns the protocol version that the client requests.
+    ///
+    /// A JSON-RPC client that specifies a version gets all payloads as Base64. A JSON-RPC client that specifies none
+    /// (`version` is 0) gets the newest version, and payloads that are JSON objects are sent to it inline.
     pub fn on_connect(&mut self, version: u8, request_id: Text) -> u8 {
         let Self::Json(json) = self else { return version };
         json.connect_request_id = request_id;
@@ -168,10 +172,11 @@ impl Conns {
         }
     }
 
-    /// Responds to an invalid JSON-RPC request with an error and drops it (wire-protocol 9.4).
+    /// Drops an invalid JSON-RPC request and responds with an error (wire-protocol 9.4). Before CONNECT, only a request
+    /// with an ID gets the error.
     ///
-    /// The connection is closed if it has not sent CONNECT yet, or if it uses plain TCP, where the start of the next
-    /// document cannot be found.
+    /// The connection is closed if it has not sent CONNECT yet. A plain TCP connection is always closed, because the
+    /// start of the next document cannot be found in the byte stream.
     pub(super) fn on_request_error(&mut self, ctx: &mut Ctx, id: ConnId, error: &RequestError) {
         let Some(conn) = self.map.get(&id) else {
             return;
@@ -246,8 +251,8 @@ impl Conns {
     }
 
     pub(super) fn put_pong(&mut self, ctx: &mut Ctx, id: ConnId, request_id: &Text) {
-        // Only JSON-RPC pings have a request ID, and those without one never get here. An empty ID therefore means
-        // binary.
+        // A binary PING has no request ID, and a JSON-RPC ping without an ID never reaches this function. An empty ID
+        // therefore means the binary protocol.
         ctx.frame_bytes.pong_bytes += if request_id.is_empty() {
             self.put(ctx, id, wukong_proto::encode_pong)
         } else {

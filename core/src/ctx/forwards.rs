@@ -1,12 +1,13 @@
 //! Forwards SENDs from this shard's connections and API calls to their channel authorities. In a cluster, each SEND is
 //! buffered until its outcome is known, so that it can be retried (semantics 4.4.7).
 //!
-//! The SENDs from one sender to one channel form a *send window*. A window is sent in *attempts*, and each attempt uses
-//! one route. An attempt ends when the route changes or a SEND is not accepted. The next attempt starts with the oldest
-//! SEND, but only after every SEND of the previous attempt has a response or is considered lost.
+//! The SENDs from one sender to one channel form a *send window*. A window is sent in *attempts*. Each attempt uses one
+//! *route*, which is the leader and epoch of the channel's slot. An attempt ends when the route changes or a SEND is
+//! not accepted. The next attempt starts with the oldest SEND, but only after every SEND of the previous attempt has a
+//! response or is considered lost.
 //!
-//! When a SEND is rejected with `RateLimit`, the other SENDs in its window get the same rejection instead of a retry.
-//! Otherwise every further attempt would have to wait in the channel's full queue.
+//! When a SEND is rejected with `RateLimit`, the other SENDs in its window normally get the same rejection instead of a
+//! retry. Otherwise every further attempt would have to wait in the channel's full queue.
 
 use super::orphans::Orphans;
 use super::{Ctx, RunKey, Timer};
@@ -29,7 +30,8 @@ enum SendState {
     Waiting,
     /// Sent at this position of the current attempt.
     Sent(u64),
-    /// Completed, but the ack is held until an earlier, retried SEND has been acked (INV-8).
+    /// Accepted, but its ack is delayed until an earlier SEND that is being retried has been acked. This keeps the acks
+    /// in order (INV-8).
     Done(SendOutcome),
 }
 
@@ -44,8 +46,8 @@ struct BufferedSend {
     was_sent: bool,
     /// Whether an earlier attempt had an unknown outcome, so that the message may already be stored.
     outcome_unknown: bool,
-    /// The message ID for the next attempt. `None` if the previous attempt may have used the ID and a new one has not
-    /// been allocated yet.
+    /// The message ID for the next attempt. `None` if a new ID must be allocated first, because the previous attempt
+    /// may have stored the message under the old ID.
     message_id: Option<i64>,
 }
 
@@ -69,9 +71,10 @@ struct SendWindow {
     next_position: u64,
     /// Earliest start of the next attempt on the same route. `None` until the current attempt has ended.
     retry_at: Option<Instant>,
-    /// After a leader change, the time until which responses from the previous leader are awaited. Otherwise `NEVER`.
+    /// After a leader change, when the window stops waiting for responses from the previous leader. Otherwise `NEVER`.
     grace_deadline: Instant,
-    /// Arrival number of the newest buffered SEND at the time of this window's last `RateLimit` rejection.
+    /// SENDs up to this arrival number were already buffered at this window's last `RateLimit` rejection. See
+    /// `is_rate_limited`.
     rate_limited_up_to: u64,
 }
 
@@ -80,6 +83,7 @@ struct SendWindow {
 pub(super) struct Forwards {
     /// Window IDs by sender and channel.
     by_key: Map<(Text, Option<ChannelKey>), u64>,
+    /// Windows by ID. A window's ID is the arrival number of its first SEND.
     windows: BTreeMap<u64, Box<SendWindow>>,
     /// Windows that wait for credit from a remote leader, as (leader, window ID).
     awaiting_credit: BTreeSet<(ShardAddr, u64)>,
@@ -180,10 +184,10 @@ impl SendWindow {
         }
     }
 
-    /// Returns whether the SEND at `index` is rejected because another SEND in the window got `RateLimit`.
+    /// Returns whether the SEND at `index` must be rejected because another SEND in the window got `RateLimit`.
     ///
-    /// Two kinds of SENDs are retried anyway. A SEND with an unknown outcome may be stored, so a rejection could be
-    /// false. An API call may already have received its response.
+    /// Two kinds of SENDs are retried anyway. A SEND with an unknown outcome may already be stored, so a rejection
+    /// could be false. A SEND from an API call may already have been reported to the caller as successful.
     fn is_rate_limited(&self, index: usize) -> bool {
         let send = &self.sends[index];
         send.number <= self.rate_limited_up_to && !send.outcome_unknown && send.event.conn.id.call().is_none()
@@ -194,7 +198,7 @@ impl SendWindow {
         self.finish(ctx, index, SendOutcome::Refused(ReasonCode::RATE_LIMIT));
     }
 
-    /// Rejects the waiting SENDs after a SEND in this window got `RateLimit`.
+    /// Rejects the waiting SENDs for which `is_rate_limited` holds, after a SEND in this window got `RateLimit`.
     fn on_rate_limited(&mut self, ctx: &mut Ctx) {
         if ctx.has_mutant(Mutant::RetryLoopAfterRateLimit) {
             return;
@@ -210,9 +214,10 @@ impl SendWindow {
         }
     }
 
-    /// Applies the outcome of the SEND at `index`: completes the SEND, holds its ack, or marks it for a retry.
+    /// Applies the outcome of the SEND at `index`: completes the SEND, delays its ack, or marks it for a retry.
     fn on_outcome(&mut self, ctx: &mut Ctx, index: usize, outcome: SendOutcome) {
         let now = ctx.now.mono;
+        // Every outcome except `Accepted` ends the current attempt.
         self.retry_at = self.retry_at.max(match outcome {
             SendOutcome::Accepted { .. } => None,
             SendOutcome::Refused(_) | SendOutcome::OutOfOrder => Some(now),
@@ -223,7 +228,8 @@ impl SendWindow {
         let send = &self.sends[index];
         let must_ack_first =
             |earlier: &BufferedSend| earlier.outcome_unknown || matches!(earlier.state, SendState::Done(_));
-        // A retry is safe only if it can be deduplicated, which needs a stored message with a `client_msg_no`.
+        // After an unknown outcome, a retry is safe only if the channel can detect a duplicate. It can do so only for a
+        // stored message that has a `client_msg_no`.
         let retryable = !send.event.client_msg_no.is_empty() && !send.event.flags.no_persist();
         match outcome {
             SendOutcome::Accepted { .. } if self.sends.range(..index).any(must_ack_first) => {
@@ -330,9 +336,11 @@ impl SendWindow {
 }
 
 impl Ctx {
-    /// Returns whether a SEND for this slot can be forwarded or buffered.
+    /// Returns whether a SEND for the slot of `slot_leader` can be forwarded or buffered now.
     ///
-    /// Each slot is guaranteed an equal part of the buffer, so a stalled slot cannot block the others.
+    /// When the shard's buffer is full, each slot may still use an equal share of the limit, so a stalled slot cannot
+    /// block the others. A SEND also needs credit, unless the slot has no known leader, or its leader is remote and
+    /// less than `FORWARD_BURST_BYTES` are buffered for it.
     pub fn can_forward(&self, slot_leader: SlotLeader) -> bool {
         let slot_bytes = self.forwards.bytes_by_slot[usize::from(slot_leader.slot.0)];
         let bytes_max = limits::SENDS_BUFFERED_BYTES_MAX;
@@ -408,8 +416,8 @@ impl Ctx {
         });
     }
 
-    /// Allocates new message IDs for the retries in a window and sends them. If `next_id` returns `None`, the forwards
-    /// timer tries again later.
+    /// Allocates new message IDs for the SENDs of a window that need one, and resends those SENDs. If `next_id` returns
+    /// `None`, `Timer::Forwards` causes another try later.
     ///
     /// Returns the cost for the turn's event budget, which is always 1.
     pub fn renew_message_ids(

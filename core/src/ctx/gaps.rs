@@ -1,8 +1,11 @@
 //! Sends a channel authority's responses to SENDs, and tracks gaps to preserve message order (semantics 4.4.7).
 //!
-//! A *gap* is a SEND that was not accepted. Suppose that m1 is rejected, m2 is stored, and both responses are lost. The
-//! owner retries both, and m1 could be stored after m2. To prevent this, the authority accepts no SEND after a gap in
-//! the same attempt. The owner starts a new attempt when it learns of the gap.
+//! The *owner* (the sender's shard) forwards the SENDs from one sender to one channel in numbered *attempts* (see
+//! `forwards.rs`). A *gap* is a SEND of an attempt that was not accepted.
+//!
+//! Suppose that message m1 is rejected, the next message m2 is stored, and both responses are lost. The owner retries
+//! both, so m1 could be stored after m2. To prevent this, the authority accepts no SEND that follows a gap in the same
+//! attempt. The owner starts a new attempt when it learns of the gap.
 
 use super::Ctx;
 use crate::ids::{ConnRef, ShardAddr};
@@ -13,17 +16,18 @@ use crate::shard_msg::{Forward, SendEvent, SendOutcome, ShardResponse};
 use crate::time::Instant;
 use wukong_proto::ReasonCode;
 
-/// The gaps recorded during one rotation period.
+/// The gaps recorded between two rotations of [`SendGaps`].
 #[derive(Clone, Debug, Default)]
 struct GapBucket {
-    /// Position of the first SEND that was not accepted, by (owner, window ID, attempt).
+    /// Position of the first SEND that was not accepted, by (owner, send window ID, attempt).
     first_gap: BTreeMap<(ShardAddr, u64, u32), u64>,
-    /// Whether gaps were dropped because the bucket was full. If so, every attempt is assumed to have a gap after its
-    /// first SEND.
+    /// Whether a gap could not be recorded because the bucket was full. If so, only the first SEND of each attempt is
+    /// accepted, because any later SEND might follow a gap.
     overflowed: bool,
 }
 
-/// Recent gaps, in two rotating buckets. Each gap is retained for at least [`limits::SEND_GAP_TTL`].
+/// Recent gaps, in two buckets. New gaps go into the first bucket. A rotation discards the second bucket and replaces
+/// it with the first, so each gap is retained for at least [`limits::SEND_GAP_TTL`].
 #[derive(Clone, Debug, Default)]
 pub(super) struct SendGaps {
     buckets: [GapBucket; 2],
@@ -67,7 +71,8 @@ impl Ctx {
         self.respond_to_send(event.conn, event.message_id, event.forward, outcome);
     }
 
-    /// Like [`Self::finish_send`], for callers that no longer have the `SendEvent`.
+    /// Like [`Self::finish_send`], for callers that no longer have the `SendEvent`. `ack_id` is the message ID that the
+    /// owner assigned to the SEND.
     ///
     /// If `forward` is `None`, the owner does not buffer the SEND for a retry, so the response is the final ack.
     pub fn respond_to_send(&mut self, conn: ConnRef, ack_id: i64, forward: Option<Forward>, outcome: SendOutcome) {

@@ -1,7 +1,9 @@
-//! Tracks the leader requests that this shard has accepted as a slot leader.
+//! Tracks the *leader requests* that this shard has accepted. These are requests addressed to the leader of a slot. The
+//! requester's side is in `outbound_requests.rs`.
 //!
-//! Each request gets a local number, and its reply address is replaced with [`ShardAddr::for_request`]. State machines
-//! respond to that address and never see request IDs. This module routes the response back to the requester.
+//! Each request gets a local number, and its reply address is replaced with [`ShardAddr::for_request`]. The code that
+//! serves the request responds to that address and never sees the requester's request ID. This module routes the
+//! response back to the requester.
 
 use super::Ctx;
 use crate::api::RetryPolicy;
@@ -18,14 +20,14 @@ use alloc::vec::Vec;
 struct InboundRequest {
     from: ShardAddr,
     id: RequestId,
-    /// The time by which the requester has timed out.
+    /// When this shard gives up on the request. The requester has already timed out by then.
     deadline: Instant,
     /// The request, or `None` once it has started.
     leader_request: Option<Box<LeaderRequest>>,
-    /// Whether the request still waits for a quorum to confirm the leadership.
+    /// Whether the request must still wait until a quorum confirms that this shard leads the slot.
     unconfirmed: bool,
-    /// The request's slot and whether it is an API call. `None` before the request starts, or if a slot drain should
-    /// not wait for it.
+    /// (Slot, whether the request is an API call) while the request is being served. The drain before a leadership
+    /// transfer waits for such requests. `None` before the request starts, or if the drain should not wait for it.
     serving: Option<(SlotId, bool)>,
     retry_policy: RetryPolicy,
 }
@@ -72,12 +74,14 @@ impl InboundRequests {
             .then_some(leader_request)
     }
 
-    /// Returns whether `slot` has a started, unfinished API call (if `is_call`) or other request (if not).
+    /// Returns whether a request for `slot` has started and not finished. Considers only API calls if `is_call` is
+    /// `true`, and only other requests if it is `false`.
     pub fn is_serving(&self, slot: SlotId, is_call: bool) -> bool {
         self.accepted.values().any(|entry| entry.serving == Some((slot, is_call)))
     }
 
-    /// Makes [`Self::is_serving`] ignore this request, so that a slot drain does not wait for it.
+    /// Makes [`Self::is_serving`] ignore this request, so that the drain before a leadership transfer does not wait for
+    /// it.
     pub fn exclude_from_drain(&mut self, number: u64) {
         if let Some(entry) = self.accepted.get_mut(&number) {
             entry.serving = None;
@@ -88,8 +92,8 @@ impl InboundRequests {
         self.waiting_calls.range((slot, 0)..=(slot, u64::MAX)).next().map(|(_, number)| *number)
     }
 
-    /// Marks the request as started and returns it. If it is an API call, the slot's next call is scheduled for a
-    /// recheck.
+    /// Marks the request as started and returns it. If it is an API call, adds the slot's next waiting call to
+    /// `recheck`.
     pub fn start(&mut self, number: u64) -> Option<Box<LeaderRequest>> {
         let entry = self.accepted.get_mut(&number)?;
         let leader_request = entry.leader_request.take()?;
@@ -101,6 +105,7 @@ impl InboundRequests {
     }
 
     fn remove(&mut self, number: u64) -> Option<InboundRequest> {
+        // If the request is a waiting API call, this removes it from the queue so that the next call can start.
         self.start(number);
         self.accepted.remove(&number)
     }
@@ -114,7 +119,8 @@ impl InboundRequests {
 }
 
 impl Ctx {
-    /// Accepts a leader request and returns its local number.
+    /// Accepts a leader request and returns its local number. If `unconfirmed` is `true`, the request cannot start
+    /// until `InboundRequests::mark_confirmed` is called.
     ///
     /// Responds with `Busy` and returns `None` if too many requests are in flight or the request has no reply address.
     pub fn accept_request(
@@ -160,6 +166,8 @@ impl Ctx {
     /// Sends `result` to the requester. Does nothing if the request was already completed or its link went down.
     pub fn finish_request(&mut self, number: u64, mut result: Result<ShardResponse, RejectReason>) {
         if let Some(InboundRequest { from, id, retry_policy, .. }) = self.inbound_requests.remove(number) {
+            // If the response does not fit into the link's queue, send a small rejection instead. The request has run,
+            // so `Busy` (no effect) is allowed only if running it again is harmless.
             if !self.shard_links.has_capacity(from, &result) {
                 result =
                     Err(if retry_policy == RetryPolicy::AnyOrder { RejectReason::Busy } else { RejectReason::Unknown });

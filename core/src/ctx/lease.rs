@@ -1,12 +1,15 @@
 //! Leases that limit how long a shard may use cached slot data (semantics 4.6.9).
 //!
-//! A shard holds one lease per node, including its own node. Data cached from a node's slots is valid while every shard
-//! of that node has responded to a lease request that was sent less than one second ago. Shard messages are ordered, so
-//! all invalidations sent before that response have already been applied.
+//! A shard holds one lease per node, including its own node. The lease covers the data cached from the slots that the
+//! node leads. To renew it, the shard sends a lease request to every shard of that node. Once all of them have
+//! responded, the lease is valid until `LEASE_DURATION` after the request was sent. Shard messages arrive in order, so
+//! all cache invalidations that were sent before a response have been applied when the response arrives.
 //!
-//! Cached data about a user may be used if [`Ctx::contact_version`] has not changed since the data was requested and
-//! [`Ctx::check_lease`] succeeds for the node that leads the user's slot. If the lease has expired, the caller waits
-//! with [`Ctx::wait_for_lease`].
+//! Cached data about a user may be used under two conditions:
+//!
+//! - [`Ctx::contact_version`] has not changed since the data was requested.
+//! - [`Ctx::check_lease`] succeeds for the node that leads the user's slot. If it fails, the caller waits with
+//!   [`Ctx::wait_for_lease`].
 
 use super::{Ctx, RunKey, Timer};
 use crate::ids::{NodeId, ShardAddr, SlotId};
@@ -29,7 +32,7 @@ struct Lease {
     by_shard: Vec<(ShardAddr, Instant)>,
 }
 
-/// The leases of one shard, and the state machines that wait for a lease.
+/// The leases of one shard, and the connections, channels and hook feeds that wait for a lease.
 #[derive(Clone, Debug)]
 pub struct Leases {
     held: Vec<Lease>,
@@ -66,7 +69,8 @@ impl Ctx {
         self.config.is_standalone() || self.system_uids_source == self.routes.get(SlotId(0))
     }
 
-    /// Returns whether [`Self::is_system_uid`] is current enough to base a decision on.
+    /// Returns whether the cached system accounts, which [`Self::is_system_uid`] uses, may be used now. Starts a lease
+    /// renewal if one is due.
     pub fn check_system_lease(&mut self) -> bool {
         self.check_lease(self.slot_leader(SlotId(0)).shard.node()) && self.has_current_system_uids()
     }
@@ -83,7 +87,7 @@ impl Ctx {
         self.leases.waiting.len()
     }
 
-    /// Schedules all state machines that wait for a lease. Each one checks its lease again.
+    /// Schedules everything that waits for a lease. Each waiter checks its lease again when it runs.
     pub fn wake_lease_waiters(&mut self) {
         self.arm_leases_timer(Instant::NEVER);
         for key in core::mem::take(&mut self.leases.waiting) {
@@ -106,7 +110,7 @@ impl Ctx {
         }
     }
 
-    /// Drops the lease for `process`, because invalidations from it may have been lost.
+    /// Drops the lease for the node of `process`, because cache invalidations from that process may have been lost.
     pub fn drop_lease(&mut self, process: ShardAddr) {
         self.leases.held.retain(|lease| lease.node != process.node());
         if self.system_uids_source.leader.is_same_process(process) {
@@ -129,6 +133,7 @@ impl Ctx {
         self.counters.lease_renewals += 1;
         self.leases.held[index].renew_at = self.now.mono + limits::LEASE_RENEW_INTERVAL;
         for (to, _) in self.leases.held[index].by_shard.clone() {
+            // The reply address carries the send time, which the response echoes to `on_lease_granted`.
             self.send_request(to, ShardRequest::Lease { reply_to: self.local_address(self.now.mono.0) });
         }
     }

@@ -1,5 +1,8 @@
-//! Sends shard messages to local shards (in this process) and remote shards, and implements credit-based flow control
-//! for work messages.
+//! Sends shard messages to local shards (in this process) and remote shards, and implements credit-based flow control.
+//!
+//! Only *work* messages, which carry logins and chat messages, need credit. A shard has a separate *credit window* for
+//! each reachable shard and each [`WorkClass`]. Sending a work item consumes one credit. The target shard gives the
+//! credit back when it has finished the item.
 
 use super::{Ctx, RunKey};
 use crate::config::ShardConfig;
@@ -17,14 +20,17 @@ use wukong_proto::ReasonCode;
 /// Flow control state for one class of work, exchanged with one shard.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CreditWindow {
-    /// Number of work items that may still be sent. Work that does not wait for credit, such as responses to API calls,
-    /// can make it negative. Such work therefore still counts toward the in-flight limit.
+    /// Number of work items that may still be sent.
+    ///
+    /// The value can be negative, because some work is sent without waiting for credit. For example, buffered SENDs are
+    /// resent to a local shard without a credit check (see `forwards.rs`). The target shard must give back the excess
+    /// before credit is available again.
     credit: isize,
-    /// Credit for finished work that has not been returned to the other shard yet.
+    /// Credit for work from the other shard that is finished here, and that has not been given back yet.
     to_return: u32,
     /// Number of unfinished work items that a remote shard sent over the current link.
     remote_in_flight: u32,
-    /// State machines that wait for credit.
+    /// The state machines of this shard (such as connections and channels) that wait for credit.
     waiting: VecDeque<RunKey>,
 }
 
@@ -32,8 +38,8 @@ pub(super) struct CreditWindow {
 pub(super) type CreditWindows = Vec<(ShardAddr, [CreditWindow; WorkClass::ALL.len()])>;
 
 impl Ctx {
-    /// Returns whether `shard` is in this process. Messages to a local shard are never lost, and a sender may wait for
-    /// its credit.
+    /// Returns whether `shard` is in this process. Messages to a local shard are never lost. `wait_for_credit` may be
+    /// used only for a local shard.
     pub const fn is_local(&self, shard: ShardAddr) -> bool {
         self.me.is_same_process(shard)
     }
@@ -61,7 +67,7 @@ impl Ctx {
         self.credit_windows.extend(shards.map(|shard| (shard, full.clone())));
     }
 
-    /// Returns the address of one shard of the process linked at `node`, or `None` if there is no such link.
+    /// Returns the address of one shard of the process that runs on `node`, or `None` if there is no link to that node.
     pub fn linked_process(&self, node: NodeId) -> Option<ShardAddr> {
         self.credit_windows.iter().map(|(shard, _)| *shard).find(|shard| shard.node() == node && !self.is_local(*shard))
     }
@@ -100,7 +106,8 @@ impl Ctx {
 
     /// Returns the number of work items that may be sent to `to` now.
     ///
-    /// Remote work also has a byte limit. When that limit is reached, the result is 0 until more credit is returned.
+    /// For a remote shard, the result is also 0 while the link's queue is at its byte limit for this class of work.
+    /// That lasts until the link has sent some of the queued work.
     pub fn credit(&self, to: ShardAddr, class: WorkClass) -> usize {
         if !self.is_local(to) && self.shard_links.is_work_credit_exhausted(to, class) {
             return 0;
@@ -109,7 +116,7 @@ impl Ctx {
             .map_or(0, |index| usize::try_from(self.credit_windows[index].1[class as usize].credit).unwrap_or(0))
     }
 
-    /// Schedules `key` to run when the local shard `to` returns credit.
+    /// Schedules `key` to run when the local shard `to` gives back credit.
     pub fn wait_for_credit(&mut self, to: ShardAddr, class: WorkClass, key: RunKey) {
         self.counters.shard_msgs_credit_waits += 1;
         debug_assert!(self.is_local(to), "cannot wait for remote credit; reject the work instead");
@@ -118,7 +125,8 @@ impl Ctx {
         }
     }
 
-    /// Sends work and consumes one credit. The caller has checked `has_credit`.
+    /// Sends work and consumes one credit. Does not check `has_credit`: without credit, the work is still sent and the
+    /// credit becomes negative.
     pub fn send_work(&mut self, to: ShardAddr, work: Work) {
         if let Some(window) = self.credit_window(to, work.class()) {
             window.credit -= 1;
@@ -126,7 +134,7 @@ impl Ctx {
         self.send_msg(to, ShardMsg::Work(work));
     }
 
-    /// Sends a request to a specific shard, regardless of the slots that it leads. The request is not tracked or
+    /// Sends a request to a specific shard, regardless of which slots that shard leads. The request is not tracked or
     /// retried, so the response from a remote shard may never arrive.
     pub fn send_request(&mut self, to: ShardAddr, request: ShardRequest) {
         self.send_msg(to, ShardMsg::Request(request));
@@ -135,6 +143,7 @@ impl Ctx {
     /// Sends a response to the sender of a request or work item.
     pub fn respond(&mut self, to: ShardAddr, response: ShardResponse) {
         match to.request_id() {
+            // The address stands for a leader request that this shard accepted (see `inbound_requests.rs`).
             Some(number) => self.finish_request(number, Ok(response)),
             None => self.send_msg(to, ShardMsg::Response(response)),
         }
@@ -178,18 +187,18 @@ impl Ctx {
         ]
     }
 
-    /// Records the arrival of a work item from a remote shard.
-    pub(super) fn hold_remote_credit(&mut self, from: ShardAddr, class: WorkClass) {
+    /// Counts a work item that has arrived from a remote shard as unfinished.
+    pub(super) fn count_remote_work(&mut self, from: ShardAddr, class: WorkClass) {
         if let Some(window) = self.credit_window(from, class) {
             window.remote_in_flight += 1;
         }
     }
 
-    /// Marks a work item from `from` as finished, so that its credit is returned.
+    /// Marks a work item from `from` as finished, so that its credit is given back.
     ///
-    /// Remote credit is valid only for the link on which the work arrived. A state machine that holds remote work must
-    /// therefore discard that credit in `on_link_down`. A link never gets back more credit than the work that arrived
-    /// on it.
+    /// Credit from a remote shard is valid only for the link on which the work arrived. After that link has gone down,
+    /// the caller must not call this function for the work. As a safeguard, the call is ignored if no work from the
+    /// current link is unfinished.
     pub fn finish_work(&mut self, from: ShardAddr, class: WorkClass) {
         let remote_count = u32::from(!self.is_local(from));
         if let Some(window) = self.credit_window(from, class).filter(|window| window.remote_in_flight >= remote_count) {
@@ -198,7 +207,7 @@ impl Ctx {
         }
     }
 
-    /// Adds the credit that `from` has returned and wakes the state machines that wait for it.
+    /// Adds the credit that `from` has given back, and wakes the state machines that wait for it.
     pub fn on_credit(&mut self, from: ShardAddr, class: WorkClass, count: u32) {
         let Some(index) = self.credit_index(from) else { return };
         let window = &mut self.credit_windows[index].1[class as usize];
@@ -211,9 +220,9 @@ impl Ctx {
         }
     }
 
-    /// Returns the credit for work that this shard sent to itself. The result is `true` if a state machine is ready to
-    /// run.
-    pub fn flush_credit_self(&mut self) -> bool {
+    /// Gives back the credit for work that this shard sent to itself. Returns `true` if the run queue is not empty
+    /// afterwards.
+    pub fn return_credit_to_self(&mut self) -> bool {
         let me = self.me;
         for class in WorkClass::ALL {
             let count = core::mem::take(&mut self.credit_windows[usize::from(me.id().0)].1[class as usize].to_return);
@@ -224,11 +233,12 @@ impl Ctx {
         !self.run_queue.is_empty()
     }
 
-    /// Returns credit to the other shards.
+    /// Gives the credit for finished work back to the other shards.
     ///
-    /// Remote credit is normally added to a frame that is sent anyway. It gets its own frame when it reaches a quarter
-    /// of the window or has waited for `SHARD_LINK_CREDIT_DELAY`.
-    pub fn flush_credit_out(&mut self) {
+    /// A local shard gets its credit immediately. Credit for a remote shard normally waits for a frame that is sent to
+    /// that shard anyway. It is sent in a frame of its own once it amounts to a quarter of the full credit, or after
+    /// `SHARD_LINK_CREDIT_DELAY`.
+    pub fn return_credit_to_others(&mut self) {
         let deadline = core::mem::replace(&mut self.credit_flush_at, Instant::NEVER);
         for i in 0..self.credit_windows.len() {
             let to = self.credit_windows[i].0;
@@ -262,7 +272,10 @@ fn full_credit(config: &ShardConfig, class: WorkClass) -> isize {
     config.shard_msg_credit.min(credit_max) as isize
 }
 
-/// Completes a SEND that is not stored. The ack has seq 0 and the message ID that was assigned to the SEND.
+/// Reports the outcome of a SEND without storing its message.
+///
+/// If `reason` is `SUCCESS`, the SEND is accepted as a transient message, with its assigned message ID and seq 0. Any
+/// other `reason` rejects the SEND.
 pub(crate) fn ack_unstored(ctx: &mut Ctx, event: &SendEvent, reason: ReasonCode) {
     let accepted = SendOutcome::Accepted { message_id: event.message_id, seq: 0 };
     ctx.finish_send(event, if reason == ReasonCode::SUCCESS { accepted } else { SendOutcome::Refused(reason) });

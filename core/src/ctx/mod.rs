@@ -1,5 +1,8 @@
 //! [`Ctx`], the state shared by all state machines of a shard: the output queue, the current write batch, storage
 //! operations in flight, timers, routes and flow control for shard messages.
+//!
+//! The *state machines* are the parts of a shard, such as its connections, channels, slots and hook feeds. They do no
+//! I/O themselves. They queue outputs, which the *driver* (the runtime or the simulator) executes.
 
 mod forwards;
 mod gaps;
@@ -74,20 +77,23 @@ pub enum OpResult {
 }
 
 /// Tracks distributed messages whose hook tasks are not recorded yet (see `channel/hook_tasks.rs`).
+///
+/// This includes *pushes without a channel*: transient commands that an API call sends directly to a list of users.
 #[derive(Clone, Debug, Default)]
 pub struct HookSources {
-    /// Indexes of the channels that are batching stored messages for a later hook task.
+    /// Indexes of the channels that are collecting stored messages for a later hook task.
     pub batching: Vec<u32>,
-    /// Indexes of the channels whose hook tasks go into the next slot command.
+    /// Indexes of the channels whose hook tasks will be proposed in the next slot command.
     pub ready: Vec<u32>,
-    /// In standalone mode, pushes without a channel, by message ID. The value holds the number of shards that have not
-    /// accepted the push yet, and the offline recipients that the other shards reported.
+    /// In standalone mode, the pushes without a channel that are in flight, by message ID. Each value holds the number
+    /// of shards that have not accepted the push yet, and the offline recipients reported so far.
     pub without_channel: BTreeMap<u64, (usize, Option<Box<OfflineRecipients>>)>,
     /// In a cluster, pushes without a channel that have not been sent yet, with their recipients.
     pub unsent_pushes: VecDeque<(Vec<Text>, Arc<Delivery>)>,
     /// Total size of `unsent_pushes` in bytes.
     pub unsent_push_bytes: usize,
-    /// Feeds whose last call failed. They will not read messages soon, so no log rows are cached for them.
+    /// Feeds whose last hook call failed. They are unlikely to read new messages soon, so channels do not cache recent
+    /// messages for them.
     pub failing_feeds: Vec<Feed>,
     last_attempt_id: u64,
 }
@@ -132,13 +138,12 @@ pub struct Ctx {
     persisted_at_low_space: u64,
     /// Sorted uids of the system accounts, without the built-in one. `None` until received from the leader of slot 0.
     pub system_uids: Option<Arc<[Text]>>,
-    /// The leader that sent `system_uids`, and its epoch.
+    /// The leader of slot 0 that sent `system_uids`, and its epoch.
     pub system_uids_source: Route,
     leases: lease::Leases,
-    /// Cache versions, bucketed by uid hash. A version is incremented when a user's lists change, which invalidates the
-    /// cached contact checks.
+    /// The versions behind [`Self::contact_version`]. Users whose uids hash to the same bucket share one version.
     contact_versions: Vec<u32>,
-    /// Messages from this shard to itself. They are handled within the turn.
+    /// Messages from this shard to itself. They do not pass through the driver.
     pub loopback: VecDeque<ShardMsg>,
     pub run_queue: RunQueue,
     /// Links to other nodes for Raft traffic.
@@ -149,7 +154,8 @@ pub struct Ctx {
     credit_flush_at: Instant,
     /// Number of local shard messages since the last one that was passed through the codec.
     msgs_since_codec_check: u32,
-    /// Processes whose link was reset and has not reopened, with the time until which they still count as running.
+    /// Peer processes whose link was reset and has not reopened, each with the time until which it still counts as
+    /// running.
     pub reconnecting_peers: BTreeMap<NodeId, (PeerProcess, Instant)>,
     /// Reusable buffer for the items of a received peer frame.
     pub link_items: Vec<Item>,
@@ -176,13 +182,15 @@ pub struct Ctx {
     load_queries: Vec<Query>,
     /// Waiters for `load_queries`, each with its number of queries.
     load_waiters: Vec<(LoadWaiter, usize)>,
+    /// Storage operations in flight.
     ops: Map<OpId, StoreOp>,
     loads_in_flight: usize,
     /// Writes in flight, oldest first, each with its size in bytes.
     persists_in_flight: VecDeque<(OpId, usize)>,
     /// Total size of `persists_in_flight` in bytes.
     writing_bytes: usize,
-    /// Total size in bytes of the accepted messages that wait for their channel's previous append.
+    /// Total size in bytes of the accepted messages that cannot be appended until their channel's previous append has
+    /// committed.
     pub ready_bytes: usize,
     next_op: u64,
     timers: BTreeSet<(Instant, Timer)>,
@@ -309,20 +317,23 @@ impl Ctx {
         hash as usize % limits::CONTACT_CACHE_VERSION_BUCKETS
     }
 
-    /// Returns the cache version for contact checks against the lists of `uid`.
+    /// Returns the version of the cached data about `uid`. That data is the user's send ban and the results of *contact
+    /// checks*, which test a sender against the user's deny list and allow list.
     ///
-    /// The version changes when the lists change or an invalidation may have been missed. Results obtained under
-    /// another version are stale.
+    /// The version changes when the user's record or lists change, or when an invalidation may have been missed. Data
+    /// that was requested under another version is stale.
     pub fn contact_version(&self, uid: &str) -> u32 {
         let changes = self.contact_versions[Self::contact_bucket(crc32fast::hash(uid.as_bytes()))];
         if self.config.is_standalone() {
             changes
         } else {
+            // A change of the slot's leader also changes the version, because invalidations may have been lost.
             changes.wrapping_add(self.routes.version(self.leader_for_key(uid).slot))
         }
     }
 
-    /// Invalidates the cached contact checks after the lists of `uid` have changed.
+    /// Invalidates the cached data about `uid` after the user's record or lists have changed. See
+    /// [`Self::contact_version`].
     pub fn invalidate_contacts(&mut self, uid: &str) {
         let version = &mut self.contact_versions[Self::contact_bucket(crc32fast::hash(uid.as_bytes()))];
         *version = version.wrapping_add(1);
@@ -361,8 +372,8 @@ impl Ctx {
         }
     }
 
-    /// Sends a Raft message of a slot's group or, if `channel` (key, generation) is set, of a channel's group. The
-    /// message may be lost.
+    /// Sends a Raft message, which may be lost. If `channel` is `Some((key, generation))`, the message belongs to that
+    /// channel's Raft group. Otherwise it belongs to the group of `slot`.
     pub fn send_raft(&mut self, slot: SlotId, channel: Option<(&ChannelKey, u64)>, envelope: Envelope) {
         let group = channel
             .map_or(Group::Slot(slot), |(channel, generation)| Group::Channel { channel: channel.clone(), generation });
@@ -390,7 +401,8 @@ impl Ctx {
         self.links.process(node)
     }
 
-    /// Returns whether the given process is this process, is linked, or is reconnecting after a link reset.
+    /// Returns whether the process identified by `replica` and `incarnation` counts as running: it is this process, it
+    /// is linked, or it is reconnecting after a link reset.
     pub fn is_running(&self, replica: Replica, incarnation: Incarnation) -> bool {
         if replica == self.replica() {
             return incarnation == self.incarnation;
@@ -398,7 +410,7 @@ impl Ctx {
         self.live_peer(replica.node).is_some_and(|p| p.store == replica.store && p.incarnation == incarnation)
     }
 
-    /// Emits frames for the messages queued for peers, as far as link credit allows.
+    /// Emits frames for the messages queued for peers, as far as the flow control of the links allows.
     pub fn flush_links(&mut self) {
         let mut out = core::mem::take(&mut self.link_out);
         self.links.flush(self.now.mono, &mut out);
@@ -450,13 +462,13 @@ impl Ctx {
 
     // ---- writes
 
-    /// Returns the current write batch. It is submitted when the outputs are drained.
+    /// Returns the current write batch. [`Self::flush_store`] submits it at the end of the turn.
     pub fn batch(&mut self) -> &mut WriteBatch {
         &mut self.batch
     }
 
-    /// Registers `waiter` to be notified when the current batch has been written. `PersistClass::Sync` makes the store
-    /// sync the whole batch.
+    /// Registers `waiter` to be notified when the current write batch has been written. `PersistClass::Sync` makes the
+    /// store sync the whole batch to disk.
     pub fn persist(&mut self, waiter: PersistWaiter, class: PersistClass) {
         self.batch_waiters.push(waiter);
         self.batch_sync |= class == PersistClass::Sync;
@@ -580,13 +592,16 @@ impl Ctx {
         self.writing_bytes + self.batch.bytes() + self.ready_bytes > self.write_queue_bytes_max()
     }
 
-    /// Returns whether a follower in `group` has capacity for more entries.
+    /// Returns whether this shard, as a follower in the Raft group `group`, has capacity for more log entries.
     ///
     /// A leader can commit without this follower, so this check is the only protection for the follower's memory and
-    /// disk. `ready_bytes` is not counted: those messages wait for a commit, so two leaders could deadlock.
+    /// disk.
+    ///
+    /// `ready_bytes` is not counted, because those messages wait for a commit in channels that this shard leads. If it
+    /// were counted, two shards that follow each other's channels could reject each other's entries forever.
     pub fn can_accept_entries(&self, group: &crate::link::Group) -> bool {
-        // With low disk space, channels get a limited budget so that already accepted messages can commit. Slots must
-        // keep working and are exempt.
+        // While disk space is low, channels may still write a limited number of bytes, so that messages that were
+        // already accepted can commit. Slots must keep working, so this limit does not apply to them.
         let shard_budget = limits::LOW_SPACE_ENTRIES_BYTES / u64::from(self.config.shards);
         let used_up = self.space_low && self.counters.persisted_bytes - self.persisted_at_low_space > shard_budget;
         let is_slot = matches!(group, crate::link::Group::Slot(_));
@@ -624,7 +639,8 @@ impl Ctx {
 
     /// Sets `timer` to fire at `at`, or cancels it if `at` is `NEVER`.
     ///
-    /// `armed` is the caller's record of the timer's current deadline (`NEVER` if not armed). This function updates it.
+    /// `armed` is the variable in which the caller keeps the timer's current deadline (`NEVER` if not armed). This
+    /// function updates it.
     pub fn arm(&mut self, timer: Timer, armed: &mut Instant, at: Instant) {
         if *armed == at {
             return;

@@ -10,26 +10,27 @@ use wukong_proto::Text;
 /// Recently closed connections and recently failed SENDs.
 ///
 /// A client whose connection has closed does not learn that a SEND failed. It reconnects and resends all unacked
-/// messages in order. Buffered SENDs of the closed connection that follow a failed SEND are therefore abandoned.
-/// Otherwise they would be stored before the failed one.
+/// messages in order. If the server still forwarded the buffered SENDs that follow the failed one, they would be stored
+/// before the failed message is resent. The server therefore abandons those SENDs.
 ///
-/// An entry expires when all SENDs that had been read at its creation have timed out. There is at most one entry for
-/// each SEND buffered during two `SEND_TIMEOUT` periods, so the limits on buffered SENDs also bound these maps.
+/// An entry expires after `SEND_TIMEOUT`. By then, all SENDs that were decoded before the entry was created have timed
+/// out. The maps hold at most one entry for each SEND that was buffered during the last two `SEND_TIMEOUT` periods, so
+/// the limits on buffered SENDs also bound their size.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Orphans {
     /// Connections that closed with unacked SENDs, and the expiry time of each entry.
     closed_conns: BTreeMap<ConnId, Instant>,
     /// The message ID of the first failed SEND and the entry's expiry time, by (connection, channel ID, channel type).
-    /// A shard's message IDs increase in the order in which it reads SENDs.
+    /// Message IDs show the order of SENDs, because a shard assigns increasing IDs as it decodes them.
     failed_sends: BTreeMap<(ConnId, Text, u8), (i64, Instant)>,
-    /// Expiry time of the most recent failure.
+    /// Expiry time of the newest entry in `failed_sends`.
     expires_at: Instant,
-    /// Earliest time of the next sweep.
+    /// Earliest time at which `sweep` removes expired entries again.
     sweep_at: Instant,
 }
 
-/// Returns the key for `failed_sends`. It uses the channel ID as the client sent it, because a SEND can fail before the
-/// handler chain has resolved the stored channel key.
+/// Returns the key for `failed_sends`. The key uses the channel ID as the client sent it, because a SEND can fail
+/// before `conn/chain.rs` has computed its `ChannelKey`.
 fn key(event: &SendEvent) -> (ConnId, Text, u8) {
     (event.conn.id, event.channel_id.detached(), event.channel_type)
 }
@@ -58,8 +59,8 @@ impl Orphans {
         now < self.expires_at && !self.closed_conns.is_empty()
     }
 
-    /// Returns whether `event` belongs to a closed connection, follows a failed SEND to the same channel, and was read
-    /// before that SEND failed.
+    /// Returns whether `event` must be abandoned: its connection has closed, an earlier SEND of that connection to the
+    /// same channel has failed, and `event` was decoded before that failure.
     pub fn would_overtake(&self, event: &SendEvent) -> bool {
         let is_after_failure = |(first_failed_id, expires_at): &(i64, Instant)| {
             *first_failed_id < event.message_id && event.deadline <= *expires_at

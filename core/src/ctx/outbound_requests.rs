@@ -1,7 +1,8 @@
-//! Sends requests to slot leaders, and retries them when the leader changes (cluster-and-raft 4.24).
+//! Sends *leader requests* (requests to the leader of a slot), and retries them when the leader changes
+//! (cluster-and-raft 4.24). The leader's side is in `inbound_requests.rs`.
 //!
-//! The requesting state machine gets exactly one response: either the leader's, or a locally generated refusal of the
-//! same response type.
+//! The requester gets exactly one response: either the leader's, or a locally generated refusal of the same response
+//! type. A *route* is the leader and epoch of a slot, and an *attempt* is one transmission of a request.
 
 use super::{Ctx, Timer};
 use crate::api::RetryPolicy;
@@ -17,8 +18,10 @@ use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// Selects one of a slot's request queues. The queues are separate because API calls wait for requests that they issue
-/// themselves, and reads should not wait for writes.
+/// Selects one of a slot's request queues.
+///
+/// API calls have their own queue because they issue further requests and wait for them, which could deadlock in a
+/// shared queue. The other two queues are separate so that reads do not wait behind writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum RequestClass {
     /// Forwarded API calls.
@@ -46,7 +49,7 @@ struct PendingRequest {
 }
 
 /// The requests of one class for one slot, by request number. All requests in flight use the same route, so they cannot
-/// be reordered.
+/// overtake each other.
 #[derive(Clone, Debug, Default)]
 struct RequestQueue {
     waiting: BTreeSet<u64>,
@@ -54,11 +57,11 @@ struct RequestQueue {
     route: Route,
     /// Whether the leader in `route` has responded that it does not serve the slot.
     rejected: bool,
-    /// The leader that the last redirect named. This is second-hand information, so it is not added to the routing
+    /// The route that the last redirect named. This is second-hand information, so it is not added to the routing
     /// table.
     redirect_hint: Route,
-    /// After a route change, the time until which the previous leader may still report the outcome of writes. `None`
-    /// while `route` is current.
+    /// After a route change, when the queue stops waiting for the previous leader to report the outcome of the writes
+    /// in flight. `None` while `route` is current.
     grace_deadline: Option<Instant>,
 }
 
@@ -68,6 +71,7 @@ pub struct OutboundRequests {
     /// Requests by number, which is also the order of their deadlines.
     pending: BTreeMap<u64, PendingRequest>,
     queues: BTreeMap<QueueKey, RequestQueue>,
+    /// Number of API calls in `pending`.
     call_count: usize,
     last_number: u64,
     timer_at: Instant,
@@ -86,7 +90,7 @@ impl Default for OutboundRequests {
 }
 
 impl OutboundRequests {
-    /// Returns the number of API calls received by this shard that wait for a response from a slot leader.
+    /// Returns the number of API calls that this shard has forwarded to a slot leader and that have no response yet.
     pub const fn call_count(&self) -> usize {
         self.call_count
     }
@@ -172,6 +176,7 @@ impl Ctx {
                 return;
             }
             let Some(number) = queue.waiting.pop_first() else { return };
+            // Fail a request that does not fit into the link's queue.
             if self
                 .outbound_requests
                 .pending
@@ -199,6 +204,7 @@ impl Ctx {
             if route == queue.route {
                 return;
             }
+            // Requests that may be retried in any order need not wait for the previous leader's response.
             let is_any_order = |n: &u64| {
                 self.outbound_requests
                     .pending
@@ -246,7 +252,7 @@ impl Ctx {
         }
     }
 
-    /// Fails a request: with `Timeout` if it may have taken effect, and with `Busy` otherwise.
+    /// Fails a request with `Timeout` if it may have taken effect, and with `Busy` otherwise.
     fn abandon_request(&mut self, number: u64) {
         if let Some(pending) = self.outbound_requests.remove(number) {
             self.refuse_request(
@@ -262,13 +268,13 @@ impl Ctx {
         self.loopback.extend(request.into_refusal(refusal).map(ShardMsg::Response));
     }
 
-    /// Handles a leader's response. Returns the response for the requesting state machine, or `None` if the response is
-    /// stale or a rejection.
+    /// Handles a leader's response. Returns the response for the requester, or `None` if the response is stale or is a
+    /// rejection, which this module handles itself.
     pub fn on_leader_response(&mut self, from: ShardAddr, leader_response: LeaderResponse) -> Option<ShardResponse> {
         let RequestId { number, attempt } = leader_response.id;
         let key = self.outbound_requests.pending.get(&number)?.queue_key;
-        // A resigning leader announces its resignation before its state machines reject pending reads. Updating the
-        // route first sends those reads to the next leader instead of failing them.
+        // A leader that resigns announces this before it rejects its pending reads. Update the queue's route first, so
+        // that those reads are resent to the next leader instead of failing.
         self.advance_queue(key);
         let pending = self.outbound_requests.pending.get(&number).filter(|pending| pending.attempt == attempt)?;
         self.outbound_requests
@@ -315,7 +321,8 @@ impl Ctx {
                 self.counters.leader_requests_without_leader += 1;
                 queue.rejected = true;
             }
-            // Do not retry: later requests in the queue may already have been accepted.
+            // Do not retry. Later requests in the queue may already have been accepted, so a retry could take effect
+            // out of order.
             RejectReason::Busy | RejectReason::Unknown => {
                 pending.outcome_unknown |= reason == RejectReason::Unknown;
                 self.abandon_request(number);

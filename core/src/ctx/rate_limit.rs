@@ -1,7 +1,7 @@
 //! The rate limiter for the messages, bytes and new chats of a user.
 //!
 //! The user authority has one limiter for all connections of a user (see `user/rate_limit.rs`). A connection also has
-//! its own limiter while the user authority is on another shard.
+//! its own limiter while the user authority is on another shard (see `conn/rate_limit.rs`).
 
 use super::Ctx;
 use crate::config::UserLimits;
@@ -23,7 +23,7 @@ pub struct Quota {
     byte_ps: u64,
     /// Cost of one new chat in nanoseconds.
     new_chat_ns: u64,
-    /// How far usage may run ahead of the current time before the user is throttled.
+    /// How far in the future a bucket's refill time may be before the user is throttled. See [`RateLimiter`].
     burst: Duration,
 }
 
@@ -39,9 +39,10 @@ impl From<UserLimits> for Quota {
     }
 }
 
-/// Three token buckets, each stored as the time at which it is full again.
+/// Three token buckets, each stored as its *refill time*: the time at which the bucket is full again.
 ///
-/// Usage moves that time forward by its cost. The user is throttled while the time is more than `Quota::burst` ahead.
+/// Each use adds its cost to the refill time. The user is throttled while any refill time is more than `Quota::burst`
+/// in the future.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RateLimiter {
     messages: Instant,
@@ -62,7 +63,8 @@ impl RateLimiter {
         self.bytes = Instant(self.bytes.max(now).0.saturating_add(cost));
     }
 
-    /// Charges the fan-out to `count` recipients as one message per `RECIPIENTS_PER_RATE_UNIT` recipients.
+    /// Charges for delivering a message to `count` recipients. Every `RECIPIENTS_PER_RATE_UNIT` recipients cost as much
+    /// as one message.
     pub fn add_recipients(&mut self, now: Instant, quota: Quota, count: u32) {
         let messages = u64::from(count / limits::RECIPIENTS_PER_RATE_UNIT);
         self.messages = Instant(self.messages.max(now).0.saturating_add(quota.message_ns.saturating_mul(messages)));
@@ -81,7 +83,8 @@ impl RateLimiter {
 }
 
 impl Ctx {
-    /// Notifies the owner of `conn` to stop decoding its frames until `until`. System accounts are never throttled.
+    /// Tells the shard that owns `conn` to stop decoding the connection's frames until `until`. System accounts are
+    /// never throttled.
     pub fn throttle(&mut self, uid: &Text, conn: ConnRef, until: Instant) {
         if self.has_mutant(Mutant::RateLimitIgnored) {
             return;

@@ -1,4 +1,6 @@
-//! Passes shard messages between the state machines and the links to other nodes, and validates received messages.
+//! Passes shard messages between this shard and the links to other nodes, and validates received messages.
+//!
+//! A link encodes shard messages in *batches*. A large batch is split into several frames.
 
 use super::Ctx;
 use crate::ids::{Incarnation, NodeId, PeerProcess, ShardAddr};
@@ -24,10 +26,10 @@ impl Ctx {
         self.shard_links.send(to, msg);
     }
 
-    /// Handles a shard message frame from `node`, and returns the sender and the decoded messages.
+    /// Handles a shard message frame from `node`, and returns the sending shard and the decoded messages.
     ///
-    /// Returns `None` if the frame does not complete a batch. An unreadable or invalid batch also gives `None` and
-    /// fails the link.
+    /// Returns `None` if the frame does not complete a batch. If the batch is unreadable or invalid, marks the link as
+    /// failed and also returns `None`.
     pub fn receive_remote(&mut self, node: NodeId, frame: &Bytes) -> Option<(ShardAddr, Vec<ShardMsg>)> {
         if self.has_mutant(Mutant::FragmentLost) {
             self.shard_links.discard_fragments();
@@ -41,12 +43,12 @@ impl Ctx {
         }
         for msg in &msgs {
             if let ShardMsg::Work(work) = msg {
-                self.hold_remote_credit(from, work.class());
+                self.count_remote_work(from, work.class());
             }
         }
         if self.config.trace_shard_msgs {
-            // Decode again without clock conversion, because the sender computed the checksum with its own clock
-            // values.
+            // The first decoding converted the times in the messages to this node's clock. Decode again without that
+            // conversion, because the sender computed the checksum over its own times.
             for msg in decode(&batch, Clocks::default()).unwrap_or_default() {
                 self.out.extend(
                     self.trace_msg(from, self.me, &msg)
@@ -57,8 +59,8 @@ impl Ctx {
         Some((from, msgs))
     }
 
-    /// Returns the trace record for `msg` and the single-message batch that its checksum covers. Returns `None` if
-    /// tracing is off or there is no link.
+    /// Returns the trace record for `msg`, and the encoded bytes that its checksum covers (a batch that contains only
+    /// `msg`). Returns `None` if tracing is off or there is no link.
     fn trace_msg(&self, from: ShardAddr, to: ShardAddr, msg: &ShardMsg) -> Option<(ShardMsgTrace, Vec<u8>)> {
         if !self.config.trace_shard_msgs {
             return None;
@@ -86,8 +88,8 @@ impl Ctx {
         }
     }
 
-    /// Records that both nodes agreed to reset their link. The peer process still counts as running for
-    /// `LINK_RESET_GRACE`.
+    /// Records that the link to `node` was reset on purpose and is expected to reopen. The peer process still counts as
+    /// running for `LINK_RESET_GRACE`.
     pub fn expect_reconnect(&mut self, node: NodeId, incarnation: Incarnation) {
         if let Some(process) = self.peer(node).filter(|process| process.incarnation == incarnation) {
             self.reconnecting_peers.insert(node, (*process, self.now.mono + limits::LINK_RESET_GRACE));

@@ -1,5 +1,7 @@
-//! Helpers that record timeline steps and histogram samples. Steps are not even constructed when the timeline is
-//! disabled.
+//! Helpers that record histogram samples and timeline steps.
+//!
+//! The *timeline* is a record of what happened to recent messages and connections, and a *step* is one entry in it.
+//! While the timeline is disabled, steps are not constructed.
 
 use super::Ctx;
 use crate::api::hooks::HookItem;
@@ -18,7 +20,7 @@ fn with_message<'a>(record: &'a Record, step: TimelineStep<'a>) -> TimelineStep<
 }
 
 impl Ctx {
-    /// Records the result of `step`, which is called only if the timeline is enabled.
+    /// Records the step that the closure `step` builds. The closure is called only if the timeline is enabled.
     #[inline]
     pub fn record_step<'a>(&mut self, step: impl FnOnce() -> TimelineStep<'a>) {
         if self.timeline.is_enabled() {
@@ -26,7 +28,8 @@ impl Ctx {
         }
     }
 
-    /// Records a step in the delivery of a message. Deliveries of message events are not recorded.
+    /// Records a step in the delivery of a message. Does nothing if `delivery` carries an event (an update to a message
+    /// that was already sent).
     #[inline]
     pub fn record_delivery_step<'a>(&mut self, delivery: &'a Delivery, step: impl FnOnce() -> TimelineStep<'a>) {
         let (now, timeout) = (self.now.mono, self.config.timeouts.send);
@@ -47,9 +50,10 @@ impl Ctx {
         self.record_delivery_step(delivery, || TimelineStep::for_user(&record.from_uid, kind()));
     }
 
-    /// Records the ack for the SEND that was assigned the message ID `ack_id`.
+    /// Records the ack for the SEND that was assigned the message ID `ack_id`, in the histograms and the timeline.
     ///
-    /// `since_send_us` is the SENDACK latency in microseconds, or `None` if the ack does not go to a client.
+    /// `since_send_us` is the SENDACK latency in microseconds. It is `None` for a SEND from an API call, and for a SEND
+    /// that never got a message ID.
     pub fn record_send_ack(
         &mut self,
         ack_id: i64,
@@ -65,10 +69,10 @@ impl Ctx {
         self.record_step(|| TimelineStep { message_id: ack_id, since_send_us, ..TimelineStep::new(kind) });
     }
 
-    /// Records the offline recipients of a push that has `recipients` recipients, `online` of them online.
+    /// Records the offline recipients of a push. The push has `recipients` recipients, of which `online` are online.
     ///
-    /// `offline_uids` is iterated only for up to `TIMELINE_OFFLINE_UIDS_MAX` recipients. Larger pushes record only a
-    /// count.
+    /// If the push has at most `TIMELINE_OFFLINE_UIDS_MAX` recipients, each uid in `offline_uids` gets its own steps.
+    /// For a larger push, only the number of offline recipients is recorded.
     pub fn record_offline_steps<'a>(
         &mut self,
         deliveries: &Deliveries,
@@ -91,7 +95,7 @@ impl Ctx {
         }
     }
 
-    /// Records the outcome of a hook call for each item that refers to a message.
+    /// Records the outcome of a hook call for each item about a stored message or an offline recipient.
     pub fn record_hook_steps<'a>(
         &mut self,
         feed: Feed,

@@ -1,5 +1,13 @@
-//! Keys that identify a state machine that waits for the store, for its turn to run, or for a timer. `shard.rs` uses
-//! them to call the right handler.
+//! Keys that identify a waiting *state machine*, which is a part of a shard such as a connection, a channel or a slot.
+//! A state machine can wait for the store, for its turn to run, or for a timer. `shard.rs` uses the keys to call the
+//! right handler.
+//!
+//! A *channel index* is the position of a channel in the shard's channel table. Indexes are reused, so many keys
+//! contain a second number that lets the handler ignore outdated results:
+//!
+//! - The *activation* changes each time a channel is loaded into memory.
+//! - The *replica instance* changes at the same time, and also when the channel's generation ends.
+//! - A *load ID* identifies one read from the store.
 
 use crate::config::TimerKind;
 use crate::ids::{ConnId, ConnRef, Feed, ShardAddr, SlotId};
@@ -13,11 +21,12 @@ use bytes::Bytes;
 pub enum PersistWaiter {
     /// A write of a slot's Raft group: (slot, write token).
     SlotGroup(u16, WriteToken),
-    /// The rows written by applying entries of this slot.
+    /// The rows that were written when log entries of this slot were applied.
     SlotApplied(u16),
-    /// A staged chunk of a slot snapshot: (slot, snapshot ID, whether it is the last chunk).
+    /// A chunk of a received slot snapshot, written to the staging area: (slot, snapshot ID, whether it is the last
+    /// chunk).
     SlotChunk(u16, u64, bool),
-    /// A page of staged snapshot rows, moved into the tables of this slot.
+    /// A page of snapshot rows, moved from the staging area into the tables of this slot.
     SlotRestored(u16),
     /// No state machine is notified. Only the write or sync itself matters.
     SyncOnly,
@@ -32,7 +41,7 @@ pub enum PersistWaiter {
 pub enum LoadWaiter {
     /// The rows that this slot reads at startup.
     SlotBoot(u16),
-    /// Log entries that are not applied yet: (slot, first index).
+    /// Slot log entries that are not applied yet: (slot, first index).
     SlotEntries(u16, u64),
     /// A page of dirty channels: (slot, key after which the page starts).
     SlotDirty(u16, Option<Bytes>),
@@ -40,9 +49,10 @@ pub enum LoadWaiter {
     DirtyForLeader(ShardAddr, SlotId),
     /// A page of the outbox of this slot.
     SlotOutbox(u16),
-    /// A page of the obsolete lists of this slot.
+    /// A page of the table that records which lists of this slot (such as member lists) have been replaced and must be
+    /// deleted.
     ObsoleteLists(u16),
-    /// Rows of one obsolete list: (slot, generation of the list).
+    /// A page of the entries of one replaced list: (slot, generation of the list).
     ObsoleteListRows(u16, u64),
     /// A page of the system accounts.
     SystemAccounts,
@@ -54,7 +64,7 @@ pub enum LoadWaiter {
     SlotRows(u16, u64),
     /// A page of an outgoing slot snapshot: (slot, snapshot ID, chunk offset).
     SlotSnapshot(u16, u64, u64),
-    /// Staged snapshot rows of this slot.
+    /// Snapshot rows of this slot, from the staging area.
     SlotStagedRows(u16),
     /// The rows needed to authenticate a login, by login ID.
     UserAuth(u64),
@@ -70,17 +80,17 @@ pub enum LoadWaiter {
     ChannelRedelivery(u32, u64),
     /// Channel log entries for a follower: (channel index, replica instance, the Raft group's request number).
     ChannelEntries(u32, u64, u64),
-    /// Messages whose push a slot has missed: (channel index, load ID).
+    /// Messages that must be pushed again because a slot did not accept their push: (channel index, load ID).
     ChannelMissedPushes(u32, u64),
     /// Deduplication lookups: (channel index, activation, load ID).
     ChannelDedup(u32, u64, u64),
-    /// A page of the list of obsolete channel logs.
+    /// A page of the table of obsolete channel logs, which no longer belong to any channel.
     ObsoleteLogs,
     /// Rows of one obsolete channel log: (slot, channel number).
     ObsoleteLogRows(u16, u64),
-    /// A page of the list of logs with deleted messages.
+    /// A page of the table of channel logs that have deleted messages to prune.
     Prune,
-    /// Rows needed to prune one log: (slot, generation).
+    /// Rows needed to prune one channel log: (slot, generation of the channel).
     PruneRows(SlotId, u64),
     /// Head rows for an anti-entropy scan, by load ID.
     AntiEntropy(u64),
@@ -88,15 +98,15 @@ pub enum LoadWaiter {
     Read(u64),
     /// Head rows that another node has requested, by load ID.
     Heads(u64),
-    /// A page of a feed's rows: (feed, table ID).
+    /// A page of the stored rows of a hook feed: (feed, table ID).
     Feed(Feed, u8),
     /// Rows for the API call with this number.
     Call(u64),
-    /// The send permissions of a channel: (channel index, activation).
+    /// The rows that determine who may send to a channel: (channel index, activation).
     ChannelSenders(u32, u64),
     /// A page of a channel's members: (channel index, load ID).
     ChannelMembers(u32, u64),
-    /// A user's list entries about a sender, by load ID.
+    /// The entries for one sender in a user's deny list and allow list, by load ID.
     ContactCheck(u64),
     /// The stored state of the message ID allocator.
     IdBlock,
@@ -115,17 +125,17 @@ pub enum RunKey {
     Channel(u32),
     /// The channel with this index, after the credit that it waited for has arrived.
     ChannelCredit(u32),
-    /// The push queue with this index.
+    /// The pusher's queue with this index (standalone only).
     PushQueue(u32),
-    /// The push queue for this owner shard (cluster only).
+    /// The pusher's queue of deliveries for the connections of this owner shard (cluster only).
     OwnerQueue(ShardAddr),
-    /// The relay for pushes from other nodes (cluster only).
+    /// The relay that passes pushes from other nodes to the local slot leaders (cluster only).
     Relay,
     /// Pushes that waited for a presence resync (cluster only).
     ParkedPushes,
-    /// Unsent pushes without a channel (cluster only).
+    /// Unsent transient commands that are addressed directly to users, not to a channel (cluster only).
     PushesWithoutChannel,
-    /// The send window with this ID, whose retries need new message IDs.
+    /// The send window with this ID, whose retries need new message IDs (see `forwards.rs`).
     RetryMessageIds(u64),
     /// The hook feeds.
     Feeds,
@@ -137,11 +147,13 @@ pub enum RunKey {
 
 /// FIFO queue of the state machines that are ready to run.
 ///
-/// Push queues have a separate FIFO, and the two FIFOs alternate. During a large fan-out, a sender therefore waits for
-/// one push queue at a time instead of all of them.
+/// The pusher's queues (`RunKey::PushQueue` and `RunKey::OwnerQueue`) have a separate FIFO, and the two FIFOs take
+/// turns. During a large fan-out, a connection or channel therefore waits for one push queue at a time instead of all
+/// of them.
 #[derive(Clone, Debug, Default)]
 pub struct RunQueue {
-    machines: VecDeque<RunKey>,
+    /// All keys except those of push queues.
+    others: VecDeque<RunKey>,
     push_queues: VecDeque<RunKey>,
     last_was_push_queue: bool,
 }
@@ -151,14 +163,14 @@ impl RunQueue {
         if matches!(key, RunKey::PushQueue(_) | RunKey::OwnerQueue(_)) {
             self.push_queues.push_back(key)
         } else {
-            self.machines.push_back(key)
+            self.others.push_back(key)
         }
     }
 
     pub fn pop_front(&mut self) -> Option<RunKey> {
         let (first, second) = match self.last_was_push_queue {
-            true => (&mut self.machines, &mut self.push_queues),
-            false => (&mut self.push_queues, &mut self.machines),
+            true => (&mut self.others, &mut self.push_queues),
+            false => (&mut self.push_queues, &mut self.others),
         };
         let key = first.pop_front().or_else(|| second.pop_front());
         self.last_was_push_queue = matches!(key, Some(RunKey::PushQueue(_) | RunKey::OwnerQueue(_)));
@@ -167,15 +179,15 @@ impl RunQueue {
 
     /// Returns whether `key` is queued. Takes linear time and is meant for assertions.
     pub fn contains(&self, key: RunKey) -> bool {
-        self.machines.contains(&key) || self.push_queues.contains(&key)
+        self.others.contains(&key) || self.push_queues.contains(&key)
     }
 
     pub fn len(&self) -> usize {
-        self.machines.len() + self.push_queues.len()
+        self.others.len() + self.push_queues.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.machines.is_empty() && self.push_queues.is_empty()
+        self.others.is_empty() && self.push_queues.is_empty()
     }
 }
 
@@ -212,7 +224,7 @@ pub enum Timer {
     Heads,
     /// Retries outbox entries.
     Outbox,
-    /// Retries a failed step in the purge of obsolete lists.
+    /// Retries a failed step in the deletion of replaced lists, such as member lists.
     Sweep,
     /// Retries a failed read of the system accounts.
     SystemAccounts,
@@ -220,23 +232,23 @@ pub enum Timer {
     Cluster,
     /// Wakes the state machines that wait for a lease.
     Leases,
-    /// Completes changes that wait for granted leases to expire.
+    /// Completes API calls that changed cached data and wait until the leases on that data have expired.
     LeaseGrants,
     /// Evicts the buffered text of streamed messages that have become idle.
     Streams,
     /// Wakes channels that have hook tasks to record.
     HookTasks,
-    /// Retries pushes that a slot has missed.
+    /// Resends pushes that a slot did not accept.
     PendingPushes,
-    /// Deadlines of pushes that were delivered but are not accepted yet.
+    /// The next round of checks that delivered pushes can be acknowledged to their channels (see `pusher/cluster.rs`).
     PushAccept,
     /// The next deadline of the hook feeds.
     Feeds,
     /// Timeouts of interceptor calls.
     Interceptors,
-    /// Activates the next queued dirty channels.
+    /// Loads the next queued dirty channels into memory.
     Dirty,
-    /// Notifies the next page of channels that a peer is up again.
+    /// Notifies the next page of channels that a peer node is reachable again.
     PeerUp,
     /// Advances slot leadership transfers.
     Transfers,

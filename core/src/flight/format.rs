@@ -1,6 +1,9 @@
 //! The file format of flight recordings. The runtime writes recordings with [`Encoder`], and a replay reads them with
 //! [`ItemReader`].
 //!
+//! A recording is a header followed by items. An item is either an input of the shard or the end of a *drain*, in which
+//! the runtime polls the shard until it has no more outputs.
+//!
 //! The reader does not trust its input: a corrupt file causes an error, never a panic.
 
 use super::{Header, RecorderKey, apply_keystream};
@@ -27,14 +30,17 @@ const FORMAT: u8 = 17;
 struct StoredHeader {
     config: ShardConfig,
     boot: BootInfo,
+    /// The part of the [`Seed`] that is not secret.
     jitter: [u8; 32],
     started_at: Now,
     /// The serialized [`Secrets`] followed by their CRC-32, encrypted with the [`RecorderKey`].
     encrypted_secrets: Vec<u8>,
 }
 
+/// The parts of a [`Header`] that must not be stored in plaintext.
 #[derive(Serialize, Deserialize)]
 struct Secrets {
+    /// The part of the [`Seed`] from which secrets, such as session keys, are derived.
     keys: [u8; 32],
     manager_token: Option<Text>,
 }
@@ -44,7 +50,7 @@ struct Secrets {
 pub enum RecordedInput<I = Input> {
     /// Any input other than a message from a local shard. It is stored in full.
     Input(I),
-    /// A message from another shard of this node. Its content is not stored, because the replay of the sender
+    /// A message from another shard of this node. Its content is not stored, because replaying the sending shard
     /// reproduces it.
     ShardMsg {
         /// The sending shard.
@@ -54,7 +60,8 @@ pub enum RecordedInput<I = Input> {
     },
 }
 
-/// A [`RecordingItem`] as stored in the file. Times are deltas from the previous input.
+/// A [`RecordingItem`] as stored in the file. `mono` and `wall` are the differences from the previous input's monotonic
+/// and wall clock times.
 #[derive(Serialize, Deserialize)]
 enum StoredItem<I> {
     Drained { hash: u64 },
@@ -85,6 +92,7 @@ fn write_value(out: &mut Vec<u8>, value: &impl Serialize) {
 /// Encodes one shard's recording, item by item.
 #[derive(Clone, Debug, Default)]
 pub struct Encoder {
+    /// The time of the previous input. Initially, the start time of the shard.
     last_time: Now,
     /// Number of shard messages received so far from each sender.
     msgs_received: BTreeMap<ShardId, u64>,
@@ -189,7 +197,7 @@ impl ItemReader {
     ///
     /// # Errors
     /// Fails if the file is not a recording in the supported format, the header is truncated or corrupt, or `key`
-    /// belongs to another recording.
+    /// belongs to another run.
     pub fn open(file: Bytes, key: &RecorderKey) -> Result<(Header, Self), RecordingError> {
         let file_size = file.len();
         let mut rest = file;
@@ -203,6 +211,7 @@ impl ItemReader {
         }
         rest.advance(1);
         let stored: StoredHeader = read_value(&mut rest).map_err(|e| {
+            // The header starts at offset 9, after the magic bytes and the format version.
             if e.is_eof() { RecordingError::TruncatedHeader } else { RecordingError::Corrupt { at: 9 } }
         })?;
         let header = stored.decrypt(key).ok_or(RecordingError::WrongKey)?;
@@ -212,7 +221,8 @@ impl ItemReader {
 }
 
 impl StoredHeader {
-    /// Returns `None` if the checksum of the secrets does not match, which indicates a wrong key.
+    /// Decrypts the secrets and returns the complete header. Returns `None` if their checksum does not match, which
+    /// indicates a wrong key.
     fn decrypt(self, key: &RecorderKey) -> Option<Header> {
         let Self { mut config, boot, jitter, started_at, mut encrypted_secrets } = self;
         apply_keystream(key, config.shard.0, &mut encrypted_secrets);

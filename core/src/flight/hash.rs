@@ -1,4 +1,5 @@
-//! Hashes the outputs of one drain, so that a replay can check that it produces the same outputs as the recorded run.
+//! Hashes the outputs of one *drain*, in which the runtime polls a shard until it has no more outputs. A replay uses
+//! the hash to check that it produces the same outputs as the recorded run.
 
 use crate::output::{Effect, Output};
 use crate::store::Write;
@@ -42,6 +43,8 @@ impl OutputHash {
 
     /// Adds one output to the hash. The order of the outputs affects the result.
     pub fn add(&mut self, output: &Output) {
+        // Each kind of output starts with its own tag (1, 2 or 3), so that different kinds cannot produce the same
+        // bytes.
         match output {
             Output::Write { conn, frames } => {
                 self.add_u64(1);
@@ -82,6 +85,7 @@ impl OutputHash {
     fn add_debug(&mut self, value: &dyn fmt::Debug) {
         // `write_str` never fails.
         let _ = write!(self, "{value:?}");
+        // Mark the end of the text, because it has no length prefix.
         self.add_u64(0);
     }
 }

@@ -1,10 +1,16 @@
 //! Flight recordings, which allow a deterministic replay of a node's run.
 //!
-//! There is one file per shard. It contains a [`Header`] followed by items. An item is either an input with its time,
-//! or the end of a *drain* (polling a shard until it has no more outputs) with the hash of those outputs. A shard
-//! batches the effects of several inputs until it is drained, so a replay must drain at the same points as the original
-//! run. Messages between local shards are recorded only as sender and ordinal: [`replay()`] runs all shards together
-//! and takes each message from the sender's replayed outputs.
+//! There is one file per shard. It contains a [`Header`] followed by items. An item is one of the following:
+//!
+//! - An input, with its time.
+//! - The end of a *drain*, with the hash of the drained outputs. In a drain, the runtime polls the shard until it has
+//!   no more outputs.
+//!
+//! A shard batches the effects of several inputs until it is drained, so a replay must drain at the same points as the
+//! original run.
+//!
+//! For a message between local shards, only the sender and the message's ordinal number are recorded. [`replay()`] runs
+//! all shards together and takes each message from the sender's replayed outputs.
 //!
 //! ```text
 //! file    "WKFLIGHT" | u8 format | header | item*
@@ -13,8 +19,8 @@
 //! item    an input with its time, or the hash of a drain
 //! ```
 //!
-//! Values are serialized with `postcard`. A new kind of input needs no change here, but changing an existing input
-//! requires a new format version.
+//! Values are serialized with `postcard`, which encodes enum variants by position. Adding a variant at the end of
+//! `Input` needs no change here, but changing or reordering existing variants requires a new format version.
 //!
 //! The key for the secrets is stored in a separate file, `recorder.key`, next to the recordings. A recording can
 //! therefore be shared without revealing the node's secrets. Data sent by clients, including tokens, is not encrypted.

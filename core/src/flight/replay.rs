@@ -1,4 +1,7 @@
-//! Replays the recordings of one run and verifies that the shards produce the recorded outputs.
+//! Replays the flight recordings of one run and verifies that the shards produce the recorded outputs.
+//!
+//! Outputs are compared once per *drain*, in which a shard is polled until it has no more outputs. A recording contains
+//! the hash of each drain.
 
 use super::{Header, ItemReader, OutputHash, RecordedInput, RecorderKey, RecordingError, RecordingItem};
 use crate::error::BootError;
@@ -28,7 +31,7 @@ impl Recording {
     ///
     /// # Errors
     /// Fails if the file is not a recording in the supported format, the header is truncated or corrupt, or `key`
-    /// belongs to another recording.
+    /// belongs to another run.
     pub fn open(file: Bytes, key: &RecorderKey) -> Result<Self, RecordingError> {
         let (header, items) = ItemReader::open(file, key)?;
         Ok(Self { header, items })
@@ -69,7 +72,7 @@ pub enum ReplayError {
         /// The decoding error.
         error: RecordingError,
     },
-    /// The recordings are not exactly one per shard, all from the same run.
+    /// The recordings come from different runs, or a shard has no recording or more than one.
     RecordingSetMismatch,
     /// A drain produced different outputs than in the recorded run.
     OutputMismatch {
@@ -131,7 +134,9 @@ impl fmt::Display for ReplayError {
 struct ShardPlayer {
     shard: Shard,
     items: core::iter::Peekable<ItemReader>,
+    /// Number of items read so far.
     item_index: u64,
+    /// The time of the last input.
     now: Now,
     /// Number of shard messages consumed so far from each sender.
     msgs_received: BTreeMap<ShardId, u64>,

@@ -1,4 +1,7 @@
-//! Adapts the batch size, concurrency and backoff of hook calls to the results of a receiver's recent calls.
+//! Adapts the batch size, concurrency and backoff of hook calls to the results of recent calls to the hook receiver.
+//!
+//! A call carries a batch of *items* (hook events). A *probe* is a call that retries a single item which has already
+//! failed in a call of its own. All other calls are *regular* calls.
 
 use crate::config::FeedConfig;
 use crate::limits;
@@ -15,7 +18,8 @@ pub(super) struct ExponentialBackoff {
 }
 
 impl ExponentialBackoff {
-    /// Records a failed call. Calls that were in flight at the same time count as one failure.
+    /// Records a failed call that started at `started_at`. The failure is ignored if the call started before the
+    /// previous failure, so concurrent calls count as one failure.
     pub fn on_failure(&mut self, config: &FeedConfig, started_at: Instant, now: Instant) {
         if started_at >= self.failed_at {
             let retry_at = now + exponential_delay(limits::HOOK_BACKOFF_MIN, self.failures, config);
@@ -30,6 +34,7 @@ impl ExponentialBackoff {
 
 /// Returns `base * 2^doublings`, capped at the feed's `max_backoff` but at least `HOOK_LINGER`.
 pub(super) fn exponential_delay(base: Duration, doublings: u8, config: &FeedConfig) -> Duration {
+    // The limit of 24 doublings keeps the shift from overflowing.
     base.saturating_mul(1 << doublings.min(24)).min(config.max_backoff).max(limits::HOOK_LINGER)
 }
 
@@ -42,8 +47,8 @@ pub(super) struct CallThrottle {
     pub probe_backoff: ExponentialBackoff,
     /// Maximum number of items in the next call, or `None` to use the configured batch size.
     reduced_batch_size: Option<usize>,
-    /// Whether to send the newest items first. Set after a single-item call has failed, because the adjacent items are
-    /// likely to fail too.
+    /// Whether to send the newest items first. Set after a single-item call has failed, because the items queued
+    /// directly behind that item are likely to fail too.
     pub newest_first: bool,
     /// The last time at which the receiver accepted a call from any shard of this process.
     pub accepted_at: Instant,
@@ -60,21 +65,23 @@ impl CallThrottle {
         if self.call_backoff.is_failing() { 1 } else { config.concurrency.max(1) as usize }
     }
 
-    /// Halves the batch size after a call with `item_count` items failed, possibly because of one of the items.
+    /// Sets the batch size to half of `item_count`. Called after a call with that many items has failed, if one of the
+    /// items may have caused the failure.
     pub fn halve_batch_size(&mut self, item_count: usize) {
         self.reduced_batch_size = Some(item_count / 2);
         self.newest_first |= item_count == 1;
     }
 
-    /// Doubles the batch size, up to the configured size, and resets the backoffs after a successful call from this
-    /// shard.
+    /// Handles a successful call from this shard: doubles the batch size, up to the configured size, and resets the
+    /// backoffs.
     pub fn on_accepted(&mut self, config: &FeedConfig, now: Instant) {
         self.reduced_batch_size = Some(2 * self.batch_size(config)).filter(|size| *size < config.batch_size as usize);
         self.newest_first = false;
         self.on_receiver_healthy(now);
     }
 
-    /// Records that the receiver accepted a call at `at`, and resets each backoff that has not failed since then.
+    /// Records that the receiver accepted a call at `at`. Resets each backoff, unless its last failure is later than
+    /// `at`.
     pub fn on_receiver_healthy(&mut self, at: Instant) {
         self.accepted_at = self.accepted_at.max(at);
         for backoff in [&mut self.call_backoff, &mut self.probe_backoff] {

@@ -1,5 +1,8 @@
-//! The dispatcher for one feed on one shard. It finds the feed's hook tasks, reads their items, and batches the items
-//! into calls. [`super::outcome`] handles the results of the calls.
+//! The dispatcher for one feed on one shard. It finds the feed's hook tasks, reads their *items* (hook events), and
+//! batches the items into calls to the hook receiver. [`super::outcome`] handles the results of the calls.
+//!
+//! An item that fails in a call of its own is a *poison candidate*. It is retried alone, in calls named *probes*. All
+//! other calls are *regular* calls.
 
 use super::backoff::CallThrottle;
 use super::scan::TableScanner;
@@ -31,7 +34,8 @@ use wukong_proto::Text;
 /// A call to the receiver that is in flight.
 #[derive(Clone, Debug)]
 pub(super) struct NotifyCall {
-    /// The contents of the call, as (task ID, number of items from the front of that task).
+    /// The contents of the call, as (task ID, item count). The call contains that many items from the front of each
+    /// task.
     pub parts: Vec<(u64, usize)>,
     pub started_at: Instant,
     /// Value of `CallThrottle::accepted_at` when the call started.
@@ -60,15 +64,18 @@ pub(super) struct HookDispatcher {
     pub calls: BTreeMap<HookId, NotifyCall>,
     /// The error of the last call, or empty if the call succeeded.
     pub error: Text,
-    /// Creation time of the dispatcher, which starts the startup grace period.
+    /// Creation time of the dispatcher. For up to `HOOK_STARTUP_GRACE` after it, no stored item is abandoned because of
+    /// its age.
     pub started_at: Instant,
     /// Earliest time for the next `ReceiverHealthy` notification to the other shards.
     pub next_health_report_at: Instant,
     reads: BTreeMap<u64, PendingRead>,
     last_read_id: u64,
-    /// Whether the newest task has been read since the last call. See [`CallThrottle::newest_first`].
+    /// Whether the newest task in the read queues has been read since the last regular call. See
+    /// [`CallThrottle::newest_first`].
     has_read_newest: bool,
-    /// After a large call of stored messages, the time until which the next call waits for a full batch.
+    /// The time until which the next call may wait for more items. Set after a large call on a `Stored` feed, so that
+    /// the few remaining messages do not need a call of their own.
     fill_deadline: Instant,
     /// Loads the hook tasks that are on disk but not in memory.
     task_scan: TableScanner,
@@ -106,7 +113,8 @@ impl HookDispatcher {
 
     /// Reconciles a status feed with the rebuilt presence registry of `slot`.
     ///
-    /// The open connections are recorded first, so that the following scan reports only the remaining ones as closed.
+    /// First, the open connections are recorded under the new epoch. Then a scan finds the connections that are still
+    /// recorded under an older epoch, and reports them as closed.
     pub fn on_presence_rebuilt(&mut self, ctx: &Ctx, updates: &mut TaskUpdates, users: &Users, slot: SlotId) {
         if self.config.feed.kind == FeedKind::Status {
             for uid in users.uids().filter(|uid| ctx.leader_for_key(uid).slot == slot) {
@@ -133,7 +141,8 @@ impl HookDispatcher {
     /// deleted.
     pub fn on_task_changed(&mut self, ctx: &Ctx, slot: SlotId, key: Bytes, task: Option<HookTask>) {
         self.task_scan.on_changed(&key);
-        // Half of the capacity is reserved for tasks that wait on disk. Otherwise new tasks would starve them.
+        // Above half of the memory limit, a new task is left on disk for the scan to find. Otherwise new tasks would
+        // starve the older tasks that wait on disk.
         if task.is_some()
             && 2 * self.tasks.memory_usage() >= ctx.config.page_sizes.hook_tasks as usize
             && !self.tasks.contains(&key)
@@ -167,14 +176,14 @@ impl HookDispatcher {
         }
     }
 
-    /// Returns whether the feed still starts calls during shutdown. Only a healthy status feed does, to report the
-    /// connections that the shutdown closes.
+    /// Returns whether the feed still starts calls during shutdown. Only a status feed with a healthy receiver does so,
+    /// because it must report the connections that the shutdown closes.
     fn should_run_during_shutdown(&self) -> bool {
         self.enabled && self.config.feed.kind == FeedKind::Status && self.error.is_empty()
     }
 
-    /// Returns whether shutdown can proceed. After `run`, a healthy receiver has no work left unless a call is in
-    /// flight.
+    /// Returns whether shutdown can proceed. Checking the calls is enough: if the feed has items to send during
+    /// shutdown, `run` has already started a call for them.
     pub fn is_shut_down(&self) -> bool {
         self.calls.is_empty()
     }
@@ -190,7 +199,7 @@ impl HookDispatcher {
         {
             self.tasks.delay(read.remove().task_id, now + limits::READ_RETRY_INTERVAL);
         }
-        let mut next_run_at = self.tasks.on_tick(now);
+        let mut next_run_at = self.tasks.process_deadlines(now);
         if self.enabled && (!shutting_down || self.should_run_during_shutdown()) {
             if self.tasks.memory_usage() < ctx.config.page_sizes.hook_tasks as usize {
                 next_run_at = next_run_at.min(self.task_scan.load_next_page(ctx, feed, table::HOOK_TASK));
@@ -206,7 +215,8 @@ impl HookDispatcher {
                     next_run_at.min(self.probe_poison_candidate(ctx, updates)).min(self.start_calls(ctx, updates));
             }
         }
-        // A read counts as slow after `READ_RETRY_INTERVAL` and times out after `CALL_TIMEOUT`.
+        // Run again when a read becomes slow (after `READ_RETRY_INTERVAL`, see `read_ahead`) and when it times out
+        // (after `CALL_TIMEOUT`).
         let read_deadlines = self
             .reads
             .values()
@@ -217,15 +227,15 @@ impl HookDispatcher {
 
     /// Returns whether the feed must wait for the current list of system accounts.
     ///
-    /// Bots must not receive messages from system accounts, and redelivery can create tasks before the shard has
-    /// received that list.
+    /// A feed for bots must omit messages from system accounts, so it needs that list. The list may still be missing,
+    /// because the redelivery of messages after a restart can create tasks before the list arrives.
     fn needs_system_accounts(&self, ctx: &mut Ctx) -> bool {
         let is_needed = self.config.bots.is_some() && !self.tasks.by_id.is_empty();
         let is_needed = ctx.mutate(Mutant::BotsNotifiedBeforeSystemUids, is_needed, false);
         is_needed && (ctx.system_uids.is_none() || !ctx.check_system_lease())
     }
 
-    /// Returns the timeout of the oldest call in flight, or `NEVER`.
+    /// Returns the time at which the oldest call in flight times out, or `NEVER` if there is no call.
     fn call_deadline(&self) -> Instant {
         self.calls.values().next().map_or(Instant::NEVER, |call| call.started_at + self.config.timeout)
     }
@@ -279,7 +289,8 @@ impl HookDispatcher {
             {
                 self.read_items(ctx, updates, task_id);
             }
-            // Wait briefly for reads in flight, because they may fill the batch.
+            // If the batch is not full, wait briefly for the reads in flight or until `fill_deadline`, because more
+            // items may arrive.
             let full = self.tasks.ready.items >= self.throttle.batch_size(&self.config) && !self.throttle.newest_first;
             let linger_until = self.reads.values().next().map_or(now, |read| read.started_at + limits::HOOK_LINGER);
             let is_filling = now < self.fill_deadline && self.error.is_empty() && self.tasks.can_wait_for_more();
@@ -316,6 +327,7 @@ impl HookDispatcher {
             TaskSource::Stored {
                 task: HookTask { subject: TaskSubject::Log { channel, generation, .. }, .. }, ..
             } => {
+                // After a read has found corrupt data, read one message at a time to identify the corrupt message.
                 let count_max = if is_probe || state.corrupt_reads > 0 {
                     1
                 } else {
@@ -346,7 +358,7 @@ impl HookDispatcher {
         let Some(state) = self.tasks.by_id.get_mut(&task_id) else { return };
         let TaskSource::Stored { task, .. } = &state.source else { return };
         if response.result.is_ok() {
-            // A deleted log returns no records. In that case, skip the whole requested range.
+            // If the log was deleted, the read returns no messages. In that case, skip the whole requested range.
             let read_to = response.records.last().map_or(state.delivered_to + requested as u64, |record| record.seq);
             let items = task_items(ctx, &self.config, task, response.records);
             return self.on_items(ctx, updates, task_id, items, read_to);
@@ -359,7 +371,8 @@ impl HookDispatcher {
         self.tasks.delay(task_id, ctx.now.mono + limits::READ_RETRY_INTERVAL);
     }
 
-    /// Stores the items read for a task, which cover the positions up to `read_to`, and requeues the task.
+    /// Keeps the items that were read for a task in memory, and requeues the task. The read covered the positions up to
+    /// `read_to`.
     fn on_items(
         &mut self,
         ctx: &Ctx,
@@ -371,7 +384,7 @@ impl HookDispatcher {
         let Some(state) = self.tasks.by_id.get_mut(&task_id) else { return };
         while items.pop_front_if(|(position, _)| *position <= state.delivered_to).is_some() {}
         (state.items, state.read_to, state.corrupt_reads) = (items, read_to, 0);
-        // Skip leading positions that produced no item.
+        // Positions before the first item have nothing to deliver, so mark them as delivered.
         let up_to = state.remove_first(0);
         state.advance(ctx, updates, up_to);
         if state.poison_failures.is_some() && !state.items.is_empty() {
@@ -426,9 +439,10 @@ impl HookDispatcher {
         for (task_id, count) in &parts {
             let state =
                 self.tasks.by_id.get_mut(task_id).expect("task must exist: its items were just added to the call");
-            // Two concurrent calls with items of one task could arrive in any order.
+            // A task must be in at most one call, because two concurrent calls could arrive in any order.
             debug_assert!(!state.in_call && *count > 0, "task is already in a call, or has no items in this call");
-            // Otherwise the next leader would deliver the abandoned items after these.
+            // A task's dead letter must be recorded first. Otherwise the next leader could deliver the abandoned items
+            // after the items of this call.
             debug_assert!(!state.is_awaiting_dead_letter(), "call started before the task's dead letter was recorded");
             state.in_call = true;
             if ctx.has_mutant(Mutant::HookCursorAdvancedBeforeResult) {

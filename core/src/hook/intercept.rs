@@ -1,5 +1,5 @@
 //! Calls interceptors: external services that decide whether a message may be sent (semantics 9.2.3) or whether a login
-//! token is valid. The SEND or login waits for the decision.
+//! token is valid. The SEND or login waits for this decision, the *verdict*.
 
 use crate::api::hooks::{HookCall, HookPayload, HookResult, InterceptorState, TokenCheck};
 use crate::ctx::{Ctx, Timer};
@@ -44,7 +44,7 @@ struct Interception {
 #[derive(Clone, Debug)]
 enum CallSubject {
     Send(Interception),
-    /// A login token, with the address that receives the verdict.
+    /// A login token. Holds the address of the login that waits for the verdict.
     Token(Address<u64>),
 }
 
@@ -57,19 +57,21 @@ struct InterceptorCall {
     timeout: Duration,
 }
 
-/// The messages of one sender. Concurrency is limited per sender, so that one sender's burst does not delay other
-/// senders at the interceptor.
+/// The messages of one sender that are being checked or wait to be checked. Concurrency is limited per sender, so that
+/// one sender's burst does not delay other senders at the interceptor.
 #[derive(Clone, Debug, Default)]
 struct SenderQueue {
+    /// Number of the sender's messages that are being checked.
     in_flight: usize,
-    /// Messages that wait for the concurrency limit, oldest first.
+    /// Messages that wait because the concurrency limit is reached, oldest first.
     waiting: VecDeque<Box<InterceptJob>>,
     /// Payload bytes of the waiting and in-flight messages.
     bytes: usize,
 }
 
-/// Skips calls to an unresponsive interceptor, so that senders do not wait for the timeout. Fast failures do not open
-/// the breaker.
+/// Skips calls to an unresponsive interceptor, so that senders do not wait for the timeout.
+///
+/// Only *slow* failures open the breaker. A failure is slow if the call took at least half of its timeout.
 #[derive(Clone, Debug)]
 struct CircuitBreaker {
     state: InterceptorState,
@@ -97,7 +99,8 @@ impl CircuitBreaker {
         Self { state, failures: 0, only_sender: None, responded_at: Instant(0), probe_at: Instant(0) }
     }
 
-    /// Returns whether a call may start. A skipped call is counted as unanswered.
+    /// Returns whether a call may start. It may not if the breaker is open for `sender` and no probe is due, or if no
+    /// time is left (`timeout` is zero). A skipped call is counted as unanswered.
     fn try_admit(&mut self, ctx: &Ctx, timeout: Duration, sender: Option<&Text>) -> bool {
         let is_open = self.state.breaker_open && (self.only_sender.is_none() || self.only_sender.as_ref() == sender);
         let is_probe_due = ctx.now.mono >= self.probe_at;
@@ -120,8 +123,8 @@ impl CircuitBreaker {
                 (self.failures, self.responded_at) = (0, now);
             }
             Err(_) => {
-                // Do not count the failure if the interceptor has responded to another call in the meantime. It is
-                // alive, and only this message is slow.
+                // Do not count the failure if the interceptor has responded to another call since this call started. In
+                // that case the interceptor is alive, and only this call was slow.
                 let was_slow = now.since(call.started_at) >= call.timeout / 2 && call.started_at >= self.responded_at;
                 if was_slow {
                     let sender = if let CallSubject::Send(interception) = &call.subject {
@@ -153,8 +156,8 @@ pub struct Interceptors {
     deadlines: BTreeSet<(Instant, HookId)>,
     breakers: BTreeMap<Receiver, CircuitBreaker>,
     senders: BTreeMap<Text, SenderQueue>,
-    /// Number of queued and in-flight messages. Token checks have their own limit, so unauthenticated clients cannot
-    /// use up the capacity for messages.
+    /// Number of queued and in-flight messages. Token checks are not counted, so unauthenticated clients cannot use up
+    /// the capacity for messages.
     message_count: usize,
     /// Payload bytes of the queued and in-flight messages.
     bytes: usize,
@@ -221,6 +224,7 @@ impl Interceptors {
             let remaining = matching.rev().map(|interceptor| interceptor.receiver).collect();
             let (bytes, deadline) = (job.message.payload.len(), ctx.now.mono + limits::INTERCEPT_TIMEOUT);
             let interception = Interception { job, bytes, remaining, fail_open: false, deadline };
+            // The SEND expired while it was queued, so its client already has a response. Skip the interceptors.
             if interception.job.deadline <= ctx.now.mono {
                 self.finish(ctx, &interception, Err(ReasonCode::SYSTEM_ERROR));
             } else {
@@ -229,6 +233,7 @@ impl Interceptors {
         }
     }
 
+    /// Ends an interception and responds to the channel, with the final payload or the reason for the rejection.
     fn finish(&mut self, ctx: &mut Ctx, interception: &Interception, payload: Result<Bytes, ReasonCode>) {
         let sender =
             self.senders.get_mut(&interception.job.message.from_uid).expect("sender queue must exist while in flight");
@@ -241,6 +246,7 @@ impl Interceptors {
     fn call_next(&mut self, ctx: &mut Ctx, mut interception: Interception) {
         while let Some(to) = interception.remaining.pop() {
             let Some(interceptor) = ctx.config.hooks.interceptors.iter().find(|interceptor| interceptor.receiver == to)
+            // The interceptor was removed from the configuration after this message entered the chain.
             else {
                 continue;
             };
@@ -307,6 +313,7 @@ impl Interceptors {
             }
             CallSubject::Token(reply_to) => {
                 let level = match result {
+                    // Device level 1 is a master device. Any other value counts as level 0.
                     Some(HookResult::LoggedIn { level }) => Ok(u8::from(*level == 1)),
                     Some(_) => Err(ConnectVerdict::Refused(LoginError::WrongToken)),
                     None => Err(ConnectVerdict::Unavailable),
@@ -325,13 +332,14 @@ impl Interceptors {
                 let reason = if reason.0 <= ReasonCode::SUCCESS.0 { ReasonCode::NOT_ALLOW_SEND } else { *reason };
                 return self.finish(ctx, &interception, Err(reason));
             }
-            // Reject the message directly. Treating this as a failed call could let the original payload pass (fail
-            // open).
+            // The replacement payload is too large, so reject the message. If this counted as a failed call, a
+            // fail-open interceptor would let the original payload pass.
             Some(HookResult::Allowed(Some(payload))) if payload.len() > limits::PAYLOAD_MAX => {
                 return self.finish(ctx, &interception, Err(ReasonCode::SYSTEM_ERROR));
             }
             Some(HookResult::Allowed(Some(payload))) => interception.job.message.payload = payload.clone(),
             None if !interception.fail_open => return self.finish(ctx, &interception, Err(ReasonCode::SYSTEM_ERROR)),
+            // The message is allowed unchanged, or the call failed and the interceptor fails open.
             _ => {}
         }
         self.call_next(ctx, interception);

@@ -1,11 +1,14 @@
 //! Hooks: notifications to backends, and interceptor calls that ask backends for a decision (docs/guide/hooks.md).
 //!
-//! A pending notification is a *hook task*: a row in a slot that names a range of positions, such as seqs of a channel
-//! log. Channels, message events and this module propose hook tasks. Each feed has a `HookDispatcher`, which learns of
-//! tasks when they are applied, or from disk when this shard becomes the slot's leader.
+//! A *feed* delivers one kind of event to one hook receiver, such as a webhook. A single event is an *item*.
 //!
-//! The next leader therefore knows every task that is being delivered. A task is retained until the receiver accepts it
-//! or it becomes a dead letter.
+//! Pending items are recorded in *hook tasks*. A hook task is a row in a slot that names a range of positions, such as
+//! seqs of a channel log. Hook tasks are proposed for channel messages, for ended streams and for online status
+//! changes.
+//!
+//! Each feed has a `HookDispatcher`. It learns of a task when the slot applies the task, or from disk when this shard
+//! becomes the slot's leader. A dispatcher thus sees only committed tasks, so the next leader can continue every one of
+//! them. A task is retained until the receiver accepts its items or they become a dead letter.
 
 mod backoff;
 mod dispatcher;
@@ -60,8 +63,8 @@ impl Feeds {
 
     /// Applies a new hook configuration, which is already set in `ctx`.
     pub fn on_config(&mut self, ctx: &mut Ctx, users: &Users) {
-        // The dispatcher of a removed feed is disabled but retained, because it knows which items were accepted but are
-        // not recorded yet.
+        // The dispatcher of a removed feed is disabled but retained. It knows which items the receiver has accepted,
+        // even if the task rows do not reflect that yet.
         self.dispatchers.values_mut().for_each(|dispatcher| dispatcher.enabled = false);
         for config in &ctx.config.hooks.feeds {
             let dispatcher = self.dispatchers.entry(config.feed).or_insert_with(|| {
@@ -122,7 +125,8 @@ impl Feeds {
         self.schedule(ctx);
     }
 
-    /// Records a connect (`online`) or disconnect for the status feeds. `conn` is the connection and its device flag.
+    /// Records a connect (if `online` is `true`) or a disconnect for the status feeds. `conn` is the connection and its
+    /// device flag.
     pub fn on_status(&mut self, ctx: &mut Ctx, uid: &Text, conn: (ConnRef, u8), online: bool) {
         for config in ctx.config.hooks.feeds_of(FeedKind::Status) {
             self.updates.add_status(ctx, config.feed.to, uid.clone(), Some((conn, online)));
@@ -130,7 +134,7 @@ impl Feeds {
         self.schedule(ctx);
     }
 
-    /// Queues an item that is not stored. It is delivered from memory only.
+    /// Queues a transient item. It has no hook task row and is delivered from memory only.
     pub fn on_transient(&mut self, ctx: &mut Ctx, feed: Feed, item: HookItem) {
         self.with_dispatcher(ctx, feed, |dispatcher, ctx, _| dispatcher.tasks.add_transient(ctx, item));
     }

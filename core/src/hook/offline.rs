@@ -1,7 +1,8 @@
 //! Finds the offline recipients of a message and reports them to the offline feeds (semantics 5.10).
 //!
-//! Each user authority reports its offline recipients when it accepts a push. The channel merges these reports, so that
-//! a receiver is notified once per message.
+//! Each user authority reports its offline recipients to the channel when it accepts a push. The channel merges these
+//! reports, so that a hook receiver gets one event per message instead of one per user authority. Only a list of more
+//! than `OFFLINE_RECIPIENTS_MAX` recipients is split into several events.
 
 use crate::api::hooks::HookItem;
 use crate::config::FeedConfig;
@@ -21,7 +22,7 @@ use core::ops::Range;
 use smallvec::SmallVec;
 use wukong_proto::Text;
 
-/// Returns whether the feed reports this message.
+/// Returns whether the feed `config` reports the message `record`.
 fn is_reportable(ctx: &Ctx, config: &FeedConfig, record: &Record) -> bool {
     // Bots do not get messages from plugins or system accounts, because automatic replies could loop forever.
     let is_automated = || record.extras.as_ref().is_some_and(|e| e.by_plugin) || ctx.is_system_uid(&record.from_uid);
@@ -58,6 +59,7 @@ pub fn find_recipients(
             uids.iter().filter(is_watched).filter(|uid| reportable.iter().any(|record| is_recipient(ctx, record, uid)))
         {
             let conns = users.online_conns(uid);
+            // Unless `any_connection` is set, only a master device (level 1) makes the user count as online.
             if !conns.clone().any(|p| config.any_connection || p.level == 1) {
                 let mut devices: Vec<u8> = conns.map(|p| p.device_flag).collect();
                 devices.sort_unstable();
@@ -85,7 +87,8 @@ pub(super) fn build_item(
 
 /// Reports the offline recipients of a push that all user authorities have accepted.
 ///
-/// Messages that are not stored go to the feeds immediately. Returns the hook task changes for the stored messages.
+/// Transient messages, which are not stored and have seq 0, go to the feeds immediately. For the stored messages,
+/// returns the hook task changes that the caller must propose.
 pub fn report(ctx: &mut Ctx, offline: &OfflineRecipients, generation: u64) -> Vec<HookChange> {
     let OfflineRecipients { deliveries, recipients } = offline;
     report_transient(ctx, deliveries, recipients);
@@ -94,8 +97,8 @@ pub fn report(ctx: &mut Ctx, offline: &OfflineRecipients, generation: u64) -> Ve
     build_task_changes(ctx, (&first.channel, generation), &(first.record.seq..last.record.seq + 1), recipients)
 }
 
-/// Splits `recipients` by feed into sorted chunks of at most `OFFLINE_RECIPIENTS_MAX`. The flag is `true` for the last
-/// chunk of each feed.
+/// Splits `recipients` by feed into sorted chunks of at most `OFFLINE_RECIPIENTS_MAX`. Returns (feed, chunk, whether it
+/// is the feed's last chunk).
 fn chunk_by_feed<'a>(
     ctx: &'a Ctx,
     recipients: &[(Feed, OfflineRecipient)],
@@ -116,7 +119,7 @@ fn chunk_by_feed<'a>(
     chunks
 }
 
-/// Reports the offline recipients of the messages in `deliveries` that are not stored.
+/// Reports the offline recipients of the transient messages (seq 0) in `deliveries`.
 pub fn report_transient(ctx: &mut Ctx, deliveries: &Deliveries, recipients: &[(Feed, OfflineRecipient)]) {
     let transient = || deliveries.iter().filter(|d| d.record.seq == 0 && d.event.is_none());
     if transient().next().is_none() {

@@ -1,4 +1,4 @@
-//! Handles the results of calls to receivers.
+//! Handles the results of calls to hook receivers. A call carries a batch of *items* (hook events).
 //!
 //! Accepted items are marked as delivered. After a failure, the batch size is halved until an item fails in a call of
 //! its own. That item becomes a *poison candidate* and is retried alone, in *probes*. It becomes a dead letter if it
@@ -77,7 +77,8 @@ impl HookDispatcher {
         let (now, dead_lettered_before) = (ctx.now.mono, self.tasks.counts.dead_lettered);
         let item_count: usize = call.parts.iter().map(|(_, count)| count).sum();
         self.tasks.counts.failed_calls += 1;
-        // Otherwise every retry during an outage would read one more task into memory.
+        // If the receiver is unavailable, stop sending the newest items first. Otherwise every retry during the outage
+        // would read one more task into memory.
         self.throttle.newest_first &= may_be_poison;
         if may_be_poison && !call.is_probe {
             self.throttle.halve_batch_size(item_count);
@@ -94,8 +95,8 @@ impl HookDispatcher {
             self.retry_or_abandon(ctx, updates, *task_id);
         }
         let backoff = if call.is_probe { &mut self.throttle.probe_backoff } else { &mut self.throttle.call_backoff };
-        // More items may be past the max retry age, and each needs a failed call before it is abandoned. Reset the
-        // backoff to process them quickly.
+        // This failure created a dead letter, and more items may be past the max retry age. Each of them needs a failed
+        // call before it is abandoned, so reset the backoff to make those calls quickly.
         if self.tasks.counts.dead_lettered > dead_lettered_before {
             *backoff = ExponentialBackoff::default();
         }
@@ -112,7 +113,7 @@ impl HookDispatcher {
             count_over_age(ctx, state, if in_startup_grace { Duration::MAX } else { max_retry_age }),
             state.poison_failures,
         ) {
-            // Requeue at the front, so that the halves of the failed call are retried before other items.
+            // Requeue at the front, so that the items of the failed call are retried before other items.
             (0, None) => return self.tasks.ready.push(task_id, state, true),
             (0, Some(poison_failures)) if poison_failures < limits::HOOK_POISON_FAILURES_MAX => {
                 return self.tasks.delay(
@@ -132,8 +133,8 @@ impl HookDispatcher {
         self.tasks.requeue(task_id);
     }
 
-    /// Stops retrying the task's positions up to and including `up_to`. Stored items become a dead letter. Transient
-    /// items are counted as lost.
+    /// Stops retrying the task's items up to and including position `up_to`. Stored items become a dead letter.
+    /// Transient items exist only in memory, so they are just counted as lost.
     pub fn abandon(
         &mut self,
         ctx: &mut Ctx,
@@ -174,7 +175,8 @@ fn first_items(state: &TaskState, count: usize) -> impl Iterator<Item = &HookIte
     state.items.iter().take(count).map(|(_, item)| item)
 }
 
-/// Returns how many items at the front of the task have reached the max retry age.
+/// Returns how many items at the front of the task have reached the max retry age. A transient item has its own expiry
+/// time and ignores `max_retry_age`.
 fn count_over_age(ctx: &Ctx, state: &TaskState, max_retry_age: Duration) -> usize {
     let since_ms = match &state.source {
         TaskSource::Stored { task, .. } => task.since_ms,

@@ -1,5 +1,5 @@
-//! Loads a feed's rows from one table, page by page, for the slots that may have rows that are not in memory. Slots are
-//! scanned round-robin.
+//! Loads a hook feed's rows from one table, page by page. A slot is scanned if some of its rows may not be in memory.
+//! Slots are scanned round-robin.
 
 use crate::ctx::{Ctx, LoadWaiter};
 use crate::ids::{Feed, SlotId};
@@ -18,7 +18,7 @@ struct SlotScan {
     slot: SlotId,
     /// The first key of the next page, or `None` to start at the beginning.
     from: Option<Bytes>,
-    /// Whether another scan must follow, because this one may already have passed a new row.
+    /// Whether another scan must follow, because a row may have been inserted before the current position of this scan.
     rescan: bool,
 }
 
@@ -37,7 +37,7 @@ pub(super) struct TableScanner {
 }
 
 impl TableScanner {
-    /// Schedules a scan of `slot`, which has a row that is not in memory.
+    /// Schedules a scan of `slot`, because some of its rows may not be in memory.
     pub fn request_scan(&mut self, slot: SlotId) {
         if let Some(scan) = self.current.as_mut().filter(|scan| scan.slot == slot) {
             scan.rescan = true;
@@ -53,7 +53,8 @@ impl TableScanner {
         self.current.take_if(|scan| scan.slot == slot);
     }
 
-    /// Records that a row has changed, so that it is removed from the page in flight.
+    /// Records that a row has changed. If a page is being loaded, `on_page` omits this row, because its loaded version
+    /// may be stale.
     pub fn on_changed(&mut self, key: &Bytes) {
         if self.loading {
             self.changed_keys.insert(key.clone());

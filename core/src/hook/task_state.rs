@@ -1,6 +1,10 @@
 //! The in-memory state of one feed's hook tasks.
 //!
-//! A task is in exactly one of the stages below and in at most one call, which keeps its items in order.
+//! A task is a range of *positions*, such as the seqs of a channel. Each position yields at most one *item* (hook
+//! event) for the hook receiver. A *stored* task is a row in a slot, and a *transient* task exists only in memory. An
+//! item that fails in a call of its own is a *poison candidate*. It is retried alone, in calls named *probes*.
+//!
+//! A task is in exactly one of the stages below. It is never in two calls at once, so its items arrive in order.
 //!
 //! ```text
 //! idle ─► read queue ─► being read ─► ready ─► in a call ─┬─► accepted: idle, read queue or ready
@@ -74,11 +78,11 @@ pub(super) enum TaskSource {
 #[derive(Clone, Debug)]
 pub(super) struct TaskState {
     pub source: TaskSource,
-    /// The last position that needs no further delivery. It is ahead of the row's value until the update has been
-    /// applied.
+    /// The last position that needs no further delivery. It is ahead of the row's `delivered_to` until the slot has
+    /// applied the corresponding update.
     pub delivered_to: u64,
-    /// The last abandoned position. No later item is delivered until the row reflects this. Otherwise the next leader
-    /// would find the abandoned items still pending and deliver them out of order.
+    /// The last abandoned position. No later item is delivered until the task's row has advanced to this position.
+    /// Otherwise the next leader would find the abandoned items still pending and deliver them out of order.
     pub dead_lettered_to: u64,
     /// The undelivered items up to `read_to`, each with its position.
     pub items: VecDeque<(u64, HookItem)>,
@@ -87,16 +91,16 @@ pub(super) struct TaskState {
     /// `Some` if the first item is a poison candidate, which means that it failed in a call of its own. The value
     /// counts the failures that happened after the receiver had accepted other items.
     pub poison_failures: Option<u8>,
-    /// The position that `poison_failures` refers to. Newer status lines can evict a poison candidate, even during its
-    /// call.
+    /// The position that `poison_failures` refers to. It can differ from the first item's position: a full status task
+    /// drops its oldest items for newer ones, even during a call.
     poison_position: u64,
-    /// Time of the last single-item failure, or of the task's creation. Only calls accepted after this time show that
-    /// the item is the cause.
+    /// Time of the last single-item failure, or of the task's creation. The next failure is blamed on the item only if
+    /// the receiver has accepted another call after this time.
     pub failed_at: Instant,
-    /// Number of consecutive reads that found corrupt data.
+    /// Number of reads that found corrupt data. Reset when a read succeeds or items are abandoned.
     pub corrupt_reads: u8,
     pub in_call: bool,
-    /// Whether some of `items` may have been deleted since they were read.
+    /// Whether some of the messages in `items` may have been deleted since they were read.
     pub stale: bool,
     /// Whether the task is in no queue because it has nothing to deliver or waits for its dead letter to be recorded.
     idle: bool,
@@ -110,7 +114,8 @@ impl TaskState {
         if let TaskSource::Stored { task, .. } = &self.source { task.pending_to } else { 1 }
     }
 
-    /// Returns whether a dead letter of this task has not been recorded yet. See [`Self::dead_lettered_to`].
+    /// Returns whether items were abandoned, but the slot has not applied their dead letter yet. See
+    /// [`Self::dead_lettered_to`].
     pub const fn is_awaiting_dead_letter(&self) -> bool {
         matches!(&self.source, TaskSource::Stored { task, .. } if task.delivered_to < self.dead_lettered_to)
     }
@@ -204,14 +209,15 @@ impl TaskTable {
         self.by_key.contains_key(key)
     }
 
-    /// Returns the memory usage in units. Tasks with a poison candidate have a separate allowance, so that they cannot
-    /// crowd out all other tasks.
+    /// Returns the memory usage in the units of `memory_units`. The first `HOOK_TASKS_MAX` units of tasks with a poison
+    /// candidate are not counted, so that these tasks do not prevent other tasks from being loaded.
     pub const fn memory_usage(&self) -> usize {
         self.memory_units[0] + self.memory_units[1].saturating_sub(limits::HOOK_TASKS_MAX)
     }
 
-    /// Returns whether it is useful to delay the next call: the ready items make only a small batch, and no ready task
-    /// has unread items. Such a task would not read them until after the call.
+    /// Returns whether delaying the next call could make its batch larger. This requires that the ready items form only
+    /// a small batch, and that no ready task has unread items. A ready task reads more items only after the call, so
+    /// waiting would just delay them.
     pub fn can_wait_for_more(&self) -> bool {
         let mut ready = self.ready.queue.iter().filter_map(|(task_id, ..)| self.by_id.get(task_id));
         self.ready.items < limits::HOOK_BATCH as usize && ready.all(|state| state.read_to >= state.pending_to())
@@ -259,7 +265,8 @@ impl TaskTable {
             }
             (Some(task_id), Some(task)) => {
                 let Some(state) = self.by_id.get_mut(&task_id) else { return };
-                // The row is ahead of memory if newer status lines evicted undelivered ones.
+                // The row is ahead of memory if a full status task has dropped undelivered items for newer ones. Those
+                // items are lost.
                 self.counts.lost += task.delivered_to.saturating_sub(state.delivered_to);
                 state.delivered_to = state.delivered_to.max(task.delivered_to);
                 state.source = TaskSource::Stored { slot, key, task };
@@ -358,7 +365,7 @@ impl TaskTable {
     }
 
     /// Requeues the delayed tasks that are due and drops expired transient tasks. Returns the next such deadline.
-    pub fn on_tick(&mut self, now: Instant) -> Instant {
+    pub fn process_deadlines(&mut self, now: Instant) -> Instant {
         while let Some((_, task_id)) = self.delayed.first().copied().filter(|(at, _)| *at <= now) {
             self.delayed.pop_first();
             self.requeue(task_id);
@@ -376,7 +383,8 @@ impl TaskTable {
                 self.remove(task_id);
             }
         }
-        // Remove the IDs of dropped tasks. During an outage, nothing else pops this queue.
+        // Remove the IDs of dropped tasks. While the receiver is unavailable, nothing else pops this queue, so it would
+        // keep growing.
         while self.transient_read_queue.pop_front_if(|task_id| !self.by_id.contains_key(task_id)).is_some() {}
         next_deadline
     }

@@ -56,6 +56,9 @@ impl TaskUpdates {
     }
 
     /// Buffers a [`HookChange::Status`]. Does nothing unless this shard leads the user's slot.
+    ///
+    /// `update` is `((connection, device flag), is_online)`. With `None`, the change only reports the user's
+    /// connections from earlier epochs as closed.
     pub fn add_status(&mut self, ctx: &Ctx, receiver: Receiver, uid: Text, update: Option<((ConnRef, u8), bool)>) {
         let slot = ctx.leader_for_key(&uid).slot;
         if let Some(epoch) = self.leader_epochs.get(&slot).copied() {
@@ -73,8 +76,8 @@ impl TaskUpdates {
         }
     }
 
-    /// Records that a proposed command has finished. The outcome does not matter: a command is lost only with the
-    /// leadership, and then all state for the slot is dropped too.
+    /// Records that a proposed command has finished. The outcome does not matter. A command is lost only if this shard
+    /// loses the slot's leadership, and in that case all state for the slot is dropped too.
     pub const fn on_applied(&mut self) {
         self.proposed -= 1;
     }
@@ -97,6 +100,8 @@ impl TaskUpdates {
                 }
                 !queue.is_empty() && slots.leads(*slot)
             });
+            // Changes remain if the write queue is full or a slot rejected the proposal. Retry them after a short
+            // delay.
             self.flush_at = (!self.buffered.is_empty()).then_some(ctx.now.mono + limits::HOOK_BACKOFF_MIN);
         }
         self.flush_at.unwrap_or(Instant::NEVER)

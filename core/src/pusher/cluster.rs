@@ -1,12 +1,17 @@
-//! Handles pushes on the leader of the recipients' slots, in a cluster (semantics 5.9).
+//! Handles pushes in a cluster, on the shard that leads the recipients' slots (semantics 5.9).
 //!
-//! Deliveries are sent to the connections' owners immediately. The push is acknowledged to the channel later, when two
-//! conditions hold:
+//! Deliveries are sent immediately to the *owners*: the shards that hold the recipients' connections. The push is
+//! acknowledged to the channel later, when two conditions hold:
 //!
-//! - Each owner has confirmed that it received the deliveries, by responding to a *delivery barrier*.
-//! - A quorum has confirmed that this shard still led the slot. A deposed leader does not know about newer logins.
+//! - Each owner has confirmed that it received the deliveries. It does so by responding to a *delivery barrier*, a
+//!   message that is sent after them.
+//! - A quorum has confirmed that this shard still led the slot after the push arrived. This is necessary because a
+//!   deposed leader does not know about newer logins, and would miss their connections.
 //!
-//! Both are checked in periodic rounds, so their cost does not grow with the number of messages.
+//! Both conditions are checked in periodic rounds, so their cost does not grow with the number of messages.
+//!
+//! A slot is *synced* when its registry of connections is complete. A new leader first rebuilds the registry in a
+//! presence resync. While a slot is not synced, its pushes are *parked*.
 
 use super::owner_queue::{OwnerBatch, OwnerQueue, RecipientConns};
 use super::relay::Relay;
@@ -38,7 +43,7 @@ struct UnackedPush {
     push_seq: u64,
     from: ShardAddr,
     id: PushId,
-    /// The recipients' slots that are not acknowledged yet, each with the epoch for which the push was sent.
+    /// The recipients' slots for which no ack has been sent yet, each with the epoch for which the push was sent.
     slots: SmallVec<[(SlotId, Epoch); 2]>,
     /// The owners that must confirm the deliveries.
     owners: SmallVec<[ShardAddr; 2]>,
@@ -51,14 +56,15 @@ struct UnackedPush {
 struct ParkedPush {
     from: ShardAddr,
     push: SlotPush,
-    /// `true` if the credit of the original push is returned only after this part is delivered.
+    /// `true` if this part holds the credit of the original push. The credit is returned once the part is delivered or
+    /// rejected.
     holds_credit: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct SlotPushState {
-    /// The highest epoch of the slot reported by an owner or a channel. They may learn of a new leader before the local
-    /// routing table does.
+    /// The highest epoch of the slot that an owner or a channel has reported. Other shards may learn of a new leader
+    /// before this shard does.
     highest_epoch: Epoch,
     /// The sequence number of the latest push to this slot.
     last_push_seq: u64,
@@ -79,8 +85,8 @@ pub struct ClusterPusher {
     parked_bytes: usize,
     owners: BTreeMap<ShardAddr, OwnerQueue>,
     unacked: Vec<UnackedPush>,
-    /// Credits to return, by push sequence number: the shard that sent the push, and the number of local owners to
-    /// which the push has not been fully sent yet.
+    /// The pushes whose credit has not been returned yet, by sequence number. The value is the shard that sent the
+    /// push, and the number of local owners to which the push has not been fully sent yet.
     held_credits: BTreeMap<u64, (ShardAddr, usize)>,
     last_push_seq: u64,
     timer_at: Instant,
@@ -110,8 +116,8 @@ fn push_size(push: &SlotPush) -> usize {
 /// Returns `true` if the owner must drop a delivery because it comes from a previous leader of `slot`. The new leader
 /// may already have delivered later messages.
 ///
-/// Messages that are not stored are never outdated, because they have no order to preserve and would not be
-/// redelivered.
+/// Transient messages (seq 0) are never outdated. They have no order to preserve, and the new leader would not
+/// redeliver them.
 pub fn is_outdated(ctx: &Ctx, delivery: &Delivery, slot: SlotId, epoch: Epoch) -> bool {
     if ctx.has_mutant(Mutant::OldAuthorityDelivers) {
         return false;
@@ -119,10 +125,10 @@ pub fn is_outdated(ctx: &Ctx, delivery: &Delivery, slot: SlotId, epoch: Epoch) -
     epoch < ctx.routes.get(slot).epoch && delivery.record.seq > 0
 }
 
-/// Responds to a delivery barrier on the owner, confirming that all deliveries up to `push_seq` have arrived.
+/// Runs on the owner. Responds to a delivery barrier, which confirms that all deliveries up to `push_seq` have arrived.
 ///
-/// The response includes the owner's epoch for each slot. Epochs only increase, so the user authority can tell from
-/// them whether any delivery was dropped as outdated.
+/// The response includes the latest epoch of each slot that the owner knows. Epochs only increase. So if the reported
+/// epoch is not higher than the epoch of a delivery, the owner has not dropped that delivery as outdated.
 pub fn on_delivery_barrier(ctx: &mut Ctx, from: ShardAddr, push_seq: u64) {
     let epochs = ctx.routes.iter().map(|(_, route)| route.epoch).collect();
     ctx.notify(from, Notification::DeliveryBarrierAck { push_seq, epochs });
@@ -196,8 +202,8 @@ impl ClusterPusher {
             let queue = self.parked.entry(entry.slot).or_default();
             let push = SlotPush { recipients: alloc::vec![entry], deliveries: push.deliveries.clone(), ..push };
             self.parked_bytes += push_size(&push);
-            // Below the byte limit, parked pushes do not hold credit, so a resyncing slot does not block the synced
-            // slots that share the credit.
+            // Below the byte limit, a parked push returns its credit immediately. All slots of this shard share the
+            // credit, so a resyncing slot would otherwise block the synced slots.
             let holds_credit = self.parked_bytes > limits::RESYNC_PUSH_BYTES_MAX && core::mem::take(&mut holds_credit);
             queue.push_back(ParkedPush { from, push, holds_credit });
         }
@@ -212,8 +218,8 @@ impl ClusterPusher {
         send_push_ack(ctx, from, push.id, moved, PushOutcome::Moved, Vec::new());
     }
 
-    /// Queues a push for delivery. If `holds_credit` is `true`, returns the push's credit once it has been sent to all
-    /// local owners.
+    /// Queues a push for delivery. If `holds_credit` is `true`, the push's credit is returned to `from` once the push
+    /// has been sent to all local owners.
     fn deliver(&mut self, ctx: &mut Ctx, users: &Users, from: ShardAddr, mut push: SlotPush, holds_credit: bool) {
         let recipients: Vec<SlotRecipients> = push.recipients.extract_if(.., |entry| entry.redelivered).collect();
         let mut local_owners = 0;
@@ -234,7 +240,7 @@ impl ClusterPusher {
     }
 
     /// Assigns the next sequence number to a push and queues it for the currently registered connections. Returns the
-    /// number of local shards among their owners.
+    /// number of owners on this node for which it was queued.
     fn enqueue(&mut self, ctx: &mut Ctx, users: &Users, from: ShardAddr, push: &SlotPush) -> usize {
         self.last_push_seq += 1;
         let (push_seq, mut online, mut offline_recipients) = (self.last_push_seq, 0, Vec::new());
@@ -281,8 +287,9 @@ impl ClusterPusher {
         local_owners
     }
 
-    /// Sends up to one batch of deliveries from the queue for `owner`. Returns the number of deliveries processed.
-    pub fn run_owner(&mut self, ctx: &mut Ctx, owner: ShardAddr) -> usize {
+    /// Sends deliveries from the queue for `owner`, at most `page_sizes.drain` of them. Returns the number of
+    /// deliveries processed.
+    pub fn run_owner_queue(&mut self, ctx: &mut Ctx, owner: ShardAddr) -> usize {
         let mut sent_seqs = Vec::new();
         let handled = self.owners.get_mut(&owner).map_or(0, |queue| queue.run(ctx, owner, &mut sent_seqs));
         for push_seq in sent_seqs {
@@ -318,7 +325,7 @@ impl ClusterPusher {
         if self.unacked.is_empty() && self.owners.values().all(|queue| queue.len() == 0) {
             return;
         }
-        // There is no notification when a slot becomes synced, so check in every round.
+        // The pusher is not notified when a slot becomes synced, so check the acks in every round.
         self.needs_ack_check = true;
         for (owner, queue) in &mut self.owners {
             queue.send_barrier(ctx, *owner);
@@ -348,8 +355,8 @@ impl ClusterPusher {
 
     /// Requests an immediate ack check, unless there are many unacknowledged pushes.
     ///
-    /// Pushes accumulate when one owner stalls while the others keep responding. Scanning them after every response
-    /// would be expensive, so the check then runs only once per round.
+    /// Unacknowledged pushes accumulate when one owner stalls. Scanning them after every response from the other owners
+    /// would be expensive, so in that case the check runs only once per round.
     const fn check_acks_eagerly(&mut self) {
         self.needs_ack_check |= self.unacked.len() <= limits::PUSH_ACCEPT_EAGER_MAX;
     }
@@ -389,8 +396,8 @@ impl ClusterPusher {
             .collect()
     }
 
-    /// Sends the push acks that are ready, and schedules the parked pushes whose resync has completed. Called at the
-    /// end of each drain of the shard's outputs.
+    /// Sends the push acks that are ready, and schedules the parked pushes that no longer need to wait. Called from
+    /// `Shard::poll_output`, after a batch of inputs has been handled.
     pub fn flush(&mut self, ctx: &mut Ctx, slots: &Slots, users: &Users) {
         if core::mem::take(&mut self.needs_ack_check) {
             let mut unacked = core::mem::take(&mut self.unacked);
@@ -412,8 +419,8 @@ impl ClusterPusher {
             push.owners.iter().all(|owner| self.owners.get(owner).is_some_and(|q| q.is_acked(push.push_seq)));
         let confirmed =
             push.slots.iter().all(|(slot, _)| self.by_slot[usize::from(slot.0)].confirmed_push_seq >= push.push_seq);
-        // After the link to an owner fails, the slot is not synced until the presence watermarks record that the
-        // owner's connections may have missed messages.
+        // If the link to an owner has failed, the owner's connections may have missed this push. The slot is not synced
+        // until its presence watermarks have recorded that, so the ack must wait too.
         if owners_acked && confirmed && push.slots.iter().all(|(slot, _)| users.is_synced(*slot)) {
             let accepted = push.slots.drain(..).map(|(slot, _)| slot).collect();
             send_push_ack(ctx, push.from, push.id, accepted, PushOutcome::Accepted, core::mem::take(&mut push.offline));

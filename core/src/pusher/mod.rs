@@ -1,10 +1,11 @@
 //! Fan-out of pushed messages from the user authority to the shards that own the recipients' connections.
 //!
-//! Each user maps to one FIFO push queue, so the first transmissions of a channel's messages reach each connection in
-//! push order (semantics 2.4.2).
+//! Each user maps to one FIFO push queue, so each connection receives a channel's messages in push order.
+//! Retransmissions are not ordered (semantics 2.4.2).
 //!
-//! [`Pusher`] is for a standalone node. It acknowledges a push immediately, because a crash that loses the queues also
-//! closes the connections. [`cluster`] implements the clustered case.
+//! [`Pusher`] is for a standalone node. It acknowledges a push immediately. This is safe because a crash that loses the
+//! queues also closes the connections, and clients sync after they reconnect. [`cluster`] implements the clustered
+//! case.
 
 pub mod cluster;
 mod owner_queue;
@@ -37,7 +38,7 @@ struct QueuedPush {
 #[derive(Clone, Debug, Default)]
 struct PushQueue {
     items: VecDeque<QueuedPush>,
-    /// `true` if the queue is in the run queue or is waiting for credit.
+    /// `true` if this push queue is in the shard's run queue or is waiting for credit.
     scheduled: bool,
 }
 
@@ -119,7 +120,8 @@ impl Pusher {
         index
     }
 
-    /// Processes up to one batch of deliveries from push queue `index`. Returns the number of deliveries made.
+    /// Makes deliveries from push queue `index`, at most `page_sizes.drain` of them. Returns the number of deliveries
+    /// made.
     pub fn run(&mut self, ctx: &mut Ctx, users: &Users, index: u32) -> usize {
         let queue = &mut self.queues[index as usize];
         let mut handled = 0;
@@ -146,8 +148,8 @@ impl Pusher {
     }
 }
 
-/// Charges the fan-out of messages with many online recipients to their senders' rate limits. Messages sent through the
-/// HTTP API are exempt.
+/// Charges the fan-out of `deliveries` to the rate limits of their senders. `online` is the number of online
+/// recipients. Messages sent through the HTTP API are exempt.
 fn report_fan_out(ctx: &mut Ctx, deliveries: &Deliveries, online: u32) {
     let sender_of =
         |d: &Delivery| d.origin.filter(|conn| conn.id.call().is_none()).map(|conn| (conn, d.record.from_uid.clone()));

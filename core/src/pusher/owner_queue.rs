@@ -1,5 +1,7 @@
-//! The queue of deliveries for one owner shard in a cluster. Each owner has its own queue, so a stalled owner does not
-//! block the others.
+//! The queue of deliveries for one *owner* in a cluster. An owner is a shard that holds recipients' connections. Each
+//! owner has its own queue, so a stalled owner does not block the others.
+//!
+//! A *delivery barrier* is a message that asks the owner to confirm that it has received all earlier deliveries.
 
 use crate::ctx::{Ctx, RunKey};
 use crate::error::CloseReason;
@@ -18,6 +20,7 @@ pub(super) type RecipientConns = SmallVec<[(ConnId, SlotId, Epoch); 1]>;
 /// The part of one push that goes to the connections of one owner.
 #[derive(Clone, Debug)]
 pub(super) struct OwnerBatch {
+    /// The sequence number that this shard assigned to the push.
     pub push_seq: u64,
     pub conns: RecipientConns,
     pub deliveries: Deliveries,
@@ -33,8 +36,8 @@ impl OwnerBatch {
     }
 }
 
-/// Tracks the batches that were admitted while the queue was full. The reserve keeps a flood in one channel from
-/// disconnecting the recipients of other channels.
+/// Extra capacity for batches that arrive while the queue is full. Each channel may use only a small share of this
+/// reserve, so a flood in one channel does not disconnect the recipients of other channels.
 #[derive(Clone, Debug, Default)]
 struct OverflowReserve {
     /// Sequence numbers of the batches that use the reserve, oldest first.
@@ -75,9 +78,9 @@ impl OverflowReserve {
 pub(super) struct OwnerQueue {
     batches: VecDeque<OwnerBatch>,
     bytes: usize,
-    /// Number of deliveries of the first batch that have been processed.
+    /// Number of (message, connection) pairs of the first batch that have been processed.
     delivered: usize,
-    /// `true` if the queue is in the run queue, or is waiting for credit for a local owner.
+    /// `true` if this queue is in the shard's run queue, or is waiting for credit from a local owner.
     scheduled: bool,
     /// Sequence number of the last batch that was sent completely.
     sent_seq: u64,
@@ -85,8 +88,9 @@ pub(super) struct OwnerQueue {
     barrier_seq: u64,
     /// Sequence number up to which the owner has confirmed the deliveries.
     acked_seq: u64,
-    /// Connections that were kicked because the queue was full. They may still be in the registry of the given epoch.
-    closed: BTreeSet<(ConnId, Epoch)>,
+    /// Connections that were kicked because the queue was full, each with the epoch of its user's slot. They may still
+    /// be in the slot's registry, so later batches can contain them.
+    kicked: BTreeSet<(ConnId, Epoch)>,
     reserve: OverflowReserve,
 }
 
@@ -102,22 +106,23 @@ impl OwnerQueue {
 
     /// Appends a batch and schedules the queue.
     ///
-    /// If the queue for a remote owner is full, the messages are dropped. If any of them is stored, the recipient
-    /// connections are kicked so that their clients reconnect and sync. An empty batch is queued in that case, so that
-    /// the delivery barrier for its sequence number confirms that the kicks have arrived.
+    /// If the queue for a remote owner is full, the batch's messages are dropped. If a dropped message is a stored
+    /// message, the recipient connections are kicked, so that their clients reconnect and sync. An empty batch replaces
+    /// the dropped batch. The delivery barrier for its sequence number then confirms that the kicks have arrived.
     pub fn push(&mut self, ctx: &mut Ctx, owner: ShardAddr, mut batch: OwnerBatch) {
         if !ctx.is_local(owner) && !self.try_admit(&batch) {
             let has_stored = batch.deliveries.iter().any(|d| d.record.seq > 0);
             ctx.counters.pushes_abandoned += u64::from(!has_stored);
             for (conn_id, ..) in core::mem::take(&mut batch.conns)
                 .into_iter()
-                .filter(|(conn_id, _, epoch)| has_stored && self.closed.insert((*conn_id, *epoch)))
+                .filter(|(conn_id, _, epoch)| has_stored && self.kicked.insert((*conn_id, *epoch)))
             {
                 ctx.counters.lagging_owner_queue_full += 1;
                 let (conn, reason) = (ConnRef { shard: owner, id: conn_id }, CloseReason::Lagging);
                 ctx.notify(owner, Notification::Kick { conn, disconnect: None, after: Duration::ZERO, reason });
             }
             batch.deliveries = Deliveries::new();
+            // One empty batch at the end is enough, because a barrier also covers all earlier sequence numbers.
             self.batches.pop_back_if(|last| last.conns.is_empty());
         }
         self.bytes += batch.bytes();
@@ -136,14 +141,15 @@ impl OwnerQueue {
         }
     }
 
-    /// Sends up to one page of deliveries and returns the number processed. Appends the sequence numbers of completed
-    /// batches to `sent_seqs`.
+    /// Sends at most `page_sizes.drain` deliveries and returns the number processed. Appends the sequence numbers of
+    /// completed batches to `sent_seqs`.
     pub fn run(&mut self, ctx: &mut Ctx, owner: ShardAddr, sent_seqs: &mut Vec<u64>) -> usize {
         let mut handled = 0;
         while let Some(batch) = self.batches.front() {
             let (message_count, conn_count) = (batch.deliveries.len(), batch.conns.len());
-            // A link deduplicates a message only within one link batch. Send large pushes message by message, or each
-            // message would cross the link once per connection.
+            // A link sends a repeated message only once, but only if the repetitions are in the same link batch. So
+            // send a large push message by message instead of connection by connection. Otherwise each message would
+            // cross the link once per connection.
             let by_message = !ctx.is_local(owner) && batch.message_bytes() > limits::PUSH_BY_RECIPIENT_BYTES_MAX;
             while self.delivered < message_count * conn_count {
                 if handled >= ctx.config.page_sizes.drain as usize {
@@ -151,6 +157,8 @@ impl OwnerQueue {
                     return handled;
                 }
                 if !ctx.has_credit(owner, WorkClass::Deliver) {
+                    // `wait_for_credit` works only for a local owner. For a remote owner, `ClusterPusher::on_credit`
+                    // schedules the queue again.
                     self.scheduled = ctx.is_local(owner);
                     if self.scheduled {
                         ctx.wait_for_credit(owner, WorkClass::Deliver, RunKey::OwnerQueue(owner));
@@ -165,8 +173,9 @@ impl OwnerQueue {
                 };
                 let (conn_id, slot, epoch) = batch.conns[conn_index];
                 let (conn, delivery) = (ConnRef { shard: owner, id: conn_id }, batch.deliveries[message_index].clone());
-                // Skip kicked connections too. The kick bypassed this queue, so the owner would discard the delivery.
-                if delivery.origin != Some(conn) && !self.closed.contains(&(conn_id, epoch)) {
+                // Skip the connection that sent the message, and the kicked connections. A kick bypasses this queue and
+                // arrives first, so the owner would discard the delivery.
+                if delivery.origin != Some(conn) && !self.kicked.contains(&(conn_id, epoch)) {
                     ctx.send_work(owner, Work::Deliver { conn, delivery, slot, epoch });
                 }
                 self.delivered += 1;
@@ -178,7 +187,7 @@ impl OwnerQueue {
             sent_seqs.push(batch.push_seq);
             self.batches.pop_front();
         }
-        self.closed.clear();
+        self.kicked.clear();
         self.scheduled = false;
         handled
     }

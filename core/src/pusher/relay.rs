@@ -1,7 +1,7 @@
 //! Relays pushes from other nodes to the local shards that lead the recipients' slots.
 //!
-//! A push from another node arrives at one shard, which splits it by slot. The acks return through the same shard,
-//! because it is known to have a link to the sender.
+//! A push from another node arrives at one shard, which splits it among the local shards by slot. The acks return
+//! through that same shard, because it is known to have a link to the sender.
 
 use crate::ctx::{Ctx, RunKey};
 use crate::ids::{ShardAddr, shard_of};
@@ -9,7 +9,8 @@ use crate::shard_msg::{SlotPush, SlotRecipients, Work, WorkClass};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 
-/// A queue of pushes from other nodes that wait for credit for a local shard. Each push holds one credit of its sender.
+/// A queue of pushes from other nodes that wait for credit from a local shard. Each queued push holds one credit of the
+/// remote shard that sent it.
 #[derive(Clone, Debug, Default)]
 pub struct Relay {
     queue: VecDeque<(ShardAddr, SlotPush)>,

@@ -1,4 +1,5 @@
-//! Routes each received shard message to the state machine that handles it.
+//! Routes each received shard message to the part of the shard that handles it, such as its connections, users,
+//! channels or slots.
 
 use super::Shard;
 use crate::call::Ack;
@@ -66,6 +67,7 @@ impl Shard {
                 Notification::TransferReadiness { links } => self.on_transfer_readiness(from.node(), links),
                 Notification::PresenceResync(resync) => users.on_presence_resync(ctx, from, resync),
                 Notification::Registered { slot, epoch, missed } => conns.on_registered(ctx, slot, epoch, missed),
+                // Ignore a kick from a previous slot leader if the current leader has accepted the login since.
                 Notification::Kick { conn, .. } if conns.is_stale_kick(ctx, from, conn) => {}
                 Notification::Kick { conn, disconnect, after, reason } => {
                     conns.on_kick(ctx, conn, disconnect, after, reason)
@@ -91,7 +93,7 @@ impl Shard {
                 Notification::FanOut { conn, uid, count } => users.on_fan_out(ctx, &uid, conn, count),
             },
         }
-        self.drain_slots();
+        self.handle_slot_events();
     }
 
     pub(super) fn on_request(&mut self, request: ShardRequest) {
@@ -121,8 +123,8 @@ impl Shard {
                 self.with_calls(|calls, env| calls.start(env, reply_to, *request))
             }
             ShardRequest::Propose { reply_to, slot, command } => {
-                // Accept a registration even if the write queue is full. The message is already stored, and without
-                // this row its events would reach users outside its audience.
+                // Accept the registration of a message's audience even if the write queue is full. The message is
+                // already stored, and without this row its events would reach users outside its audience.
                 let is_required = matches!(*command, Command::Events(EventCommand::Register { .. }));
                 if (ctx.is_write_queue_full() && !is_required)
                     || !slots.propose(ctx, slot, *command, SlotWaiter::RemoteCall(reply_to))
@@ -137,12 +139,13 @@ impl Shard {
         }
     }
 
-    /// Resumes work that was deferred for lack of credit. State machines never block on remote credit, so they are not
-    /// in the credit window's wait list.
+    /// Resumes the pushes and deliveries that were deferred for lack of credit. `Ctx::on_credit` does not resume those
+    /// for a remote shard, because its wait list is only for credit from local shards.
     fn on_credit(&mut self, from: ShardAddr, class: WorkClass) {
         match class {
             WorkClass::Push => self.channels.on_push_credit(&mut self.ctx, from),
             WorkClass::Deliver => self.cluster_pusher.on_credit(&mut self.ctx, from),
+            // `Ctx::on_credit` handles the other classes.
             _ => {}
         }
     }
@@ -169,6 +172,7 @@ impl Shard {
             ShardResponse::PushAck(push_ack) if push_ack.id.reply_to.shard == ctx.me() => {
                 channels.on_push_ack(ctx, *push_ack)
             }
+            // The ack is for a push that this shard relayed from another node, so forward it to that node.
             ShardResponse::PushAck(push_ack) => {
                 ctx.respond(push_ack.id.reply_to.shard, ShardResponse::PushAck(push_ack))
             }
@@ -221,10 +225,11 @@ fn ensure_membership(ctx: &mut Ctx, slots: &mut Slots, reply_to: Address<Channel
     let now_ms = ctx.now.wall.0;
     let base_id = channel::base_id(&channel.id);
     let command = if base_id.len() == channel.id.len() {
+        // The ID has no command suffix, so this is an ordinary channel.
         Command::UpsertMembership { uid: uid.clone(), channel, version: 1, join_seq: 1, now_ms }
     } else {
-        // A command channel gets a command cursor with nothing acked. It gets no membership row, because commands do
-        // not create a conversation.
+        // For a command channel, create the user's command cursor at seq 0, which means that no command is acknowledged
+        // yet. Do not create a membership row, because commands do not create a conversation.
         let channel = ChannelKey { id: Text::from(base_id), kind: channel.kind };
         let acked_seq = 0;
         let acked_seq = ctx.mutate(Mutant::FirstCommandSkipped, acked_seq, 1);

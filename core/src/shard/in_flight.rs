@@ -1,7 +1,7 @@
 //! Collects a shard's in-flight counters for leak detection.
 //!
-//! The counters feed admission control, so each must return to zero when the shard is idle. A counter that leaks makes
-//! the shard reject more and more work.
+//! Each counter must return to zero when the shard is idle. Admission control depends on many of them, so a leak can
+//! make the shard reject more and more work.
 
 use super::ShardView;
 use alloc::vec::Vec;
@@ -34,10 +34,10 @@ impl ShardView<'_> {
             ("bytes of unsent pushes without a channel", shard.ctx.hook_sources.unsent_push_bytes),
             ("slot transfers", shard.transfers.in_flight()),
             ("cluster state reads", shard.cluster.as_ref().map_or(0, |cluster| cluster.in_flight())),
-            ("calls", shard.calls.len()),
+            ("API calls", shard.calls.len()),
             ("outbox entries", shard.outbox.len()),
             ("active outbox entries", shard.outbox.active_count()),
-            ("obsolete lists to purge", shard.list_sweeper.len()),
+            ("replaced uid lists whose entries must be removed", shard.list_sweeper.len()),
             ("contact check requests", shard.contact_checks.len()),
             ("state machines waiting for a lease", shard.ctx.lease_waiter_count()),
             ("pending cache invalidations", shard.grants.in_flight()),

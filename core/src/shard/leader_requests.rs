@@ -1,7 +1,10 @@
-//! Forwards API calls to the leader of their slot, and admits leader requests on that leader (cluster-and-raft 4.24).
+//! Sends and serves *leader requests*: requests that only the current leader of a slot may serve (cluster-and-raft
+//! 4.24).
 //!
-//! API calls and all other leader requests pass the same checks. Only the current leader serves a request. A request
-//! that reads slot state first waits until a quorum has confirmed the leadership.
+//! In a cluster, an API call is forwarded to the leader of its slot as a leader request, and passes the same checks as
+//! any other. A request that reads slot state first waits until a quorum has confirmed the leadership.
+//!
+//! The leader identifies each inbound request by a local `number`, which increases in arrival order.
 
 use super::Shard;
 use crate::api::{ApiRequest, ApiResponse};
@@ -37,6 +40,7 @@ impl Shard {
         match self.ctx.accept_request(from, leader_request, reads_slot) {
             Some(number) if reads_slot => self.slots.confirm(&mut self.ctx, slot, SlotWaiter::LeaderRequest(number)),
             Some(number) => self.try_start_request(number),
+            // `accept_request` has already rejected the request with `Busy`.
             None => {}
         }
     }
@@ -54,12 +58,12 @@ impl Shard {
 
     /// Starts the waiting requests that can now proceed, in arrival order.
     pub(super) fn start_waiting_requests(&mut self) {
-        let mut from = 0;
-        while let Some(number) = self.ctx.inbound_requests.recheck.range(from..).next().copied() {
+        let mut next_number = 0;
+        while let Some(number) = self.ctx.inbound_requests.recheck.range(next_number..).next().copied() {
             self.ctx.inbound_requests.recheck.remove(&number);
             self.try_start_request(number);
-            self.drain_slots();
-            from = number + 1;
+            self.handle_slot_events();
+            next_number = number + 1;
         }
     }
 
@@ -89,8 +93,8 @@ impl Shard {
         (leader_request.deadline <= self.ctx.now.mono).then_some(RejectReason::Busy)
     }
 
-    /// Returns whether the request must wait for shard startup or a presence resync, although this shard leads its
-    /// slot.
+    /// Returns whether the request must wait although this shard leads its slot. An API call waits for the end of
+    /// startup, and an online status query waits for the slot's presence resync.
     fn must_wait(&self, leader_request: &LeaderRequest) -> bool {
         match &leader_request.request {
             ShardRequest::Call { .. } => !self.ready,

@@ -1,14 +1,16 @@
-//! Grants leases, and completes the API calls that wait for cache invalidations to be acknowledged or for leases to
-//! expire.
+//! Grants leases, which let other shards use slot data that they have cached for a limited time.
+//!
+//! An API call that changes such data sends an invalidation to the shards. This module resumes the call once every
+//! shard has acknowledged the invalidation or its lease has expired.
 
 use super::Shard;
 use crate::ids::{Address, ShardAddr, SlotId};
 
 impl Shard {
     pub(super) fn on_lease_request(&mut self, reply_to: Address<u64>) {
-        // A grant covers every slot from which this shard has not resigned. So first announce the resignation from
-        // every slot that it no longer leads, including stopped slots.
-        self.drain_slots();
+        // The requester assumes that the lease covers every slot that this shard has announced as its own. So first
+        // announce the resignation from every slot that this shard no longer leads, including slots that have stopped.
+        self.handle_slot_events();
         for slot in (0..self.ctx.config.slots).map(SlotId) {
             if self.ctx.routes.get(slot).leader == self.ctx.me() && !self.slots.leads(slot) {
                 self.announce_leadership(slot);

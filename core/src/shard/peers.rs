@@ -32,11 +32,11 @@ impl Shard {
         slots.on_peer_up(ctx, peer);
         channels.replace_lost_leaders(ctx, slots);
         self.on_replica_up(Replica { node: peer.node, store: peer.store });
-        self.drain_slots();
+        self.handle_slot_events();
     }
 
-    /// Handles a replica that is available again. Active channels contact it if it is behind, and anti-entropy soon
-    /// checks the other channels.
+    /// Handles a replica that is available again, after a reconnect or a snapshot installation. Active channels contact
+    /// the replica if it is behind, and anti-entropy soon checks the other channels.
     pub(super) fn on_replica_up(&mut self, replica: Replica) {
         self.channels.on_peer_up(&mut self.ctx, &mut self.slots, replica);
         self.anti_entropy.on_peer_up(&mut self.ctx);
@@ -60,7 +60,7 @@ impl Shard {
             }
             channels.replace_lost_leaders(ctx, slots);
         }
-        self.drain_slots();
+        self.handle_slot_events();
     }
 
     pub(super) fn on_peer_frame(&mut self, node: NodeId, incarnation: Incarnation, frame: &Bytes) {
@@ -78,7 +78,7 @@ impl Shard {
             self.on_link_item(item);
         }
         self.ctx.link_items = items;
-        self.drain_slots();
+        self.handle_slot_events();
     }
 
     fn on_shard_msg_frame(&mut self, node: NodeId, frame: &Bytes) {
@@ -91,6 +91,7 @@ impl Shard {
     fn on_link_item(&mut self, item: Item) {
         let Self { ctx, channels, slots, .. } = self;
         match item {
+            // This follower has no capacity for more entries. Drop the message. The leader will send the entries again.
             Item::Group { ref group, .. } if item.class() == LinkClass::Data && !ctx.can_accept_entries(group) => {
                 ctx.counters.entries_deferred += 1;
             }
@@ -116,7 +117,8 @@ impl Shard {
         }
     }
 
-    /// Handles a new link to `peer`. Shard messages reach it exactly once and in order until [`Self::on_link_down`].
+    /// Handles a new link to `peer`. Until [`Self::on_link_down`] is called, shard messages reach the peer exactly once
+    /// and in order.
     fn on_link_up(&mut self, peer: PeerProcess) {
         self.ctx.open_credit_windows(peer.addrs());
         self.conns.resync_presence(&mut self.ctx);
@@ -128,6 +130,7 @@ impl Shard {
         for slot in (0..self.ctx.config.slots).map(SlotId).filter(|slot| self.slots.leads(*slot)) {
             dirty::query_voters(&mut self.ctx, slot, |voter| voter.node == peer.node);
         }
+        // Slot 0 stores the system accounts, and its leader must send them to the new peer.
         if self.slots.leads(SlotId(0)) {
             self.system_accounts.read(&mut self.ctx);
         }
@@ -152,7 +155,8 @@ impl Shard {
         self.conns.resync_presence(&mut self.ctx);
     }
 
-    /// Updates all users of routes after a slot got a new leader or epoch, or its leader became unreachable.
+    /// Updates everything that depends on the routing table, after a slot got a new leader or epoch, or its leader
+    /// became unreachable.
     pub(super) fn on_routes_changed(&mut self) {
         self.ctx.reroute_forwards();
         self.ctx.wake_lease_waiters();
@@ -163,10 +167,12 @@ impl Shard {
         self.conns.resync_presence(&mut self.ctx);
     }
 
-    /// Handles the outcome of a proposal of presence watermarks.
+    /// Handles the outcome of a proposal of presence watermarks, which record which connections may have missed a push
+    /// or a kick.
     ///
-    /// This is the only place where a slot's presence becomes synced. That happens after the initial presence resync,
-    /// and again after the link to a node with connections of the slot went down.
+    /// This is the only place where a slot becomes *synced*, which means that pushes can rely on its registry of
+    /// connections. A slot becomes synced after its initial presence resync. It must become synced again after each
+    /// loss of a link to a node that has connections of the slot's users.
     pub(super) fn on_presence_watermarks(&mut self, slot: SlotId, epoch: Epoch, outcome: Outcome) {
         let Self { ctx, users, feeds, .. } = self;
         let is_first_sync = !users.is_rebuilt(slot);

@@ -1,5 +1,7 @@
-//! Graceful shutdown. The shard transfers its slots, closes its clients, and quiesces its channels, so that the next
-//! process has nothing to redeliver.
+//! Graceful shutdown. The shard transfers its slots, closes its client connections, and writes the distribution
+//! progress of its channels to disk, so that the next process has nothing to redeliver.
+//!
+//! These steps must finish within the *grace period*, `SHUTDOWN_GRACE`.
 
 use super::Shard;
 use crate::ctx::{PersistWaiter, Timer};
@@ -19,13 +21,14 @@ pub(super) struct ShutdownFlush {
     next_channel: u32,
     /// Whether the current pass has found unfinished work.
     has_pending: bool,
-    /// Value of `counters.appended_entries` when the current pass started. The pass does not cover later entries.
+    /// Value of `counters.appended_entries` when the current pass started. If the counter has changed since, another
+    /// pass is needed for the new entries.
     appended_at_start: u64,
     /// Whether the pass has ended and found no unfinished work.
     done: bool,
     /// Earliest start of the next pass.
     next_pass_at: Instant,
-    /// ID of the first storage operation after the grace period, or `None` during the grace period.
+    /// ID of the first storage operation after the grace period, or `None` until the grace period has ended.
     first_op_after_grace: Option<OpId>,
 }
 
@@ -49,8 +52,8 @@ impl Shard {
         }
     }
 
-    /// Stops accepting client work. Pending commits may finish within the grace period, and then the connections close
-    /// (decisions D7).
+    /// Stops accepting work from clients and closes their connections. A connection with pending SENDACKs stays open
+    /// until they are sent or the grace period ends (decisions D7).
     pub(super) fn close_clients(&mut self) {
         self.outbox.start_shutdown();
         self.conns.shut_down(&mut self.ctx, false);
@@ -86,12 +89,13 @@ impl Shard {
             }
             let (next_channel, has_pending) =
                 self.channels.flush_for_shutdown(&mut self.ctx, &mut self.slots, self.shutdown_flush.next_channel);
-            self.drain_slots();
+            self.handle_slot_events();
             if !self.ctx.is_store_idle() {
                 self.ctx.persist(PersistWaiter::SyncOnly, PersistClass::Sync);
             }
             self.shutdown_flush.next_channel = next_channel.unwrap_or(0);
-            // A load in flight may be recovering a channel that a crash left dirty.
+            // A load in flight counts as unfinished work, because it may be recovering a channel that a crash left
+            // dirty.
             self.shutdown_flush.has_pending |= has_pending || self.ctx.is_loading();
             if next_channel.is_none() && self.shutdown_flush.has_pending {
                 let at = deadline.min(now + limits::SHUTDOWN_FLUSH_INTERVAL);
@@ -111,7 +115,8 @@ impl Shard {
         }
         self.shutdown_flush.first_op_after_grace.get_or_insert(self.ctx.next_op());
         self.conns.shut_down(&mut self.ctx, true);
-        // The driver checks whether it can exit only after a step, so schedule a step for the close deadline.
+        // The runtime checks whether it can exit only after the shard has handled an input. Set a timer, so that there
+        // is an input at the close deadline.
         let close_deadline = deadline + limits::SHUTDOWN_CLOSE_TIMEOUT;
         if self.ctx.now.mono < close_deadline {
             self.ctx.arm(Timer::Shutdown, &mut self.shutdown_timer_at, close_deadline);

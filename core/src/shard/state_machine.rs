@@ -54,12 +54,13 @@ impl StateMachine for Shard {
 
     fn metrics(&self) -> MetricsSnapshot {
         let view = self.view();
-        let linked = view.link_counters().frames_out > 0;
+        // Link counters are reported only after the shard has sent a frame to a peer, so a standalone node omits them.
+        let has_link_traffic = view.link_counters().frames_out > 0;
         let counters = view.counters().iter().chain(view.frame_bytes().iter());
         MetricsSnapshot {
             histograms: view.histograms().clone(),
-            counters: counters.chain(view.shard_link_counters().iter().filter(|_| linked)).collect(),
-            links: view.link_counters().iter().filter(|_| linked).collect(),
+            counters: counters.chain(view.shard_link_counters().iter().filter(|_| has_link_traffic)).collect(),
+            links: view.link_counters().iter().filter(|_| has_link_traffic).collect(),
             gauges: vec![
                 ("connections", view.connections() as u64),
                 ("connections_lagging", view.lagging() as u64),

@@ -1,8 +1,9 @@
 //! Transfers slot leadership to another node: at shutdown, for rebalancing, or at an operator's request
 //! (cluster-and-raft 4.23).
 //!
-//! Work that is in flight during a leader change has an unknown outcome, so the slot is drained first. Requests that
-//! arrive during the drain are deferred. They go to the next leader, or are served here if the transfer fails.
+//! Work that is in flight during a leader change has an unknown outcome, so the slot is first *drained*: it finishes
+//! its work in flight and starts no new work. Requests that arrive during the drain are deferred. They go to the next
+//! leader, or are served here if the transfer fails.
 
 use super::Shard;
 use crate::api::{ApiRequest, ApiResponse};
@@ -23,8 +24,8 @@ const TARGET_NOT_READY: Refusal =
 const TRANSFER_TIMED_OUT: Refusal =
     Refusal::invalid("the leadership transfer timed out: check which node leads the slot, then retry");
 
-/// The phases of a transfer, in order. The order matters because API calls depend on SENDs, and both depend on other
-/// leader requests.
+/// The phases of a transfer, in order. The order matters: an API call may need SENDs to finish, and both API calls and
+/// SENDs may need other leader requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum TransferPhase {
     /// Waiting for started API calls to finish.
@@ -62,7 +63,7 @@ struct Transfer {
 #[derive(Clone, Debug)]
 pub(super) struct Transfers {
     active: BTreeMap<SlotId, Transfer>,
-    /// Linked nodes that are not shutting down, each with its number of links.
+    /// The linked nodes that are not shutting down, each with the number of nodes to which it has a link.
     available_nodes: BTreeMap<NodeId, usize>,
     /// The time at which each slot returns to its preferred node, if that node stays caught up until then.
     rebalance_at: BTreeMap<SlotId, Instant>,
@@ -70,8 +71,8 @@ pub(super) struct Transfers {
     backoff: BTreeMap<(SlotId, NodeId), Instant>,
     /// Slots that an operator moved to this node. Rebalancing skips them.
     pinned: BTreeSet<SlotId>,
-    /// During shutdown, the time at which clients are closed even if slots remain. `None` before shutdown and after the
-    /// transfers have ended.
+    /// During shutdown, the time at which client connections are closed even if this shard still leads slots. `None`
+    /// before shutdown and after the transfers have ended.
     shutdown_deadline: Option<Instant>,
     timer_at: Instant,
 }
@@ -120,8 +121,8 @@ impl Transfers {
 }
 
 impl Shard {
-    /// Notifies the other nodes whether this node accepts slot transfers. Only shard 0 sends this, on behalf of the
-    /// whole node.
+    /// Tells the other nodes whether this node accepts slot transfers. Only shard 0 sends this notification, on behalf
+    /// of the whole node.
     pub(super) fn announce_readiness(&mut self) {
         if self.ctx.config.shard.0 != 0 {
             return;
@@ -162,11 +163,11 @@ impl Shard {
         self.wake_transfers();
     }
 
-    /// Handles an operator's request to transfer a slot to another node. Returns `false` if the request should be
-    /// served normally.
+    /// Handles `leader_request` if it is an operator's request to transfer the slot to another voter. Returns `false`
+    /// for any other request, which the caller must serve normally.
     ///
-    /// After the transfer, the request is redirected to the new leader like any other request. The new leader then pins
-    /// the slot.
+    /// After the transfer, the request is redirected to the new leader like any other request. The new leader finds
+    /// that it is the target itself and *pins* the slot, so that rebalancing does not move the slot back.
     pub(super) fn handle_transfer_request(&mut self, number: u64, leader_request: &LeaderRequest) -> bool {
         let ShardRequest::Call { reply_to, request } = &leader_request.request else { return false };
         let ApiRequest::TransferSlot { to, .. } = **request else { return false };
@@ -222,7 +223,8 @@ impl Shard {
         self.start_waiting_requests();
     }
 
-    /// Starts transfers for `led_slots`, and closes the clients once no transfer is left or the deadline has passed.
+    /// Starts transfers for `led_slots`, and closes the client connections once no transfer is left or the deadline has
+    /// passed.
     fn transfer_for_shutdown(&mut self, led_slots: &[SlotId]) {
         let Some(deadline) = self.transfers.shutdown_deadline else { return };
         for slot in led_slots.iter().copied() {
@@ -230,6 +232,7 @@ impl Shard {
             let is_candidate =
                 |r: &Replica| available_nodes.contains_key(&r.node) && !backoff.contains_key(&(slot, r.node));
             let candidates = Slots::successors(&self.ctx, slot).into_iter().filter(is_candidate);
+            // Choose the first candidate that is ready, or the first candidate if none is ready.
             if let Some(to) = candidates.min_by_key(|r| !self.is_target_ready(slot, *r)) {
                 self.start_transfer(slot, to, TransferCause::Shutdown);
             }
@@ -280,7 +283,8 @@ impl Shard {
             || transfer.phase == TransferPhase::Election
             || self.slots.leader_epoch(slot) != Some(transfer.epoch)
         {
-            // Stay in the transfer until the next leader serves, because it may need this node's vote and disk.
+            // Keep the transfer active until the next leader has announced itself. This delays a shutdown, because the
+            // next leader may still need this node to vote and to store entries.
             if target_unavailable
                 || transfer.deadline <= now
                 || (route.epoch > transfer.epoch && route.leader != ShardAddr::NONE)

@@ -18,8 +18,8 @@ pub struct ShardView<'a> {
 }
 
 impl<'a> ShardView<'a> {
-    /// Returns whether all slots have a leader and API calls are served. Returns `false` while the node is partitioned
-    /// from the majority.
+    /// Returns whether the shard has finished its startup and serves API calls. Returns `false` while the node is
+    /// partitioned from the majority.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.shard.ready && !self.shard.conns.is_partitioned()
@@ -27,8 +27,8 @@ impl<'a> ShardView<'a> {
 
     /// Returns whether a graceful shutdown has finished, which requires all of the following:
     ///
-    /// - All SENDs and API calls have a response and the distribution progress is written, or the grace period has
-    ///   expired.
+    /// - Either the grace period has expired, or all work is done: all SENDs and API calls have a response, no hook
+    ///   call is in flight, and the distribution progress is written.
     /// - All connections are closed, or their close timeout has expired.
     /// - All writes started within the grace period have completed, and all outputs have been polled.
     #[must_use]
@@ -49,8 +49,8 @@ impl<'a> ShardView<'a> {
             && shard.ctx.pending_outputs() == 0
     }
 
-    /// Returns whether the distribution progress of all channels is on disk, so that the next process has nothing to
-    /// redeliver. Returns `false` after a failed write, even though no write is pending then.
+    /// Returns whether shutdown has written the distribution progress of all channels to disk, so that the next process
+    /// has nothing to redeliver. Returns `false` after a failed write, even though no write is pending any more.
     #[must_use]
     pub fn is_flushed(&self) -> bool {
         self.shard.is_flushed() && self.shard.ctx.is_store_idle() && !self.shard.ctx.halted
@@ -88,7 +88,7 @@ impl<'a> ShardView<'a> {
         &self.shard.ctx.frame_bytes
     }
 
-    /// Returns the timeline of recent message and connection steps.
+    /// Returns the timeline, which records recent processing steps of messages and connections.
     #[must_use]
     pub const fn timeline(&self) -> &'a Timeline {
         &self.shard.ctx.timeline
@@ -114,7 +114,7 @@ impl<'a> ShardView<'a> {
         self.shard.conns.lagging_count()
     }
 
-    /// Returns the number of connections that have missed messages and will still receive them. This scans all
+    /// Returns the number of connections that are lagging or are catching up on missed messages. This scans all
     /// connections, so do not call it on every turn.
     #[must_use]
     pub fn catching_up(&self) -> usize {
@@ -183,7 +183,7 @@ impl<'a> ShardView<'a> {
         self.shard.channels.is_leader(key)
     }
 
-    /// Returns whether this shard leads and serves `slot`, or `None` if the slot belongs to another shard.
+    /// Returns whether this shard leads and serves `slot`, or `None` if this shard does not host the slot.
     #[must_use]
     pub fn leads_slot(&self, slot: SlotId) -> Option<bool> {
         self.shard.slots.hosts(slot).then(|| self.shard.slots.leads(slot))

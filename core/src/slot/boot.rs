@@ -1,6 +1,7 @@
 //! Recovers a slot from disk at startup: its Raft hard state, its log bounds and the entries that are not applied yet.
 //!
-//! This module also scans a slot for dirty channels, which the slot's leader does each time it starts serving.
+//! This module also scans a slot for *dirty channels*, which may have unfinished work after a crash. The slot's leader
+//! runs this scan each time it starts serving.
 
 use super::slots::{ReadRetry, Slot, SlotPhase, SlotWaiter, Slots};
 use crate::ctx::{Ctx, LoadWaiter};
@@ -32,6 +33,7 @@ impl Slot {
             from: keys::singleton(self.id, table),
             to: keys::table_end(self.id, table),
             rows_max,
+            // The limit is large because all epoch markers must fit in one page.
             bytes_max: 16 * limits::SLOT_PAGE_BYTES,
             reverse,
         };
@@ -56,8 +58,8 @@ impl Slot {
         Arc::new(Config { learners, ..Config::with_voters(ctx.config.voters(self.id, ctx.store)) })
     }
 
-    /// Creates the Raft group from the rows that [`Self::start_boot`] loaded, or schedules the restart of an
-    /// interrupted snapshot restore.
+    /// Creates the Raft group from the rows that [`Self::start_boot`] loaded. If the rows show that a snapshot restore
+    /// was interrupted, schedules that restore again instead.
     fn recover(&mut self, ctx: &mut Ctx, results: Vec<QueryResult>) -> Result<(), CorruptRow> {
         let mut results = results.into_iter();
         let hard_state: HardState = decode_or_default(results.next())?;
@@ -66,7 +68,8 @@ impl Slot {
         let applied: AppliedIndex = decode_or_default(results.next())?;
         let staged: SnapshotRow = decode_or_default(results.next())?;
         if applied.index < hint.base.index {
-            // The process stopped after the snapshot's base was persisted, but before its rows were restored.
+            // The process stopped during a snapshot restore: the log already starts at the snapshot's base (its last
+            // entry), but the snapshot's rows are not all copied to the slot's tables.
             if staged.base != hint.base {
                 return Err(CorruptRow);
             }
@@ -88,7 +91,8 @@ impl Slot {
         let hw = hint.hw.max(applied.index).min(log.end().index);
         let membership = self.membership(ctx);
         let voted_for = (hard_state.voted_for.0 > 0).then(|| {
-            // A vote for a removed member is still binding: no other candidate may get the vote in this epoch.
+            // A vote for a node that is no longer a voter is still binding, because a replica may vote only once per
+            // epoch.
             let removed = Replica { node: hard_state.voted_for, store: StoreId(0) };
             membership.voters.iter().copied().find(|r| r.node == hard_state.voted_for).unwrap_or(removed)
         });
@@ -152,6 +156,8 @@ impl Slot {
             }
             self.enqueue(ctx, index, command, SlotWaiter::NoWaiter);
         }
+        // A page that queues nothing although entries remain means that the stored log has a gap or a wrong entry,
+        // unless the log was truncated during the load.
         if self.last_queued_index() > before || end <= before || self.truncated { Ok(()) } else { Err(CorruptRow) }
     }
 
@@ -179,8 +185,8 @@ pub fn dirty_page_query(ctx: &Ctx, slot: SlotId, after: Option<&Bytes>) -> Query
 impl Slots {
     /// Moves a fully loaded slot to [`SlotPhase::Running`]. A sole voter campaigns immediately.
     fn start_running(&mut self, ctx: &mut Ctx, id: u16) {
-        // A slot that stopped during a snapshot restore stays stopped, because its Raft group has missed inputs since
-        // then.
+        // A slot that stopped during a snapshot restore must stay stopped. Its Raft group has received no inputs since
+        // the stop, so the group's state is outdated.
         if let Some(slot) = self.slots.get_mut(&id).filter(|slot| slot.phase != SlotPhase::Stopped) {
             slot.phase = SlotPhase::Running;
             slot.apply(ctx, &mut self.outcomes);
@@ -263,8 +269,8 @@ impl Slots {
             return Vec::new();
         };
         let Ok((rows, more)) = QueryResult::page(Some(results)) else {
-            // The channels with undistributed messages are unknown. Stop the slot instead of leaving their messages
-            // undelivered.
+            // Without this table, the leader cannot find the channels that have undistributed messages. Stop the slot
+            // instead of silently leaving those messages undelivered.
             if let Some(slot) = self.slots.get_mut(&id) {
                 slot.phase = SlotPhase::Stopped;
             }
@@ -285,8 +291,8 @@ impl Slots {
     }
 }
 
-/// Returns the results of a load, or `None` if it failed with an error that a retry may fix. Corruption is not
-/// transient, so such results are returned.
+/// Returns the results of a load, or `None` if the load failed with an error that a retry may fix. A retry cannot fix
+/// corruption, so results that report corruption are returned to the caller.
 pub(super) fn unless_transient_error(results: Option<Vec<QueryResult>>) -> Option<Vec<QueryResult>> {
     results.filter(|f| !f.iter().any(|f| matches!(f, QueryResult::Unreadable(fault) if *fault != StoreFault::Corrupt)))
 }
@@ -295,7 +301,8 @@ fn decode_or_default<T: RowFormat + Default>(result: Option<QueryResult>) -> Res
     QueryResult::decode_row(result).map(Option::unwrap_or_default)
 }
 
-/// Parses the number in a slot's log key: the index of an entry, or the epoch of an epoch marker.
+/// Parses the number in a slot's log key: the index of an entry, or the epoch of an epoch marker. The number follows
+/// the 2-byte slot id and the 1-byte table id.
 pub(super) fn parse_key_index(key: &Bytes) -> Option<u64> {
     Some(u64::from_be_bytes(key.get(3..11)?.try_into().ok()?))
 }

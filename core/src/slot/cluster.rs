@@ -1,8 +1,8 @@
-//! The cluster slot, which replicates the cluster's identity, shared settings and feature level (cluster-and-raft
-//! 4.22).
+//! The cluster slot, an extra slot that replicates the [`ClusterState`]: the cluster's identity, shared settings and
+//! feature level (cluster-and-raft 4.22).
 //!
-//! Each new leader of this slot proposes the state that its node was started with. Every node validates its own
-//! configuration against its local replica, at startup and after each change.
+//! Each new leader of this slot proposes the cluster state that its node was started with. Every node validates its own
+//! configuration against the state in its replica of the slot, at startup and after each change.
 
 use super::boot::unless_transient_error;
 use super::{SlotWaiter, Slots};
@@ -28,14 +28,16 @@ pub use wukong_api::status::ClusterReport;
 #[derive(Clone, Debug)]
 pub struct ClusterSlot {
     id: SlotId,
-    /// The state that this node was started with.
+    /// The cluster state from this node's configuration.
     local: ClusterState,
-    /// The state in the local replica, or `None` if none has been loaded.
+    /// The cluster state stored in this node's replica of the slot, or `None` if none has been loaded.
     stored: Option<ClusterState>,
-    /// The result of [`ClusterState::check`], or `None` before the first load completes.
+    /// The result of [`ClusterState::check`], or `None` before the first load completes. `Ok(true)` means that the node
+    /// may serve, and `Ok(false)` that it must wait until its own state is stored.
     check_result: Option<Result<bool, ClusterJoinError>>,
+    /// Whether a load of the stored state is in flight.
     reading: bool,
-    /// Whether the row may have changed since the load in flight started.
+    /// Whether the stored state may have changed after the current load started.
     needs_reread: bool,
     timer_at: Instant,
 }
@@ -65,8 +67,8 @@ impl ClusterSlot {
 
     /// Proposes this node's cluster state.
     ///
-    /// The state is proposed even if it is unchanged. A log without entries would never be compacted, and its epoch
-    /// markers would accumulate.
+    /// The state is proposed even if it is unchanged, so that the log grows and is eventually compacted. Otherwise the
+    /// log would accumulate one epoch marker per election without limit.
     pub fn on_leadership_won(&self, ctx: &mut Ctx, slots: &mut Slots) {
         let mut local = Box::new(self.local.clone());
         if ctx.has_mutant(Mutant::NewLeaderOverwritesSettings) && self.stored.is_some() {
@@ -85,7 +87,8 @@ impl ClusterSlot {
         }
     }
 
-    /// Validates this node against the loaded state. `None` means that the load failed, in which case it is retried.
+    /// Validates this node against the loaded state. `results` is `None` if the load failed, in which case the load is
+    /// retried.
     pub fn on_row(&mut self, ctx: &mut Ctx, results: Option<Vec<QueryResult>>) {
         self.reading = false;
         if self.needs_reread {
@@ -99,6 +102,7 @@ impl ClusterSlot {
             }
             Some(Err(CorruptRow)) => {
                 ctx.observe(Observation::StoreFailed { fault: StoreFault::Corrupt });
+                // Admit the node despite the corrupt row. `is_admitted` explains why this is safe.
                 self.check_result = Some(Ok(true));
             }
         }
@@ -112,7 +116,8 @@ impl ClusterSlot {
 
     /// Returns `true` if this node may serve requests.
     ///
-    /// A corrupt replica does not prevent serving, because the node links only to nodes that have the same settings.
+    /// The node may also serve if its replica of the cluster slot is corrupt. This is safe because a node connects only
+    /// to nodes that have the same settings.
     #[must_use]
     pub fn is_admitted(&self, slots: &Slots) -> bool {
         matches!(self.check_result, Some(Ok(is_match)) if is_match || slots.has_stopped(self.id))

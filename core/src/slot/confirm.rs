@@ -1,8 +1,8 @@
 //! Confirms slot leadership before a read, like Raft's ReadIndex (cluster-and-raft 4.14).
 //!
 //! A partitioned leader does not notice immediately that it was replaced, so its tables may be stale. A reader
-//! therefore waits until a quorum acknowledges a heartbeat that was sent after the read arrived. All reads that arrive
-//! during one drain of the shard share one confirmation round.
+//! therefore waits until a quorum acknowledges a heartbeat that was sent after the read arrived. One such heartbeat is
+//! a *confirmation round*. All reads that arrive during one turn of the shard's event loop share one round.
 
 use super::group::WaiterOutcomes;
 use super::slots::{Slot, SlotPhase, SlotWaiter, Slots};
@@ -26,11 +26,12 @@ struct Round {
 /// The readers that wait for leadership confirmation of one slot.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Confirmations {
-    /// Readers that arrived after the last round started. They need a new round, because an earlier heartbeat does not
-    /// confirm them.
+    /// Readers that arrived after the last round started. They need a new round, because a heartbeat that was sent
+    /// before they arrived proves nothing about the current leader.
     waiting: Vec<SlotWaiter>,
     /// The rounds in flight, oldest first.
     rounds: VecDeque<Round>,
+    /// The number of the most recently started round.
     last_round: u64,
 }
 
@@ -47,7 +48,8 @@ impl Confirmations {
         !self.waiting.is_empty() && self.rounds.len() < limits::CONFIRM_ROUNDS_MAX
     }
 
-    /// Handles the Raft group's result for a round. `index` is `None` if no quorum responded in time.
+    /// Handles the Raft group's result for the round `number`. `index` is the read index, or `None` if leadership could
+    /// not be confirmed.
     pub fn on_read_ready(&mut self, outcomes: &mut WaiterOutcomes, number: u64, index: Option<u64>) {
         let Some(position) = self.rounds.iter().position(|round| round.number == number) else { return };
         if index.is_some() {
@@ -93,10 +95,10 @@ impl Slots {
         }
     }
 
-    /// Returns `true` if the shard must drain again, to dispatch outcomes, handle lost leadership or start a
-    /// confirmation round.
+    /// Returns `true` if the shard must run another turn immediately, to dispatch outcomes, handle lost leadership or
+    /// start a confirmation round.
     #[must_use]
-    pub fn wants_drain(&self) -> bool {
+    pub fn needs_another_turn(&self) -> bool {
         self.confirm_round_due || !self.outcomes.is_empty() || !self.leadership_lost.is_empty()
     }
 

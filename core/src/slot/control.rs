@@ -1,9 +1,14 @@
 //! The controller that a slot leader runs for each channel's Raft group (cluster-and-raft 4.18).
 //!
-//! It elects the channel's leader, hands over leadership and changes the membership. An election increments the epoch,
-//! fences a quorum of replicas against older epochs, and picks the replica with the most up-to-date log. The controller
-//! derives its actions from the committed [`Assignment`], so a new slot leader continues where the previous one
-//! stopped.
+//! The replicas of a channel do not elect their own leader. The slot stores an [`Assignment`], which names the
+//! channel's epoch, leader, voters and learners. The controller changes the assignment to elect a leader, hand over
+//! leadership or change the membership.
+//!
+//! An election has three steps. The controller increments the epoch, *fences* a quorum of replicas (makes them reject
+//! older epochs), and picks the fenced replica with the most up-to-date log.
+//!
+//! The controller derives its actions from the committed assignment, so a new slot leader continues where the previous
+//! one stopped.
 
 use crate::ids::{Epoch, Incarnation, Position};
 use crate::mutants::RaftMutant;
@@ -66,13 +71,15 @@ pub enum DesiredState {
     Voters(Vec<Replica>),
     /// This voter leads the group, after a handover.
     Leader(Replica),
-    /// The channel is deleted. A fence round that elects no leader ensures that nothing is committed afterward.
+    /// The channel is deleted. The controller first fences a quorum without electing a leader, so that the channel can
+    /// commit nothing after the deletion.
     Deleted,
 }
 
-/// A state machine that drives one channel's Raft group toward a ready leader and its [`DesiredState`].
+/// A state machine that drives one channel's Raft group toward its [`DesiredState`] and ensures that the group has a
+/// *ready* leader. A leader is ready once its epoch marker is committed.
 ///
-/// It performs no I/O. After each input, the caller executes the actions that [`Self::poll`] returns.
+/// The controller performs no I/O. After each input, the caller executes the actions that [`Self::poll`] returns.
 #[derive(Clone, Debug)]
 pub struct Controller {
     /// The channel's latest committed assignment.
@@ -85,7 +92,8 @@ pub struct Controller {
     caught_up: Vec<Replica>,
     /// The state to move the group to, or `None` if no change is in progress.
     pub desired: Option<DesiredState>,
-    /// The replica that wins an election among replicas with equally up-to-date logs, if any.
+    /// The replica that wins an election if several replicas have equally up-to-date logs. `None` if there is no
+    /// preference.
     pub preferred: Option<Replica>,
     retry_at: Instant,
     backoff: Duration,
@@ -146,7 +154,8 @@ impl Controller {
         if self.has_mutant(mutant) { mutated } else { correct }
     }
 
-    /// Handles the current assignment after it changed or after a proposal was rejected as stale.
+    /// Handles the channel's latest committed assignment. Call this after the assignment has changed, or after a
+    /// proposal was rejected as stale.
     pub fn on_assignment(&mut self, now: Instant, assignment: Arc<Assignment>) {
         if assignment.epoch != self.assignment.epoch || assignment.generation != self.assignment.generation {
             self.fence_responses.clear();
@@ -245,7 +254,8 @@ impl Controller {
             self.out.push_back(ControllerAction::Propose(command));
             self.schedule_retry(now);
         } else if changed {
-            // Do not call `reconcile` here: the assignments that it sends would trigger the same reports again.
+            // Do not call `reconcile` here. It would resend the assignment, which would make the leader send the same
+            // reports again.
             if self.step_toward_desired() {
                 self.schedule_retry(now);
             }
@@ -285,7 +295,7 @@ impl Controller {
         }
         let leader = self.assignment.leader.map(|(r, _)| r);
         if self.assignment.voters_out.is_empty() && leader.is_some_and(|r| !self.assignment.voters.contains(&r)) {
-            // The leader has completed the change to a configuration in which it is not a voter.
+            // A membership change has finished and has removed the leader from the voters, so a new leader is needed.
             return self.elect(now);
         }
         let in_progress = self.step_toward_desired();
@@ -359,7 +369,7 @@ impl Controller {
         }
     }
 
-    /// Implements mutant M19: picks an arbitrary leader without a fence round.
+    /// Implements [`RaftMutant::FenceSkipped`]: picks an arbitrary leader without a fence round.
     fn choose_leader_unfenced(&mut self) {
         let a = &self.assignment;
         let n = a.epoch.0 as usize % a.voters.len();
@@ -393,7 +403,7 @@ impl Controller {
                 let leader = a.leader.map(|(r, _)| r);
                 if leader == Some(target) || !a.voters.contains(&target) {
                     self.desired = None;
-                    // A joint configuration must still be left, regardless of the desired state.
+                    // The desired state needs no further step, but a joint configuration is still a change in progress.
                     return !a.voters_out.is_empty();
                 }
                 if let (Some(leader), true) = (leader, self.ready_epoch == epoch) {

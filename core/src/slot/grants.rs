@@ -1,8 +1,8 @@
 //! The leader's side of cache leases (semantics 4.6.9). The holder's side is in `ctx/lease.rs`.
 //!
-//! A lease allows a node to use cached data of the leader's slots. An API call that changes such data responds only
-//! after all shards of all nodes have invalidated their copies, or after all leases granted before the change have
-//! expired.
+//! A lease allows a node to use data that it has cached from the leader's slots. An API call that changes such data
+//! must wait before it responds. It waits until all shards of all nodes have invalidated their copies, or until all
+//! leases that were granted before the change have expired.
 
 use super::Slots;
 use crate::ctx::{Ctx, Timer};
@@ -21,9 +21,9 @@ use alloc::vec::Vec;
 struct PendingInvalidation {
     /// The shards that were notified and have not acknowledged yet.
     unacked: Vec<ShardAddr>,
-    /// The time at which the leases of all nodes that could not be notified have expired.
+    /// The time by which the leases of the nodes that could not be notified will have expired.
     unnotified_expire_at: Instant,
-    /// The time at which the leases of all nodes have expired.
+    /// The time by which the leases of all nodes will have expired.
     all_expire_at: Instant,
 }
 
@@ -65,8 +65,8 @@ impl LeaseGrants {
 
     /// Grants a lease to the requesting shard.
     ///
-    /// A leader that may have been deposed does not respond. It soon either confirms its leadership or steps down, and
-    /// the requester retries.
+    /// If this shard may no longer be the leader, it does not respond, and the requester retries. The uncertainty is
+    /// brief, because a leader soon either confirms its leadership or steps down.
     pub fn on_lease_request(&mut self, ctx: &mut Ctx, slots: &Slots, reply_to: Address<u64>) {
         if slots.may_be_deposed(ctx) {
             ctx.counters.leases_withheld += 1;
@@ -76,10 +76,10 @@ impl LeaseGrants {
         ctx.respond(reply_to.shard, ShardResponse::Lease { from: ctx.me(), sent_at: reply_to.id });
     }
 
-    /// Broadcasts an invalidation after `call` changed data in `slot`.
+    /// Broadcasts an invalidation after the API call `call` changed data in `slot`.
     ///
-    /// Returns `true` if the call must wait until [`Self::on_invalidated`] or [`Self::on_timer`] releases it. Returns
-    /// `false` if no stale copy can be in use.
+    /// Returns `true` if the call must wait until [`Self::on_invalidated`] or [`Self::on_timer`] releases it. If no
+    /// stale copy can be in use, broadcasts nothing and returns `false`.
     pub fn start_invalidation(
         &mut self,
         ctx: &mut Ctx,
@@ -91,6 +91,8 @@ impl LeaseGrants {
         let now = ctx.now.mono;
         let former_expire_at = slots.former_leases_expire_at(ctx, slot);
         let former_expire_at = ctx.mutate(Mutant::NewLeaderSkipsLeaseWait, former_expire_at, now);
+        // `FormerLeader` is for data that only the slot's leader caches, so the leases that this shard has granted do
+        // not matter.
         let must_wait_for_leases = !matches!(invalidation, Invalidation::FormerLeader);
         if !must_wait_for_leases && former_expire_at <= now {
             return false;
@@ -103,8 +105,8 @@ impl LeaseGrants {
                 .map_or(former_expire_at, |expiry| former_expire_at.max(*expiry))
         };
         let others = ctx.config.replicas.iter().map(|replica| replica.node).filter(|node| *node != ctx.config.node);
-        // If this shard is not the leader, treat all nodes as not notified. Only a leader has announced its epoch,
-        // which makes the other nodes stop trusting former leaders.
+        // If this shard does not lead the slot, treat all other nodes as not notified. A node stops trusting former
+        // leaders when it learns the new epoch, and only the leader announces that epoch.
         let unnotified = others.filter(|node| ctx.linked_process(*node).is_none() || !slots.leads(slot));
         let pending = PendingInvalidation {
             unacked: ctx.all_shards(),
@@ -134,9 +136,11 @@ impl LeaseGrants {
         true
     }
 
-    /// Makes all pending invalidations wait for lease expiry after a link went down.
+    /// Handles a link that went down: all pending invalidations now wait for the leases to expire, even if all shards
+    /// acknowledge them.
     ///
-    /// If the peer restarts, its new process has not seen the invalidation and may contact a former leader.
+    /// The disconnected peer may restart. Its new process would not have seen the invalidation, and could fetch stale
+    /// data from a former leader.
     pub fn on_link_down(&mut self) {
         self.invalidations.values_mut().for_each(|pending| pending.unnotified_expire_at = pending.all_expire_at);
     }
@@ -154,10 +158,12 @@ impl LeaseGrants {
 }
 
 impl Slots {
-    /// Returns `true` if a slot that this shard serves may have had another leader for longer than the new leader's
-    /// lease wait allows.
+    /// Returns `true` if another leader may have replaced this shard in one of the slots that it serves. That is the
+    /// case if no quorum has confirmed the leadership within `limits::LEASE_QUORUM_TIMEOUT`, or if the routing table
+    /// shows another leader or epoch.
     ///
-    /// The Raft role is not reliable for this: a process that stalled still reads old heartbeat acks from its sockets.
+    /// Checking the Raft role is not enough. After a stall, a process reads old heartbeat acks from its sockets and
+    /// still believes that it is the leader.
     fn may_be_deposed(&self, ctx: &Ctx) -> bool {
         self.slots.values().any(|slot| {
             let (Some(epoch), Some(group)) = (self.leader_epoch(slot.id), &slot.group) else { return false };
@@ -167,8 +173,8 @@ impl Slots {
         })
     }
 
-    /// Returns the time at which all leases granted by former leaders of the slot have expired, including those that
-    /// they granted to themselves.
+    /// Returns the time by which all leases granted by former leaders of the slot will have expired. This includes the
+    /// leases that those leaders granted to themselves.
     fn former_leases_expire_at(&self, ctx: &Ctx, id: SlotId) -> Instant {
         let slot = self.slots.get(&id.0).filter(|_| !ctx.config.is_standalone());
         slot.map_or(Instant(0), |slot| slot.serving_since + limits::LEASE_EXPIRY_AFTER_ELECTION)

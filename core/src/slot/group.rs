@@ -18,7 +18,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A queue of waiters, each with the outcome to report to it.
+/// A queue of results to report. Each item is the waiter of a command or a confirmation, and its outcome.
 pub(super) type WaiterOutcomes = VecDeque<(SlotWaiter, Outcome)>;
 
 impl Slot {
@@ -84,11 +84,12 @@ impl Slot {
         waiter: SlotWaiter,
     ) -> bool {
         let Some(group) = &self.group else { return false };
-        self.proposals += 1;
+        self.last_proposal += 1;
         let entry = command.to_entry(group.epoch());
         self.proposing = Some((command, waiter));
         let batch = core::iter::once(entry).collect();
-        self.step(ctx, outcomes, Input::Propose { ctx: self.proposals, batch });
+        self.step(ctx, outcomes, Input::Propose { ctx: self.last_proposal, batch });
+        // If the group accepted the proposal, `append` has taken `proposing`.
         self.proposing.take().is_none()
     }
 
@@ -104,7 +105,8 @@ impl Slot {
             Output::ReadLog { request, from, to, max_bytes } => self.read_log(ctx, request, from, to, max_bytes),
             Output::Committed { .. } => self.apply(ctx, outcomes),
             Output::Outcome { ctx: proposal, outcome: crate::raft::group::Outcome::Unknown } => {
-                // The entry stays in the log and may still commit. The proposer has to retry.
+                // The entry stays in the log and may or may not commit. Report this to the proposer, which has to
+                // retry.
                 for p in self.queue.iter_mut().filter(|p| p.proposal == proposal && p.waiter != SlotWaiter::NoWaiter) {
                     outcomes.push_back((core::mem::replace(&mut p.waiter, SlotWaiter::NoWaiter), Outcome::Unknown));
                 }
@@ -168,7 +170,8 @@ impl Slot {
                 ctx.batch().put(Family::Raft, &keys::slot_entry(self.id, index), &row);
                 match self.proposing.take() {
                     Some((command, waiter)) => self.enqueue(ctx, index, command, waiter),
-                    // The entry is queued later, when loading reaches its index.
+                    // The slot is still loading its log from disk. That load queues this entry when it reaches the
+                    // entry's index.
                     None if self.phase == SlotPhase::Loading => {}
                     None => match Command::from_entry(&row) {
                         Ok((_, command)) => self.enqueue(ctx, index, command, SlotWaiter::NoWaiter),

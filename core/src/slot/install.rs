@@ -1,8 +1,13 @@
 //! Installs a slot snapshot on a follower (cluster-and-raft 4.15, P7).
 //!
-//! Incoming rows are first written to a staging table. Once the snapshot is complete and its base is durable as the
-//! start of the log, the staged rows replace the slot's applied state. A crash before that point leaves the old state
-//! intact. After that point, the restore is restarted at boot.
+//! A snapshot holds the slot's rows as of one log position, its *base*. It is installed in three steps:
+//!
+//! 1. The received rows are written to a staging table.
+//! 2. Once the snapshot is complete, the base is made durable as the new start of the log.
+//! 3. The staged rows replace the rows in the slot's tables. This step is the *restore*.
+//!
+//! A crash before the base is durable leaves the old state intact. After a later crash, the restore starts again at
+//! boot.
 
 use super::boot::unless_transient_error;
 use super::group::WaiterOutcomes;
@@ -24,7 +29,7 @@ use bytes::Bytes;
 /// The progress of copying a complete snapshot from the staging table to the slot's tables.
 #[derive(Clone, Debug)]
 pub(super) struct SnapshotRestore {
-    /// The applied index after the restore.
+    /// The index of the snapshot's base, which becomes the applied index after the restore.
     base: u64,
     phase: RestorePhase,
     /// The staging key of the last copied row, or `None` before the first page.
@@ -50,8 +55,8 @@ impl Slot {
             return self.snapshot_tasks.push_back(SnapshotTask::ChunkHandled { id: snapshot.id, outcome: Err(()) });
         };
         if rows.is_empty() && offset > 0 && !last {
-            // The leader's page had only rows that are newer than the snapshot. Skip the write, because an empty write
-            // never completes.
+            // The chunk is empty because the leader read only rows that were created after the snapshot's base. Skip
+            // the write, because an empty write batch never reports completion.
             return self.snapshot_tasks.push_back(SnapshotTask::ChunkHandled { id: snapshot.id, outcome: Ok(false) });
         }
         if ctx.has_mutant(Mutant::SnapshotFirstChunkOnly) && offset > 0 {
@@ -85,14 +90,17 @@ impl Slot {
         base: Position,
         keep_log: bool,
     ) {
+        // The index is `u64::MAX - 1` because `delete_log_up_to` adds 1 to it.
         let delete_up_to = if keep_log { base } else { Position { epoch: Epoch(u64::MAX), index: u64::MAX - 1 } };
         self.delete_log_up_to(ctx, delete_up_to);
         let hint = CommitHint { hw: base.index, base };
         ctx.batch().put_with(Family::Raft, &keys::singleton(self.id, keys::table::COMMIT_HINT), |out| hint.encode(out));
-        // Nothing is applied until the restore completes. The kept entries are then loaded again.
+        // Nothing may be applied until the restore completes, so clear the queue. The entries that stay in the log are
+        // loaded again after the restore.
         self.truncate_queue(0, outcomes);
         self.phase = SlotPhase::Loading;
-        // A snapshot that this replica started to send as leader cannot continue, because its rows are being replaced.
+        // If this replica was sending a snapshot as a former leader, abandon that snapshot, because its rows are about
+        // to be replaced.
         self.outgoing_snapshot = None;
         self.restoring =
             Some(SnapshotRestore { base: base.index, phase: RestorePhase::PersistingBase, after: None, more: true });

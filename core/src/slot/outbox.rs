@@ -1,9 +1,12 @@
-//! A transactional outbox that propagates changes of a channel's lists to the membership rows in the users' slots
+//! A transactional outbox that keeps membership rows consistent with a channel's member, allow and deny lists
 //! (semantics 6.2.8).
 //!
+//! The lists are stored in the channel's slot. A *membership row* records that one user is in the channel, and is
+//! stored in that user's slot (the *target slot*). One list change can therefore require updates in many slots.
+//!
 //! An outbox entry is written atomically with the list change, and is deleted once every target slot has committed its
-//! part. After a crash the entry is sent again, which is idempotent because membership updates are versioned. Only the
-//! leader of the channel's slot processes the entries.
+//! part. After a crash the entry is sent again, which is safe because membership updates are versioned and therefore
+//! idempotent. Only the leader of the channel's slot processes the entries.
 
 use super::slots::{SlotWaiter, Slots};
 use crate::ctx::{Ctx, LoadWaiter, Timer};
@@ -47,7 +50,7 @@ enum PartState {
 #[derive(Clone, Debug)]
 struct PendingEntry {
     outbox_entry: Box<OutboxEntry>,
-    /// The requests to the target slots. Empty until the entry is started.
+    /// The requests to the target slots. Empty until the entry is *started*, which is when its requests are first sent.
     parts: Vec<OutboxPart>,
     added_at: Instant,
     /// The API calls that wait for this entry to complete.
@@ -59,15 +62,15 @@ struct PendingEntry {
 pub struct Outbox {
     /// The entries, keyed by slot and by the log index of the command that created them.
     entries: BTreeMap<(SlotId, u64), PendingEntry>,
-    /// The number of entries that have been started.
+    /// The number of entries in `entries` that have been started.
     active: usize,
     /// The slot of the most recently started entry, for round-robin scheduling.
     last_slot: SlotId,
     /// The slots whose stored entries are not all loaded, each with the log index at which loading resumes.
     unread: BTreeMap<SlotId, u64>,
     timer_at: Instant,
-    /// Whether the process is shutting down. A completed entry then no longer starts the next one, so that disk writes
-    /// stop between two timer ticks. The remaining entries stay on disk for the next process.
+    /// Whether the process is shutting down. During shutdown, completing an entry does not start the next one, so that
+    /// the outbox does not keep the disk busy continuously. The remaining entries stay on disk for the next process.
     shutting_down: bool,
     /// The API calls whose wait has ended. The shard drains this list and resumes them.
     pub finished_calls: Vec<u64>,
@@ -141,8 +144,8 @@ impl Outbox {
         ctx.load(LoadWaiter::SlotOutbox(slot.0), [range]);
     }
 
-    /// Loads the next page of each slot whose previous page is completed, even if newer entries are pending. Skips
-    /// slots whose next page starts below the index `from_min`.
+    /// Loads the next page of stored entries for each slot that has completed all entries of its previous page. Entries
+    /// with higher indexes may still be pending. Skips a slot if its next page starts below the log index `from_min`.
     fn read_next_pages(&mut self, ctx: &mut Ctx, from_min: u64) {
         let entries = &self.entries;
         self.unread.retain(|slot, from| {
@@ -172,8 +175,7 @@ impl Outbox {
             self.unread.remove(&slot);
         }
         for (key, row) in rows {
-            // Skip a corrupt row, which would have stopped the slot when it was applied. The other rows of the page
-            // must still be processed.
+            // Skip a corrupt row, so that the other rows of the page are still processed.
             if let (Some(index), Ok(outbox_entry)) = (keys::parse_numbered(&key), OutboxEntry::decode(&row)) {
                 self.add(ctx, slots, slot, index, Box::new(outbox_entry));
             }
@@ -240,28 +242,30 @@ impl Outbox {
         self.start_entries(ctx);
     }
 
-    /// Handles a target slot's response for one part. `recorded` is `false` if the part may not be committed, in which
-    /// case the timer sends it again.
+    /// Handles a target slot's response for one part. `recorded` is `false` if the target slot may not have committed
+    /// the part, in which case the timer sends the part again.
     pub fn on_response(&mut self, ctx: &mut Ctx, slots: &mut Slots, part_id: OutboxPartId, recorded: bool) {
         let OutboxPartId { slot, index, part } = part_id;
         let Some(entry) = self.entries.get_mut(&(slot, index)) else { return };
-        // An unstarted entry has no parts. The response then belongs to a request from an earlier leadership of this
-        // slot.
+        // An unstarted entry has no parts. A response for such an entry belongs to a request that this shard sent as
+        // leader of the slot in an earlier epoch, so ignore it.
         let Some(part) = entry.parts.get_mut(part as usize) else { return };
         part.state = if recorded { PartState::Recorded } else { PartState::Unsent };
         if entry.parts.iter().all(|p| p.state == PartState::Recorded) {
             // If this proposal is lost, the next leader finds the entry and processes it again.
             let command = ListCommand::CompleteOutbox { indexes: alloc::vec![index] };
             if !slots.propose(ctx, slot, Command::Lists(command), SlotWaiter::NoWaiter) {
-                // There may be no next leader, for example if a transfer fails. Reset one part, so that the timer
-                // resends it and its response retries the proposal.
+                // Do not leave the entry to the next leader, because this shard may remain the leader, for example if a
+                // transfer fails. Mark one part as unsent. The timer resends that part, and the response triggers this
+                // proposal again.
                 entry.parts.iter_mut().take(1).for_each(|part| part.state = PartState::Unsent);
                 return self.finished_calls.append(&mut entry.waiting_calls);
             }
             self.remove_entry(slot, index);
             ctx.counters.outbox_completed += 1;
             if !self.shutting_down {
-                // A failed load resumes at index 0. Skip it here, so that only the timer retries it.
+                // A slot whose load failed resumes at index 0. Pass 1 to skip such slots, so that only the timer
+                // retries failed loads.
                 self.read_next_pages(ctx, 1);
                 self.start_entries(ctx);
             }
@@ -269,7 +273,8 @@ impl Outbox {
     }
 }
 
-/// Groups the users of an entry by their slot. A user's own list produces one part per uid instead.
+/// Splits an entry into one part per target slot. If the list belongs to a user instead of a group, creates one part
+/// per listed uid.
 fn split_by_slot(ctx: &Ctx, outbox_entry: &OutboxEntry) -> Vec<OutboxPart> {
     let slot = |uid: &Text| slot_of(uid, ctx.config.slots);
     if outbox_entry.channel.kind == channel_type::PERSON {
@@ -314,19 +319,19 @@ pub fn on_memberships_request(ctx: &mut Ctx, slots: &mut Slots, request: Members
     let MembershipsRequest { reply_to, slot, channel, join, uids } = request;
     let now_ms = ctx.now.wall.0;
     if ctx.has_mutant(Mutant::OutboxCompletedBeforeCommit) {
-        on_recorded(ctx, reply_to, &Outcome::Done);
+        respond_to_outbox(ctx, reply_to, &Outcome::Done);
     }
     let join = ctx.mutate(Mutant::JoinIgnoresLastSeq, join, MembershipChange { last_seq: 0, ..join });
     let command =
         UserCommand::UpdateMemberships { channel, version: reply_to.id.index, membership_change: join, now_ms, uids };
     if !slots.propose(ctx, slot, Command::User(command), SlotWaiter::OutboxPart(reply_to)) {
-        on_recorded(ctx, reply_to, &Outcome::Stale);
+        respond_to_outbox(ctx, reply_to, &Outcome::Stale);
     }
 }
 
 /// Reports the outcome of a membership update to the outbox that requested it. Only [`Outcome::Done`] counts as
 /// committed.
-pub fn on_recorded(ctx: &mut Ctx, reply_to: Address<OutboxPartId>, outcome: &Outcome) {
+pub fn respond_to_outbox(ctx: &mut Ctx, reply_to: Address<OutboxPartId>, outcome: &Outcome) {
     ctx.respond(
         reply_to.shard,
         ShardResponse::Memberships { part_id: reply_to.id, recorded: *outcome == Outcome::Done },

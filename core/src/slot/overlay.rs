@@ -1,8 +1,10 @@
-//! A cache of a slot's table rows: rows that are applied but not yet durable, needed by queued commands, or recently
-//! used.
+//! The *overlay*, an in-memory cache of a slot's table rows.
 //!
-//! Results never depend on which rows are cached (decisions A4). A row cannot be evicted while an operation in flight
-//! could otherwise see an older version of it. After that, keeping it is only an optimization.
+//! It holds three kinds of rows. *Dirty* rows were written by an applied command but are not durable yet. *Pinned* rows
+//! are needed by a queued command, a read or a load in flight. *Idle* rows are neither, but were used recently.
+//!
+//! The result of a command never depends on which rows are cached (decisions A4). Dirty and pinned rows must not be
+//! evicted, because an operation could then get an older version from disk. Keeping idle rows is only an optimization.
 
 use crate::limits;
 use crate::map::BTreeMap;
@@ -27,7 +29,7 @@ pub struct Overlay {
     idle: VecDeque<Bytes>,
     /// The maximum length of `idle`.
     rows_max: usize,
-    /// Enables a mutant that evicts a row even though a load in flight will return an older version.
+    /// Enables a mutant that evicts a pinned row, even though a load in flight may then return an older version of it.
     evicts_pinned: bool,
 }
 
@@ -87,7 +89,8 @@ impl Overlay {
 
     /// Records that an applied command wrote the row, or deleted it if `value` is `None`.
     ///
-    /// The caller adds the write to this turn's batch. The row stays dirty until the matching [`Self::on_persisted`].
+    /// The caller must also add the write to the shard's write batch. The row stays dirty until the matching
+    /// [`Self::on_persisted`].
     pub fn write(&mut self, key: Bytes, value: Option<Bytes>) {
         let row = self.rows.entry(key).or_default();
         row.value = Some(value);

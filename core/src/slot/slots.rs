@@ -1,8 +1,10 @@
 //! The slot replicas of one shard. Each slot is a Raft group whose log is applied to tables in the `meta` column
 //! family.
 //!
-//! This file handles proposals, row reads and applying committed entries. The Raft group itself is driven in
-//! `group.rs`.
+//! This file handles proposals, row reads and applying committed entries. `group.rs` drives the Raft group itself.
+//!
+//! Each command declares the rows that it reads. When its entry is appended, those rows are loaded into the slot's row
+//! cache, the [`Overlay`], and pinned there. Applying the entry therefore needs no disk read.
 
 use super::confirm::Confirmations;
 use super::install::SnapshotRestore;
@@ -40,19 +42,20 @@ pub enum SlotWaiter {
     Call(u64),
     /// An API call on another shard.
     RemoteCall(Address<u64>),
-    /// An accepted leader request that waits for confirmation before it reads the slot, by request number.
+    /// A request that another shard sent to this slot's leader, by request number. It waits for a leadership
+    /// confirmation before it reads the slot.
     LeaderRequest(u64),
-    /// A message event that is being committed.
+    /// A stream event (an update to a message that was already sent) that waits to be committed.
     Event {
         /// The id that the channel layer assigned to the proposal.
         proposal_id: u64,
     },
-    /// A read of a quiesced channel that waits for confirmation.
+    /// A read of a quiesced channel that waits for a leadership confirmation.
     Read {
         /// The id that the channel layer assigned to the read.
         read_id: u64,
     },
-    /// A channel that waits for its assignment.
+    /// A channel that waits for a change of its assignment (its epoch, leader and replicas).
     Channel {
         /// The channel's index in the shard's table of active channels.
         index: u32,
@@ -82,30 +85,30 @@ pub enum SlotWaiter {
         /// The id that the channel layer assigned to the command.
         number: u64,
     },
-    /// Pushes that wait for confirmation of the recipients' slot.
+    /// Pushes that wait for a leadership confirmation of the recipients' slot.
     Pushes {
         /// The slot of the recipients.
         slot: SlotId,
         /// The sequence number of the last push that the confirmation covers.
         push_seq: u64,
     },
-    /// The hook feeds, which wait for their task updates to be committed.
+    /// The hook feeds, which wait for their updates of hook tasks to be committed.
     TaskUpdates,
-    /// The presence state of a slot, which proposed new watermarks.
+    /// The presence state of a slot, which waits for its new presence watermarks to be committed.
     PresenceWatermarks {
         /// The slot that stores the watermarks.
         slot: SlotId,
         /// The leader epoch in which they were proposed.
         epoch: Epoch,
     },
-    /// A CONNECT that waits for confirmation of the user's slot.
+    /// A CONNECT that waits for a leadership confirmation of the user's slot.
     Login {
         /// The connection that is logging in.
         conn: ConnRef,
         /// The id of this login attempt.
         login_id: u64,
     },
-    /// The list sweeper, which purges one page of an obsolete list.
+    /// The list sweeper, which waits for the deletion of one page of an obsolete (replaced) member, allow or deny list.
     SweepPurge {
         /// The slot that stores the list.
         slot: SlotId,
@@ -114,7 +117,7 @@ pub enum SlotWaiter {
         /// Whether this is the last page of the list.
         last: bool,
     },
-    /// The list sweeper, which updates the memberships of the users on one page of an obsolete list.
+    /// The list sweeper, which waits for the membership updates for the users on one page of an obsolete list.
     SweepMemberships {
         /// The slot that stores the list.
         slot: SlotId,
@@ -159,15 +162,16 @@ pub(super) enum SlotPhase {
 #[derive(Clone, Debug)]
 pub(super) struct Slot {
     pub id: SlotId,
-    /// Whether keys hash to this slot. It is `false` for the cluster slot, which hides that slot from the user and
-    /// channel state machines even if a shard message specifies its id.
+    /// Whether users and channels hash to this slot. It is `false` only for the cluster slot. [`Slots::leads`] is never
+    /// `true` for such a slot, so user and channel code cannot use it, even if a shard message names its id.
     has_keys: bool,
     pub phase: SlotPhase,
     /// The time at which the slot last started serving.
     pub serving_since: Instant,
-    /// Whether the shard's other state machines were notified that the slot is serving.
+    /// Whether the shard's other components were notified, through [`Slots::leadership_won`], that the slot is serving.
     pub announced: bool,
-    /// Whether SENDs are returned to their owner shards because leadership is being transferred.
+    /// Whether the slot returns SENDs to the shards that own the senders' connections, because its leadership is being
+    /// transferred.
     pub redirects_sends: bool,
     /// Whether the process is shutting down, in which case the replica does not campaign.
     pub shutting_down: bool,
@@ -177,7 +181,7 @@ pub(super) struct Slot {
     pub boot_done: bool,
     /// The index of the last applied entry.
     pub applied: u64,
-    /// The next channel number to allocate on this replica.
+    /// The next channel number to allocate. A channel number identifies a channel's log in the keys of this replica.
     pub next_channel_no: u64,
     pub(super) overlay: Overlay,
     /// The entries that wait to be applied, in index order.
@@ -185,10 +189,10 @@ pub(super) struct Slot {
     /// The command being proposed and its waiter. They move to `queue` when the Raft group appends the entry.
     pub(super) proposing: Option<(Command, SlotWaiter)>,
     /// The number of the latest proposal. Proposals are numbered from 1.
-    pub(super) proposals: u64,
+    pub(super) last_proposal: u64,
     pub(super) confirmations: Confirmations,
-    /// The writes of applied rows that are not durable yet, oldest first. Each has the applied index and the written
-    /// keys.
+    /// The writes of applied rows that are not durable yet, oldest first. Each item is the applied index after the
+    /// write, and the keys that were written.
     persists_in_flight: VecDeque<(u64, Vec<Bytes>)>,
     /// The keys of each row load in flight, by load number.
     loads: BTreeMap<u64, Vec<Bytes>>,
@@ -201,8 +205,8 @@ pub(super) struct Slot {
     pub(super) snapshot_tasks: VecDeque<SnapshotTask>,
     /// The snapshot that is being sent to a follower, if any.
     pub(super) outgoing_snapshot: Option<OutgoingSnapshot>,
-    /// The followers for which a snapshot was started, each with the snapshot's base index. An entry is removed when
-    /// the follower's durable log reaches that index.
+    /// The followers for which a snapshot was started, each with the index of the snapshot's last entry. A follower is
+    /// removed when its durable log reaches that index.
     pub(super) snapshot_followers: Vec<(Replica, u64)>,
     /// The restore of a received snapshot, if one is in progress.
     pub(super) restoring: Option<SnapshotRestore>,
@@ -229,7 +233,7 @@ pub(super) enum ReadRetry {
 
 /// The slot replicas that one shard hosts.
 ///
-/// The public fields are output queues, which the shard drains and dispatches to its other state machines.
+/// The public fields are output queues. The shard drains them and passes the items to its other components.
 #[derive(Clone, Debug)]
 pub struct Slots {
     pub(super) slots: BTreeMap<u16, Slot>,
@@ -241,8 +245,8 @@ pub struct Slots {
     pub leadership_won: Vec<SlotId>,
     /// The slots whose rows were replaced by a snapshot since the last drain.
     pub restored: Vec<SlotId>,
-    /// The followers that finished restoring a snapshot of a slot that this shard leads. They did not replicate the
-    /// slot's channels during the restore.
+    /// The followers that finished restoring a snapshot of a slot that this shard leads. A follower does not replicate
+    /// the slot's channels during a restore, so those channels may have to catch up.
     pub restored_followers: Vec<Replica>,
     /// The number of slots that shard startup still waits for.
     pub(super) booting_count: usize,
@@ -276,7 +280,7 @@ impl Slots {
                     overlay,
                     queue: VecDeque::new(),
                     proposing: None,
-                    proposals: 0,
+                    last_proposal: 0,
                     confirmations: Confirmations::default(),
                     persists_in_flight: VecDeque::new(),
                     loads: BTreeMap::new(),
@@ -408,9 +412,11 @@ impl Slots {
         self.slot(id).overlay.pin(key)
     }
 
-    /// Ends a read that [`Self::start_read`] started, and returns the applied value of the row.
+    /// Ends a read that [`Self::start_read`] started, and returns the applied value of the row. Returns `None` if the
+    /// row does not exist, or if it is neither cached nor loaded.
     ///
-    /// `loaded` is the result of the caller's load, or `None` if there is no such result.
+    /// `loaded` is the result of the caller's load, where `Some(None)` means that the row does not exist. Pass `None`
+    /// if no load was needed or the load failed.
     ///
     /// # Panics
     ///
@@ -425,7 +431,8 @@ impl Slots {
         value
     }
 
-    /// Allocates a channel number in the slot, and adds the updated counter to this turn's write batch.
+    /// Allocates a channel number, which identifies a channel's log in the keys of this replica. Adds the updated
+    /// counter to the shard's write batch.
     ///
     /// # Panics
     ///
@@ -452,7 +459,8 @@ impl Slots {
         }
     }
 
-    /// Ticks all Raft groups after a full link has capacity again, so that leaders resume replication.
+    /// Ticks all Raft groups, so that leaders resume replication. Call this when a link to another node was full and
+    /// has capacity again.
     pub fn resume(&mut self, ctx: &mut Ctx) {
         for id in self.slots.keys().copied().collect::<Vec<_>>() {
             self.step(ctx, id, Input::Tick);
@@ -540,7 +548,8 @@ impl Slots {
                 None | Some(Err(StoreFault::Io | StoreFault::Full | StoreFault::ResourceLimit)) => {
                     retry_keys.push(key.clone())
                 }
-                // The corruption is harmless: the snapshot replaces both the row and the entry that needed it.
+                // The corruption is harmless, because the snapshot that is being restored replaces both the row and the
+                // entry that needed it.
                 Some(_) if slot.restoring.is_some() => {}
                 // An entry that cannot be applied blocks all later entries, so this slot stops. Other slots continue.
                 Some(_) => slot.phase = SlotPhase::Stopped,
@@ -611,7 +620,7 @@ impl Slot {
         if !missing.is_empty() {
             self.load_rows(ctx, missing);
         }
-        self.queue.push_back(QueuedEntry { index, command, keys, proposal: self.proposals, waiter });
+        self.queue.push_back(QueuedEntry { index, command, keys, proposal: self.last_proposal, waiter });
     }
 
     /// Removes the queued entries above `index` after a log truncation. Their waiters receive [`Outcome::Unknown`].
@@ -630,8 +639,9 @@ impl Slot {
     fn load_rows(&mut self, ctx: &mut Ctx, keys: Vec<Bytes>) {
         let load = self.next_load;
         self.next_load += 1;
-        // The load holds its own pins. Another load may unblock the waiting entry first, and the newer row that this
-        // entry writes must not be evicted before this load returns the older one.
+        // The load holds its own pins. Another load may return the same row first, which lets the entry be applied and
+        // overwrite the row. Without the pin, the new value could be evicted, and this load would then cache the old
+        // one.
         keys.iter().for_each(|key| _ = self.overlay.pin(key));
         let get = |key: &Bytes| Query::Get { family: Family::Meta, key: key.clone() };
         ctx.load(LoadWaiter::SlotRows(self.id.0, load), keys.iter().map(get));
@@ -681,8 +691,8 @@ impl Slot {
             let entry = self.queue.pop_front().expect("the queue has a front entry");
             for (key, value) in puts {
                 if let Some(outgoing) = self.outgoing_snapshot.as_mut() {
-                    // A row that the command writes without reading it is keyed by the entry's index, so it did not
-                    // exist before.
+                    // Save the row's old value for the snapshot that is being sent. If a command writes a row without
+                    // reading it, the row's key contains the entry's index, so the row cannot have existed before.
                     let read_index = entry.keys.iter().position(|k| *k == key);
                     outgoing.save_preimage(&key, read_index.and_then(|at| rows[at].as_ref()));
                 }
@@ -700,8 +710,8 @@ impl Slot {
             if let Some((channel, generation)) = entry.command.deleted_channel(&outcome) {
                 outcomes.push_back((SlotWaiter::ChannelDeleted { channel, generation }, Outcome::Done));
             }
-            // Report the change before the proposer's outcome, so that it is in effect for everything that follows the
-            // response.
+            // Report the change before the proposer's outcome, so that the shard's in-memory state is already updated
+            // when the proposer responds.
             if let Some(change) = applied_change {
                 outcomes.push_back((
                     SlotWaiter::AppliedChange { slot: self.id, index: entry.index, change },
@@ -727,8 +737,9 @@ impl Slot {
             self.overlay.on_persisted(key);
         }
         self.outgoing_snapshot.take_if(|outgoing| outgoing.is_abandoned(ctx.now.mono));
-        // Compact the log in large steps, keeping `suffix` entries below the durable applied index. Do not compact
-        // during a snapshot transfer, because the follower needs the entries after the snapshot's base.
+        // Keep at least `suffix` entries below the durable applied index, and compact only when at least `suffix`
+        // entries can be removed. Do not compact while sending a snapshot, because the follower needs the entries that
+        // follow the snapshot.
         let base = self.group.as_ref().map_or(0, |g| g.log().base.index);
         let (suffix, keep) = (ctx.config.slot_log_suffix, ctx.config.slot_log_max);
         if let Some(upto) = applied.checked_sub(suffix)

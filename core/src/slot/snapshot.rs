@@ -1,8 +1,8 @@
-//! Sends a slot snapshot to a follower that needs entries that were already compacted (cluster-and-raft 4.15).
+//! Sends a slot snapshot to a follower that needs log entries that were already compacted (cluster-and-raft 4.15).
 //!
-//! A snapshot consists of the slot's `meta` rows as of its base index. The rows are read page by page while the slot
-//! keeps applying entries. When an entry overwrites a row that may still be sent, the old value is saved as a preimage
-//! and sent instead.
+//! A snapshot consists of the slot's `meta` rows as of one log position, its *base*. The follower requests the rows in
+//! *chunks*, and the leader reads each chunk from disk while the slot keeps applying entries. When an entry changes a
+//! row that may still have to be sent, the leader saves the old value as a *preimage* and sends that instead.
 
 use super::group::WaiterOutcomes;
 use super::slots::{Slot, Slots};
@@ -30,8 +30,8 @@ pub(super) enum SnapshotTask {
     Start(Replica),
     /// Read the chunk at byte `offset` of snapshot `id` for the follower `to`.
     ReadChunk { to: Replica, id: u64, offset: u64 },
-    /// Report the result of a received chunk that needed no write. `outcome` is `Err` if the chunk is corrupt, and
-    /// `Ok(false)` if it is empty.
+    /// Report to the Raft group the result of a received chunk that needed no write. `outcome` is `Err` if the chunk is
+    /// corrupt, and `Ok(false)` if it is empty and is not the last chunk.
     ChunkHandled { id: u64, outcome: Result<bool, ()> },
 }
 
@@ -55,8 +55,8 @@ pub(super) struct OutgoingSnapshot {
     chunk: ChunkStart,
     /// The start of the following chunk, or `None` until the current chunk is built.
     next: Option<ChunkStart>,
-    /// The values at the snapshot's base of rows that were overwritten and may still be sent. `None` means that the row
-    /// did not exist.
+    /// For each row that has changed and may still be sent, the row's value at the snapshot's base. `None` means that
+    /// the row did not exist.
     preimages: BTreeMap<Bytes, Option<Bytes>>,
     /// The total size in bytes of the keys and values in `preimages`.
     preimage_bytes: usize,
@@ -75,8 +75,8 @@ enum SeekResult {
 }
 
 impl OutgoingSnapshot {
-    /// Saves `old` as the row's value at the snapshot's base. Does nothing if the follower already has the row or a
-    /// preimage exists.
+    /// Saves `old` as the row's value at the snapshot's base. Does nothing if the follower already has the row, or if a
+    /// preimage of the row is already saved.
     pub(super) fn save_preimage(&mut self, key: &Bytes, old: Option<&Bytes>) {
         if *key >= self.chunk.key && !self.preimages.contains_key(key) {
             self.preimage_bytes += key.len() + old.map_or(0, Bytes::len);
@@ -99,17 +99,19 @@ impl OutgoingSnapshot {
         }
         match offset {
             requested if requested == self.chunk.offset => SeekResult::Current,
+            // A follower that asks for offset 0 again has restarted the transfer. The preimages of the earlier chunks
+            // are gone, so it needs a new snapshot.
             0 => SeekResult::Unknown,
             requested if requested < self.chunk.offset => SeekResult::Past,
             _ => SeekResult::Unknown,
         }
     }
 
-    /// Encodes the current chunk from `page`, which holds the current rows up to the key `end`, with the preimages
-    /// applied.
+    /// Encodes the current chunk. `page` holds the latest rows from the start of the chunk up to the key `end`
+    /// (exclusive). Rows that changed after the base are replaced by their preimages.
     ///
-    /// Returns the chunk and whether it reaches `end`. Rows that were deleted after the base are not in `page`, so
-    /// adding them back can require several chunks.
+    /// Returns the chunk, and `true` if it covers all keys up to `end`. It may not cover them all, because rows that
+    /// were deleted after the base are added back and can exceed the chunk's size limits.
     fn build_chunk(&mut self, page: Vec<(Bytes, Bytes)>, end: &Bytes, rows_max: usize) -> (Bytes, bool) {
         let mut rows: BTreeMap<Bytes, Bytes> = page.into_iter().collect();
         let mut reverted = 0;
@@ -223,10 +225,12 @@ impl Slot {
             }
             SnapshotTask::ReadChunk { to, id, offset } => {
                 let seek_result = match active {
+                    // The slot sends one snapshot at a time. This follower repeats its request later.
                     Some(sending) if sending.to != to => return,
                     Some(sending) if sending.snapshot.id == id => sending.seek(offset),
-                    // Point the follower to the open snapshot. If a new one were started, two requests in flight could
-                    // invalidate each other's snapshot indefinitely.
+                    // The request names an older snapshot. Respond that it no longer exists, so that the follower
+                    // switches to the active one. Starting a new snapshot here would be wrong: two requests in flight
+                    // could then replace each other's snapshot indefinitely.
                     Some(_) => return self.step(ctx, outcomes, Input::SnapshotRead { to, id, offset, chunk: None }),
                     None => SeekResult::Unknown,
                 };
@@ -238,6 +242,7 @@ impl Slot {
                         self.start_snapshot(ctx, outcomes, to);
                         self.step(ctx, outcomes, Input::SnapshotRead { to, id, offset, chunk: None });
                     }
+                    // Too many snapshots are being sent. The follower repeats its request later.
                     SeekResult::Unknown => {}
                 }
             }
@@ -253,6 +258,7 @@ impl Slot {
         let base = Position { epoch: group.log().epoch_of(self.applied), index: self.applied };
         let config = self.membership(ctx);
         let id = ctx.jitter();
+        // The size is not known in advance, which `u64::MAX` indicates.
         let snapshot = Arc::new(Snapshot { id, base, config, config_index: 0, size: u64::MAX });
         self.outgoing_snapshot = Some(OutgoingSnapshot {
             snapshot: Arc::clone(&snapshot),
@@ -266,13 +272,14 @@ impl Slot {
         self.snapshot_followers.retain(|(follower, _)| *follower != to);
         self.snapshot_followers.push((to, base.index));
         ctx.counters.snapshots_started += 1;
+        // `keep: u64::MAX` prevents the Raft group from compacting its log for this snapshot.
         self.step(ctx, outcomes, Input::SnapshotTaken { snapshot, keep: u64::MAX });
     }
 
     /// Moves the followers that have finished restoring their snapshot to `restored`.
     ///
-    /// A follower fetches entries again only after its restore, so a durable position at or above the base proves
-    /// completion.
+    /// A follower resumes fetching entries only after its restore has finished. So the restore is complete once the
+    /// follower reports a durable position at or above the snapshot's base.
     pub(super) fn collect_restored(&mut self, restored: &mut Vec<Replica>) {
         let Some(group) = self.group.as_ref().filter(|_| !self.snapshot_followers.is_empty()) else { return };
         let has_restored =

@@ -1,9 +1,9 @@
-//! Purges the rows of obsolete lists page by page (docs/guide/messenger.md). A list becomes obsolete when a new
-//! generation replaces it.
+//! Deletes obsolete member, allow and deny lists page by page (docs/guide/messenger.md). Each list of a channel has a
+//! generation number, and becomes *obsolete* when a list with a new generation replaces it.
 //!
-//! These rows are the only record of the users who were on the old list. Before a page is purged, the sweeper therefore
-//! updates the memberships of its users: those who are no longer denied get their conversation back, and former members
-//! lose theirs. After a crash, the page is processed again.
+//! The rows of an obsolete list are the only record of which users were on it. So before the sweeper deletes a page, it
+//! updates the membership rows of the users on that page. Members who are no longer denied get their conversation back,
+//! and former members lose theirs. After a crash, the page is processed again.
 
 use super::slots::{SlotWaiter, Slots};
 use crate::ctx::{Ctx, LoadWaiter, Timer};
@@ -27,8 +27,8 @@ struct SweepJob {
     slot: SlotId,
     generation: u64,
     obsolete: ObsoleteList,
-    /// The last purged uid, or empty at the start. The next page starts after it, because scanning over the deleted
-    /// rows would get slower with every page.
+    /// The last deleted uid, or empty at the start. The next page starts after this uid. Starting from the beginning
+    /// would scan all deleted rows again, which would get slower with every page.
     after: Text,
 }
 
@@ -37,8 +37,8 @@ impl SweepJob {
         Self { slot, generation, obsolete, after: Text::EMPTY }
     }
 
-    /// Returns `true` if being on this list affected a user's membership row.
-    fn had_conversations(&self) -> bool {
+    /// Returns `true` if the users on this list need membership updates before their rows are deleted.
+    fn affects_memberships(&self) -> bool {
         self.obsolete.list != ListKind::Allowed
             && !matches!(self.obsolete.channel.kind, channel_type::PERSON | channel_type::LIVE)
     }
@@ -79,7 +79,8 @@ pub struct ListSweeper {
     reclaimer: Reclaimer<SweepJob>,
     /// The slots whose obsolete lists are not all loaded, each with the generation at which loading resumes.
     unread: BTreeMap<SlotId, u64>,
-    /// Whether the membership updates for the current page are committed to the outbox, so that the page can be purged.
+    /// Whether the membership updates for the current page are committed as an outbox entry, so that the page can be
+    /// purged.
     memberships_updated: bool,
 }
 
@@ -131,9 +132,10 @@ impl ListSweeper {
         self.reclaimer.remove_slot_jobs(slot);
     }
 
-    /// Handles a loaded page of an obsolete list's rows. `None` means that the load failed.
+    /// Handles a loaded page of an obsolete list's rows. `results` is `None` if the load failed.
     ///
-    /// Proposes the membership updates for the page if they are still needed, and otherwise proposes its purge.
+    /// If the users on the page still need membership updates, proposes those updates. Otherwise proposes to delete the
+    /// page.
     pub fn on_rows(
         &mut self,
         ctx: &mut Ctx,
@@ -146,7 +148,7 @@ impl ListSweeper {
         let Some((job, (rows, more), extra_results)) = self.reclaimer.on_page(ctx, id, results) else { return };
         let obsolete = job.obsolete.clone();
         let uids: Vec<Text> = rows.iter().filter_map(|(k, _)| keys::parse_list_entry(k, &obsolete.channel)).collect();
-        let memberships_updated = core::mem::take(&mut self.memberships_updated) || !job.had_conversations();
+        let memberships_updated = core::mem::take(&mut self.memberships_updated) || !job.affects_memberships();
         let memberships_updated = ctx.mutate(
             Mutant::FormerMembersRead,
             memberships_updated,
@@ -161,8 +163,8 @@ impl ListSweeper {
                 SlotWaiter::SweepPurge { slot, generation, last },
             )
         } else {
-            // Using the default for a corrupt record is safe: applying the edit stops the slot, so no user gains
-            // access.
+            // If the `ChannelRecord` is corrupt, the default is a safe substitute. The edit reads the same record when
+            // it is applied, which stops the slot before any user gains access.
             let record = extra_results.into_iter().next().and_then(|result| result.into_row().ok()).flatten();
             let record = record.and_then(|r| ChannelRecord::decode(&r).ok()).unwrap_or_default();
             (
@@ -171,7 +173,8 @@ impl ListSweeper {
             )
         };
         if !slots.propose(ctx, slot, Command::Lists(command), waiter) {
-            // Retry here, because there may be no next leader to take over, for example if a transfer fails.
+            // Retry instead of leaving the page to the next leader, because this shard may remain the leader, for
+            // example if a transfer fails.
             self.reclaimer.retry_page(ctx);
         } else if let Some(last) = last_uid {
             job.after = last;
@@ -180,8 +183,8 @@ impl ListSweeper {
 
     /// Handles the outcome of the membership updates for a page, and loads the page again.
     ///
-    /// If the updates were committed, the page is purged next. If the lists changed in the meantime, the updates are
-    /// proposed again.
+    /// If the updates were committed, the page is purged next. Otherwise, for example if the channel's lists changed in
+    /// the meantime, the updates are proposed again.
     pub fn on_memberships_updated(&mut self, ctx: &mut Ctx, slot: SlotId, generation: u64, outcome: &Outcome) {
         let id = (slot, generation);
         self.memberships_updated = self.reclaimer.is_current(id) && matches!(outcome, Outcome::ListEdited { .. });
@@ -203,10 +206,11 @@ impl ListSweeper {
     }
 }
 
-/// Builds the edit that updates the memberships of users on an obsolete list.
+/// Builds the edit that updates the memberships of users on an obsolete list. The edit affects only users who are not
+/// on the new list.
 ///
-/// Former members lose their conversation. Formerly denied users get it back with all messages unread, as after any
-/// removal from a deny list.
+/// Former members lose their conversation. Members who are no longer denied get their conversation back with all
+/// messages unread, as after any removal from a deny list.
 fn membership_edit(ctx: &Ctx, record: &ChannelRecord, obsolete: ObsoleteList, uids: Vec<Text>) -> ListEdit {
     let members = record.list(ListKind::Members);
     let has_left = obsolete.list == ListKind::Members;

@@ -11,7 +11,8 @@ use alloc::vec::Vec;
 
 /// Returns the order in which the voters campaign when the slot's leader fails.
 ///
-/// The order alternates among the slots that prefer the same node, which spreads these slots over the remaining nodes.
+/// Among the slots that have the same preferred leader, the order alternates between ascending and descending node id.
+/// When that leader fails, its slots therefore do not all move to the same node.
 fn campaign_order(ctx: &Ctx, id: SlotId) -> CampaignOrder {
     let nth = usize::from(id.0) / ctx.config.replicas.len().max(1);
     if nth.is_multiple_of(2) { CampaignOrder::Ascending } else { CampaignOrder::Descending }
@@ -44,8 +45,8 @@ impl Slots {
         others
     }
 
-    /// Returns `true` if this shard leads the slot, and `member` has responded recently and is close to the end of the
-    /// log.
+    /// Returns `true` if this shard leads the slot, and `member` has responded recently and has replicated nearly all
+    /// of the log.
     #[must_use]
     pub fn is_caught_up(&self, ctx: &Ctx, id: SlotId, member: Replica) -> bool {
         let Some(group) = self.slots.get(&id.0).and_then(|slot| slot.group.as_ref()) else { return false };
@@ -59,13 +60,15 @@ impl Slots {
         self.slots.get(&id.0).is_some_and(|slot| !slot.queue.is_empty())
     }
 
-    /// Returns `true` if SENDs are returned to their owner shards because the slot's leadership is being transferred.
+    /// Returns `true` if the slot is rejecting SENDs as moved, because its leadership is being transferred. See
+    /// [`Self::start_redirecting_sends`].
     #[must_use]
     pub fn is_redirecting_sends(&self, id: SlotId) -> bool {
         self.slots.get(&id.0).is_some_and(|slot| slot.redirects_sends)
     }
 
-    /// Makes the slot return SENDs to their owner shards until [`Self::finish_transfer`] is called.
+    /// Makes the slot return each SEND to the shard that owns the sender's connection, which resends it later. This
+    /// lasts until [`Self::finish_transfer`] is called.
     pub fn start_redirecting_sends(&mut self, id: SlotId) {
         if let Some(slot) = self.slots.get_mut(&id.0) {
             slot.redirects_sends = true;
@@ -75,7 +78,8 @@ impl Slots {
     /// Starts a leadership transfer. The slot rejects new proposals, and `target` campaigns once it has the complete
     /// log.
     pub fn start_transfer(&mut self, ctx: &mut Ctx, id: SlotId, target: Replica) {
-        // Context 0 cannot collide with a proposal, because proposals are numbered from 1.
+        // The Raft group reports the result under this `ctx` number. 0 cannot be confused with a proposal, because
+        // proposals are numbered from 1.
         self.step(ctx, id.0, Input::Transfer { ctx: 0, target });
     }
 

@@ -1,4 +1,5 @@
-//! Looks up a user's send ban for a connection whose cached value is stale (semantics 4.4.3).
+//! Looks up whether a user is banned from sending (semantics 4.4.3). A connection caches this flag, and requests it
+//! again when its copy is stale.
 
 use crate::ctx::{Ctx, LoadWaiter};
 use crate::ids::ConnRef;
@@ -9,7 +10,8 @@ use crate::store::{Family, Query, QueryResult, keys};
 use alloc::vec::Vec;
 use wukong_proto::Text;
 
-/// Starts loading the record of `uid`. `on_record_loaded` handles the result.
+/// Starts loading the [`ChannelRecord`] that holds the flags of the user `uid`. [`on_record_loaded`] handles the
+/// result.
 pub fn load_send_ban(ctx: &mut Ctx, reply_to: ConnRef, uid: &Text) {
     let key = keys::record(ctx.leader_for_key(uid).slot, &person_key(uid));
     ctx.load(LoadWaiter::UserRecord(reply_to), [Query::Get { family: Family::Meta, key }]);

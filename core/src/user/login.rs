@@ -1,4 +1,12 @@
-//! Authenticates CONNECTs on the user authority (semantics 3.2).
+//! Authenticates CONNECTs on the user authority, the shard that leads the user's slot (semantics 3.2).
+//!
+//! The *owner*, the shard that holds the client's socket, forwards each CONNECT to the user authority. The decision
+//! depends on two stored rows. The *device row* holds the token and the device level (0 is slave, 1 is master) for one
+//! device type of the user. The *user record* is a [`ChannelRecord`] that holds the user's ban flags. If a token check
+//! hook is configured, the backend checks the token instead, and the device row is not used.
+//!
+//! A *visitor* is a user whose uid has the visitor suffix (semantics 1.11). A visitor needs no token until one is
+//! registered.
 //!
 //! Each CONNECT is checked independently, so a failed login does not affect the sessions or other logins of the same
 //! user.
@@ -37,7 +45,8 @@ pub(super) struct PendingLogin {
     level: u8,
     /// `true` if the load includes the device row.
     loads_device: bool,
-    /// The user's flags, if the record was updated after the login started. They override the loaded record.
+    /// The user's new flags, if the user record changed after the login started. They override the flags in the loaded
+    /// record.
     pub updated_flags: Option<ChannelFlags>,
     /// `true` if the result must be discarded, for example because the connection closed, its link failed, or this
     /// shard lost the slot's leadership.
@@ -53,8 +62,8 @@ impl Users {
             return self.log_in(ctx, slots, event);
         }
         let (slot, conn) = (ctx.leader_for_key(&event.uid).slot, event.conn);
-        // The CONNECT was meant for an earlier leadership of the slot. The owner has been notified of the change and
-        // resends it to the new leader.
+        // An owner forwards logins only after it has completed its presence resync with the current leader. So this
+        // CONNECT was sent in an earlier epoch, and can be dropped. The owner learns of the new leader and resends it.
         if !self.is_owner_synced(slot, conn.shard) {
             return;
         }
@@ -115,8 +124,11 @@ impl Users {
         self.load_rows(ctx, slots, event, device);
     }
 
-    /// Starts loading the rows that decide a login: the user record, the device row and, for a visitor, any one device
-    /// row of the user. If the backend checks tokens, requests that check first.
+    /// Starts loading the rows that decide a login: the user record and, if `device` is given, the device row with that
+    /// key. For a visitor, it also checks whether the user has any device row.
+    ///
+    /// If the backend checks tokens, this function only requests that check. [`Self::on_token_checked`] then loads the
+    /// user record.
     fn load_rows(&mut self, ctx: &mut Ctx, slots: &mut Slots, event: Box<ConnectEvent>, device: Option<Bytes>) {
         if self.logins.len() >= limits::LOGINS_MAX {
             return send_verdict(ctx, event.conn, ConnectVerdict::Unavailable);
@@ -160,8 +172,8 @@ impl Users {
         );
     }
 
-    /// Handles the result of the backend's token check, which is the device level on success. The user record is then
-    /// loaded to check for a ban.
+    /// Handles the result of the backend's token check. On success, `level` is the device level, and the user record is
+    /// loaded next to check for a ban.
     pub fn on_token_checked(&mut self, ctx: &mut Ctx, login_id: u64, level: Result<u8, ConnectVerdict>) {
         let Some(login) = self.logins.get_mut(&login_id) else { return };
         let (index, conn, uid) = (login.user_index, login.event.conn, &login.event.uid);
@@ -221,10 +233,11 @@ impl Users {
         self.logins.values_mut().for_each(|login| login.abandoned |= predicate(&login.event));
     }
 
-    /// Fails the logins of `uid` with one of the device `flags` after those devices were signed out, if the backend
-    /// checks tokens.
+    /// Fails the logins of `uid` that are in flight and use one of the device `flags`. Call this after those devices
+    /// were signed out or got a new token. Does nothing unless the backend checks tokens.
     ///
-    /// The backend's response may predate the sign-out. The clients reconnect, and their tokens are checked again.
+    /// The backend may have accepted a token just before that change. The clients reconnect, so their tokens are
+    /// checked again.
     pub(super) fn cancel_token_checks(&mut self, ctx: &mut Ctx, uid: &Text, flags: &[u8]) {
         let Some(index) = self.by_uid.get(uid).filter(|_| ctx.config.hooks.token_check.is_some()) else { return };
         for login_id in self.login_ids_of_user(*index).collect::<Vec<_>>() {
@@ -274,7 +287,8 @@ fn decide_login(
         if unreadable {
             return Err(ConnectVerdict::Unavailable);
         }
-        // Loaded only for visitors. A visitor may log in without a token only if none of its devices has a row.
+        // This query is made only for visitors. A visitor may log in without a token only if the visitor has no device
+        // row at all.
         let has_any_token = results.next().and_then(|page| page.into_page().ok()).map(|(rows, _)| !rows.is_empty());
         let has_any_token = ctx.mutate(Mutant::VisitorTokenOptional, has_any_token, has_any_token.map(|_| false));
         level = match (check_device_token(row.as_ref(), event), has_any_token) {
@@ -295,7 +309,7 @@ fn decide_login(
 }
 
 /// Checks the token of a CONNECT against the device row, and returns the device level on success. Returns `None` for a
-/// visitor without a device row, who may not need a token.
+/// visitor without this device row. The caller must then decide whether that visitor needs a token.
 fn check_device_token(row: Option<&Bytes>, event: &ConnectEvent) -> Option<Result<u8, LoginError>> {
     let visitor = kind::is_visitor(&event.uid);
     match row.map(Device::decode) {
@@ -303,7 +317,8 @@ fn check_device_token(row: Option<&Bytes>, event: &ConnectEvent) -> Option<Resul
         Some(Ok(device)) if token_matches(&device.token, &event.token) => {
             Some(Ok(if visitor { 0 } else { device.level }))
         }
-        // A revoked token leaves a row with an empty token, so a signed-out user cannot log in, even as a visitor.
+        // Revoking a token leaves a row with an empty token. Such a row reaches the last arm, so a signed-out user
+        // cannot log in, even as a visitor.
         Some(Ok(device)) if !device.token.is_empty() && !event.token.is_empty() => Some(Err(LoginError::WrongToken)),
         _ => Some(Err(missing_token_error(event))),
     }

@@ -16,10 +16,11 @@ pub struct PresenceEntry {
     pub device_id: Text,
     /// Device level: 0 is slave, 1 is master.
     pub level: u8,
-    /// `true` if the connection is on another node and its owner has not confirmed a kick yet.
+    /// `true` if the connection was kicked, and its owner is on another node and has not confirmed the kick yet.
     ///
-    /// The connection no longer counts as online, but pushes still go to its owner and wait for it. If this leader
-    /// fails and the kick is lost, the connection stays open.
+    /// The connection is no longer reported as online, but pushes still go to its owner and wait for the owner's
+    /// acknowledgment. This is needed because the kick can be lost if this leader fails, in which case the connection
+    /// stays open.
     pub kicked: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Per-user rate limits on messages, payload bytes and new chats, each with a rate and a burst size.
+//! Per-user rate limits on messages, payload bytes and new chats. Each limit is a token bucket with a rate and a burst
+//! size. To *charge* a user is to take tokens from that user's buckets.
 //!
 //! Exceeding a limit does not reject any message. Instead, the sending connection is told to pause decoding, so further
 //! frames wait in its socket (see `conn/rate_limit.rs`).
@@ -20,7 +21,7 @@ pub(super) struct RateLimiterCache {
     by_uid: BTreeMap<Text, RateLimiter>,
     /// The keys of `by_uid`, ordered by the time at which the limiter has refilled and can be dropped.
     by_expiry: BTreeSet<(Instant, Text)>,
-    /// When any user was last charged. Serves as the current time for expiry.
+    /// The last time at which any user was charged. [`Self::store`] has no clock, so it uses this as the current time.
     last_charge_at: Instant,
 }
 

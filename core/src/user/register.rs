@@ -1,5 +1,7 @@
-//! Operations on the presence registry: registering connections, kicking them (semantics 3.4), and delivering messages
-//! to them.
+//! Operations on the presence registry, the in-memory list of each user's connections: registering connections, kicking
+//! them (semantics 3.4), and delivering messages to them.
+//!
+//! The *owner* of a connection is the shard that holds its socket.
 
 use super::presence::PresenceEntry;
 use super::{User, Users, send_verdict};
@@ -53,8 +55,8 @@ impl Users {
         send_ban: Option<bool>,
     ) {
         let ConnectEvent { conn, device_flag, .. } = *event;
-        // Report the new connection before kicking those it replaces, so that the user does not appear offline in
-        // between.
+        // Report the new connection as online before kicking the connections that it replaces, so that the user does
+        // not appear offline in between.
         report_status(ctx, &self.slab[index as usize].uid, conn, device_flag, true);
         self.add_conn(
             ctx,
@@ -75,7 +77,8 @@ impl Users {
             kick_oldest_slave(ctx, user);
         }
         if !ctx.is_local(new_entry.conn.shard) {
-            // Copy the device ID so that it does not keep the peer frame's buffer alive.
+            // Copy the device ID, so that it does not keep the whole buffer that was received from the other node
+            // alive.
             new_entry.device_id = new_entry.device_id.detached();
         }
         user.conns.push(new_entry);
@@ -87,7 +90,7 @@ impl Users {
         if let Some(at) = user.conns.iter().position(|p| p.conn == conn) {
             let removed = user.conns.remove(at);
             if removed.kicked {
-                // The owner has confirmed the kick. A call may be waiting for that.
+                // The owner has confirmed the kick. An API call may be waiting for this confirmation.
                 ctx.run_queue.push_back(RunKey::SlotPresence);
             } else {
                 report_status(ctx, &user.uid, conn, removed.device_flag, false);
@@ -128,7 +131,8 @@ impl Users {
         self.slab.iter().map(|(_, user)| &user.uid)
     }
 
-    /// Applies a changed user record to the logins in flight. If the user is now banned, kicks all their connections.
+    /// Handles a change of the user's stored flags, and passes the new flags to the user's logins in flight. If the
+    /// user is now banned, kicks all of the user's connections.
     pub fn on_record_changed(&mut self, ctx: &mut Ctx, uid: &Text, flags: ChannelFlags) {
         if let Some(index) = self.by_uid.get(uid) {
             for login_id in self.login_ids_of_user(*index).collect::<SmallVec<[u64; 4]>>() {
@@ -156,9 +160,11 @@ impl Users {
         self.remove_if_unused(index);
     }
 
-    /// Sends a delivery to every connection of a user, except the connection that sent the message.
+    /// Sends a delivery to every connection of a user, except the connection that sent the message. Only a standalone
+    /// node uses this function.
     ///
-    /// If any owner lacks credit, sends nothing and returns that owner's address. Otherwise returns `None`.
+    /// If this shard lacks credit to send to one of the owners, sends nothing and returns that owner's address.
+    /// Otherwise returns `None`.
     pub fn deliver(&self, ctx: &mut Ctx, uid: &Text, delivery: &Arc<Delivery>) -> Option<ShardAddr> {
         let index = self.by_uid.get(uid).copied()?;
         let user = &self.slab[index as usize];
@@ -174,6 +180,8 @@ impl Users {
             if !is_origin {
                 ctx.send_work(
                     p.conn.shard,
+                    // The slot and the epoch only detect deliveries from a former leader, which a standalone node does
+                    // not have.
                     Work::Deliver { conn: p.conn, delivery: delivery.clone(), slot: SlotId(0), epoch: Epoch(0) },
                 );
             }
@@ -189,8 +197,10 @@ fn report_status(ctx: &mut Ctx, uid: &Text, conn: ConnRef, device_flag: u8, onli
     }
 }
 
-/// Sends a kick to the connection's owner, unless one was sent before. Returns `true` if the entry must stay in the
-/// registry until the owner confirms (see [`PresenceEntry::kicked`]).
+/// Sends a kick to the connection's owner, unless one was sent before. `disconnect` is the text of the DISCONNECT
+/// frame, or `None` to close the connection without that frame.
+///
+/// Returns `true` if the entry must stay in the registry until the owner confirms (see [`PresenceEntry::kicked`]).
 fn send_kick(
     ctx: &mut Ctx,
     uid: &Text,
@@ -210,8 +220,9 @@ fn send_kick(
 
 /// Kicks the connections that `new_entry` replaces (semantics 3.4).
 ///
-/// Only connections with the same device flag are affected, and only the level of the new connection matters. A master
-/// replaces all of them. A slave replaces only those with the same device ID.
+/// Only connections with the same device flag are affected. If the new connection has the device level master (1), it
+/// replaces all of them. If it has the level slave (0), it replaces only those with the same device ID. The levels of
+/// the existing connections do not matter.
 fn kick_replaced(ctx: &mut Ctx, user: &mut User, new_entry: &PresenceEntry) {
     user.conns.retain(|p| {
         let same_device = p.device_id == new_entry.device_id;
@@ -222,7 +233,7 @@ fn kick_replaced(ctx: &mut Ctx, user: &mut User, new_entry: &PresenceEntry) {
     });
 }
 
-/// Kicks the user's oldest slave connection, or the oldest master if there is no slave.
+/// Kicks the user's oldest connection with the device level slave, or the oldest master if there is no slave.
 fn kick_oldest_slave(ctx: &mut Ctx, user: &mut User) {
     let oldest = user.online_conns().min_by_key(|p| p.level).map(|p| p.conn);
     user.conns.retain(|p| Some(p.conn) != oldest || send_kick(ctx, &user.uid, p, None, ctx.config.timeouts.kick_close));

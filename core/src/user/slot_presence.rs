@@ -1,11 +1,17 @@
-//! The slot leader's side of presence in a cluster (semantics 3.8). The owner's side is in `conn/presence.rs`.
+//! The slot leader's side of presence in a cluster (semantics 3.8). The other side is the *owner*, the shard that holds
+//! a connection's socket. It is implemented in `conn/presence.rs`.
 //!
-//! A slot's registry exists only in the leader's memory. A new leader rebuilds it by a *presence resync*, in which
-//! every owner sends its connections. A standalone node does not need this.
+//! A slot's *registry* lists the connections of the slot's users, and exists only in the leader's memory. A new leader
+//! rebuilds it by a *presence resync*, in which every owner sends its connections. A standalone node does not need
+//! this.
 //!
-//! An owner that loses its link to the leader cannot tell whether the leader has failed or is continuing without it. A
-//! leader therefore commits [`PresenceWatermarks`] to the slot before it continues without an owner. Whichever leader
-//! receives that owner's next resync uses them to find the connections that may have missed a push or a kick.
+//! An owner that loses its link to the leader cannot tell whether the leader has failed or is continuing without that
+//! owner. A leader therefore commits [`PresenceWatermarks`] to the slot before it continues without an owner. The
+//! watermarks record which logins happened before that moment. When the owner resyncs later, with the same leader or a
+//! new one, the watermarks show which of its connections may have missed a push or a kick. Those connections are
+//! closed.
+//!
+//! A slot is *synced* when its registry is rebuilt and no watermark update is pending.
 
 use super::Users;
 use super::presence::PresenceEntry;
@@ -36,11 +42,12 @@ struct PendingResync {
 pub(super) struct SlotPresence {
     /// The sequence number for the next login. Its epoch is the current leader epoch.
     next_login_seq: LoginSeq,
-    /// How long a new leader waits for all owners to resync before it proposes the first watermarks. `None` once that
-    /// wait is over.
+    /// The time until which a new leader waits for all owners to resync before it proposes the first watermarks. `None`
+    /// once that wait is over.
     resync_deadline: Option<Instant>,
     resyncs: BTreeMap<ShardAddr, PendingResync>,
-    /// The owners that the leader is serving. The next watermark update keeps their connections valid.
+    /// The owners that have resynced and are still connected. The next watermark update leaves their watermarks
+    /// unchanged, so their connections stay valid.
     live_owners: BTreeSet<ShardAddr>,
     /// The committed watermarks. `None` until the registry has been rebuilt.
     watermarks: Option<PresenceWatermarks>,
@@ -48,9 +55,10 @@ pub(super) struct SlotPresence {
     propose_at: Option<Instant>,
     /// `true` while a watermark proposal is in flight.
     proposing: bool,
-    /// Kicks that arrived before the registry was rebuilt. Each belongs to an entry of `waiting_calls`.
+    /// Kicks that arrived before the registry was rebuilt, and must be repeated afterward. Each belongs to an entry of
+    /// `waiting_calls`.
     deferred_kicks: Vec<(Text, Kick)>,
-    /// API calls that wait until the kicks of a user can no longer be lost, as `(uid, call ID)`.
+    /// API calls that have kicked a user and wait until the kick can no longer be lost, as `(uid, call ID)`.
     waiting_calls: Vec<(Text, u64)>,
 }
 
@@ -159,14 +167,16 @@ impl Users {
         }
     }
 
-    /// Removes the connections of a disconnected process from the registry. The affected slots are not synced until new
-    /// watermarks have been committed.
+    /// Removes the connections of a disconnected process from the registry. Each slot that loses a connection becomes
+    /// unsynced until new watermarks are committed.
     pub fn on_link_down(&mut self, ctx: &mut Ctx, process: ShardAddr) {
         let now = ctx.now.mono;
         self.abandon_logins_if(|event| event.conn.shard.is_same_process(process));
         for presence in self.presence_by_slot.values_mut() {
             let has_pending_resync =
                 |owner: &ShardAddr| owner.is_same_process(process) && presence.resyncs.contains_key(owner);
+            // The loop below does not see the connections in a pending resync, because they are not registered yet. If
+            // their owner is live, the current watermarks still treat them as valid, so an update is needed.
             if presence.live_owners.iter().any(has_pending_resync) {
                 presence.propose_at = Some(now);
             }
@@ -184,8 +194,8 @@ impl Users {
         ctx.run_queue.push_back(RunKey::SlotPresence);
     }
 
-    /// Handles one page of an owner's resync. A page for another epoch is ignored, because its sender has been notified
-    /// of the leader change since.
+    /// Handles one page of an owner's resync. Ignores a page for another epoch, because the owner resyncs again when it
+    /// learns of the leader change.
     pub fn on_presence_resync(&mut self, ctx: &mut Ctx, owner: ShardAddr, page: PresenceResync) {
         let PresenceResync { slot, epoch, conns, last } = page;
         let Some(presence) =
@@ -237,6 +247,7 @@ impl Users {
         };
         presence.proposing = false;
         ctx.run_queue.push_back(RunKey::SlotPresence);
+        // Propose again if the proposal failed, or if another update became necessary while it was in flight.
         let (Outcome::PresenceWatermarks(watermarks), None) = (outcome, presence.propose_at) else {
             presence.propose_at.get_or_insert(ctx.now.mono + limits::PRESENCE_WATERMARKS_BACKOFF);
             return false;
@@ -250,8 +261,8 @@ impl Users {
         true
     }
 
-    /// Acknowledges all fully received resyncs. Registers the connections that have missed nothing, in login order, and
-    /// reports the others to their owners to be closed.
+    /// Acknowledges all fully received resyncs. Registers the connections that cannot have missed a push or a kick, in
+    /// login order. Tells the owners to close the other connections.
     fn complete_resyncs(&mut self, ctx: &mut Ctx, slot: SlotId) {
         let Some(SlotPresence { next_login_seq, resyncs, live_owners, watermarks: Some(watermarks), .. }) =
             self.presence_by_slot.get_mut(&slot)
@@ -287,9 +298,11 @@ impl Users {
 
     /// Kicks connections of `uid` on behalf of an API call.
     ///
-    /// The call receives an outcome, as it would for a proposed command. The outcome is `Done` once no resync can
-    /// restore the kicked connections, because their owners have confirmed the kick or the watermarks exclude those
-    /// owners. It is `Unknown` if this shard does not lead the slot or loses the leadership first.
+    /// The call receives an outcome, as it would for a proposed command:
+    ///
+    /// - `Done` once no resync can restore the kicked connections, because their owners have confirmed the kick or the
+    ///   watermarks exclude those owners.
+    /// - `Unknown` if this shard does not lead the slot, or loses the leadership first.
     pub fn kick_for_call(&mut self, ctx: &mut Ctx, slots: &mut Slots, call: u64, uid: Text, kick: Kick) {
         self.cancel_token_checks(ctx, &uid, kick.flags.as_deref().unwrap_or_default());
         self.kick(ctx, &uid, &kick);

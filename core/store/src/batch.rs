@@ -1,6 +1,6 @@
 //! Atomic write batches for the store.
 //!
-//! A [`WriteBatch`] encodes all of its writes into one buffer, so adding a message needs no allocation of its own.
+//! A [`WriteBatch`] encodes all of its writes into one buffer, so a write needs no allocation of its own.
 
 use alloc::vec::Vec;
 
@@ -8,15 +8,17 @@ use alloc::vec::Vec;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Family {
-    /// The tables of the slot state machines. A slot snapshot contains exactly these rows.
+    /// The tables of the slot state machines. A slot snapshot contains all of the slot's rows in this family, except
+    /// for the applied index.
     Meta = 0,
     /// The channel logs, which also serve as the message table.
     Log = 1,
-    /// Dedup, message id, sender and audience rows, all derived from the channel logs.
+    /// Indexes that are derived from the channel logs: for deduplication, and by message id, sender and audience.
     Index = 2,
     /// Epoch markers, which record where each epoch starts in a channel log.
     EpochMarkers = 3,
-    /// Replica-local state: slot logs, hard state, channel heads, dirty rows and the node's own rows.
+    /// State that belongs to this replica only: slot logs, Raft hard state, the head rows and dirty rows of channels,
+    /// and the node's own rows.
     Raft = 4,
     /// Unused. Outbox entries are stored in [`Family::Meta`], so that snapshots include them.
     Outbox = 5,
@@ -142,14 +144,15 @@ impl WriteBatch {
         self.push(PUT, family, key, value);
     }
 
-    /// Adds a put whose value `write` appends directly to the batch's buffer. This avoids a second copy of large
-    /// values.
+    /// Like [`Self::put`], but the closure `write` produces the value by appending it directly to the batch's buffer.
+    /// This avoids copying large values twice.
     pub fn put_with(&mut self, family: Family, key: &[u8], write: impl FnOnce(&mut Vec<u8>)) {
         let at = self.buf.len();
         self.push(PUT, family, key, &[]);
         let start = self.buf.len();
         write(&mut self.buf);
         let n = (self.buf.len() - start) as u32;
+        // Fill in the value length, which is the last field of the header.
         self.buf[at + 6..at + 10].copy_from_slice(&n.to_be_bytes());
     }
 

@@ -1,14 +1,17 @@
 //! Cluster bootstrap: the one-time protocol that forms a cluster from empty nodes (docs/operations/cluster.md). It runs
 //! before any shard starts.
 //!
+//! The operator's [`BootstrapPlan`] makes one node the *bootstrap node*, which coordinates the protocol. A *store* is a
+//! node's data directory, and each store has a unique id.
+//!
 //! Nodes exchange their [`NodeInfo`] periodically, and each node decides from the received information whether it may
 //! join. The protocol tolerates lost, duplicated and delayed messages.
 //!
-//! 1. The bootstrap node lists the nodes that it has discovered.
-//! 2. A node that finds itself in a complete list writes a permanent *join promise* to disk. The promise binds its
-//!    store (data directory) to the store of the bootstrap node.
-//! 3. When all nodes have promised, the bootstrap node writes the [`ClusterIdentity`]. The other nodes copy it from any
-//!    node that has it.
+//! 1. The bootstrap node announces the list of the nodes that it has discovered.
+//! 2. When the list has the planned number of nodes, each other node in it writes a permanent *join promise* to disk.
+//!    The promise binds the node's store to the store of the bootstrap node.
+//! 3. When all other nodes have promised, the bootstrap node writes the [`ClusterIdentity`]. The other nodes copy the
+//!    identity from any node that has it.
 //!
 //! A store promises only once, and the store of a bootstrap node writes only one identity. Therefore no store ever
 //! belongs to two cluster identities, even if nodes crash or lose their disks.
@@ -118,8 +121,8 @@ pub struct NodeInfo {
     /// The nodes that the bootstrap node has discovered, including itself, in ascending order of node id. Empty on
     /// other nodes and once the cluster identity exists.
     pub discovered: Vec<Member>,
-    /// Whether the sender's shards are running and it is connected to a majority. If so, a starting node whose settings
-    /// differ from the sender's must exit.
+    /// Whether the sender's shards are running and the sender is connected to a majority of the nodes. If so, a
+    /// restarting member whose settings differ from the sender's must exit.
     pub running: bool,
 }
 
@@ -185,15 +188,16 @@ impl NodeInfo {
 pub enum ClusterJoinError {
     /// The cluster has this many nodes, and this node is not one of them.
     ClusterFull(usize),
-    /// This member has the same node id and was discovered first.
+    /// Another node has the same node id as this node, and the bootstrap node discovered that node first.
     DuplicateNodeId(Member),
-    /// The cluster identity lists this member, which has this node's id but a different store.
+    /// The cluster identity lists this node's id with a different store. The value is the listed member.
     StoreMismatch(Member),
     /// The bootstrap node with this id has a plan that conflicts with this node's plan.
     PlanMismatch(NodeId),
     /// The cluster identity lists these node ids, which do not match this node's plan.
     MembersMismatch(Vec<u16>),
-    /// The bootstrap needs the node with this id, but that node has promised to join a different bootstrap node.
+    /// The node with this id has already promised to join a different bootstrap node, so the current bootstrap cannot
+    /// complete.
     PromisedElsewhere(NodeId),
     /// A shared setting differs between this node and another node.
     SettingMismatch {
@@ -206,7 +210,8 @@ pub enum ClusterJoinError {
         /// The value on the other node.
         remote: String,
     },
-    /// A shared setting differs from the value that the cluster slot stores for the same settings revision.
+    /// A shared setting differs from the value in the cluster slot, although the settings revisions are equal. The
+    /// cluster slot is the Raft group that stores the [`ClusterState`](crate::cluster::ClusterState).
     StoredSettingMismatch {
         /// The config key of the setting.
         key: String,
@@ -313,10 +318,8 @@ struct JoiningNode {
     last_seen: Instant,
 }
 
-/// The bootstrap state machine of one process.
-///
-/// The caller sends [`Self::info`] to the other nodes and passes their infos to [`Self::on_node_info`] until
-/// [`Self::identity`] returns the cluster identity.
+/// The caller repeatedly sends [`Self::info`] to the other nodes and passes each received [`NodeInfo`] to
+/// [`Self::on_node_info`], until [`Self::identity`] returns the cluster identity.
 #[derive(Clone, Debug)]
 pub struct Bootstrap {
     info: NodeInfo,
@@ -365,8 +368,8 @@ impl Bootstrap {
         if let BootstrapState::Bootstrapped(identity) = &self.info.state { Some(identity) } else { None }
     }
 
-    /// Removes the joining nodes that were last seen at least [`limits::BOOTSTRAP_NODE_TIMEOUT`] ago, so that other
-    /// nodes can replace them, and rebuilds [`NodeInfo::discovered`].
+    /// Forgets the joining nodes that have been silent for [`limits::BOOTSTRAP_NODE_TIMEOUT`], so that other nodes can
+    /// take their places. Then rebuilds [`NodeInfo::discovered`].
     pub fn tick(&mut self, now: Instant) {
         self.joining_nodes.retain(|_, node| now < node.last_seen + limits::BOOTSTRAP_NODE_TIMEOUT);
         self.info.discovered.clear();
@@ -393,6 +396,7 @@ impl Bootstrap {
     ) -> Result<Option<&BootstrapState>, ClusterJoinError> {
         self.tick(now);
         let next = match (&self.info.state, &other.state) {
+            // Ignore this node's own info.
             _ if other.member.store == self.info.member.store => None,
             (BootstrapState::Bootstrapped(local), BootstrapState::Bootstrapped(remote))
                 if local == remote && other.running =>
@@ -406,7 +410,7 @@ impl Bootstrap {
                 self.info.check_settings(other)?;
                 Some(other.state.clone())
             }
-            // If both are bootstrap nodes, the one with the higher id yields. It fails in `try_promise`.
+            // If both are bootstrap nodes, the one with the higher id calls `try_promise`, gets an error and exits.
             _ if other.is_bootstrap_node()
                 && !(self.info.is_bootstrap_node() && self.info.member.node < other.member.node) =>
             {
@@ -421,10 +425,8 @@ impl Bootstrap {
         Ok(Some(&self.info.state))
     }
 
-    /// Returns the join promise to store, if this node can make one now.
-    ///
-    /// A node promises only after the bootstrap node has discovered all nodes. Until then, the operator can restart the
-    /// bootstrap with any node.
+    /// A node promises only after the bootstrap node has discovered all nodes. Until then, no store is bound, so the
+    /// operator can start again with any node as the bootstrap node.
     fn try_promise(&self, bootstrap_node: &NodeInfo) -> Result<Option<BootstrapState>, ClusterJoinError> {
         let promise = bootstrap_node.is_complete().then_some(BootstrapState::Promised(bootstrap_node.member.store));
         match self.info.state {
@@ -432,12 +434,14 @@ impl Bootstrap {
             BootstrapState::Promised(store) if store == bootstrap_node.member.store => {
                 self.info.check_can_join(bootstrap_node).map(|()| None)
             }
+            // This node has promised to join another bootstrap node. `bootstrap_node` reports that conflict.
             _ => Ok(None),
         }
     }
 
     /// Records `other` on the bootstrap node. Returns the `Bootstrapped` state once all planned nodes have promised.
     fn add_joining_node(&mut self, now: Instant, other: &NodeInfo) -> Result<Option<BootstrapState>, ClusterJoinError> {
+        // The other node runs the same check and reports the error itself.
         if other.check_can_join(&self.info).is_err() {
             return Ok(None);
         }
@@ -458,6 +462,7 @@ impl Bootstrap {
         }))
     }
 
+    /// Returns `mutated` if a test has enabled `mutant`, otherwise `correct`.
     #[cfg(feature = "mutants")]
     fn mutate<T>(&self, mutant: Mutant, correct: T, mutated: T) -> T {
         if self.mutant == Some(mutant) { mutated } else { correct }

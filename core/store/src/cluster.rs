@@ -1,7 +1,10 @@
 //! The cluster state: the cluster identity, the shared settings and the feature level.
 //!
-//! The state is the only row of the cluster slot, which is a special slot that no key hashes to (cluster-and-raft
-//! 4.22).
+//! The *feature level* is a number that determines which features a cluster may use. A node that supports only a lower
+//! level must not serve requests.
+//!
+//! The state is the only table row of the *cluster slot*, a special slot that holds no users or channels
+//! (cluster-and-raft 4.22).
 
 use super::hooks::{get_vec, put_vec};
 use super::rows::{CorruptRow, Replica, RowFormat, RowReader, get_replica, put_bytes32, put_replica, put_u64};
@@ -13,10 +16,11 @@ use serde::{Deserialize, Serialize};
 /// The highest feature level that this version supports (cluster-and-raft 4.26).
 pub const FEATURE_LEVEL: u16 = 1;
 
-/// The cluster-wide configuration, either as stored in the cluster slot or as a node was started with.
+/// The cluster-wide configuration. The cluster slot stores one value, and each node builds its own value from the
+/// configuration that it was started with.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterState {
-    /// In the stored state, the feature level in use. In a node's state, the highest level that the node supports.
+    /// In the stored state, the feature level in use. In a node's own state, the highest level that the node supports.
     pub level: u16,
     /// The cluster id and the members.
     pub identity: ClusterIdentity,
@@ -35,8 +39,9 @@ impl ClusterState {
 
     /// Compares the cluster ids and the members. Addresses are ignored, because a node's address may change.
     fn has_same_identity(&self, other: &Self) -> bool {
-        let (own, other, replica) = (&self.identity, &other.identity, |m: &Member| (m.node, m.store));
-        own.cluster == other.cluster && own.members.iter().map(replica).eq(other.members.iter().map(replica))
+        let (own, other, node_and_store) = (&self.identity, &other.identity, |m: &Member| (m.node, m.store));
+        own.cluster == other.cluster
+            && own.members.iter().map(node_and_store).eq(other.members.iter().map(node_and_store))
     }
 
     /// Returns the state to store when a leader proposes `self`, or `None` if `stored` stays unchanged.
@@ -50,12 +55,13 @@ impl ClusterState {
 
     /// Checks whether a node that was started with `self` may serve requests.
     ///
-    /// Returns `Ok(false)` if the node must wait until its newer settings revision is stored.
+    /// Returns `Ok(false)` if the node's settings revision is newer than the stored one. The node must then wait until
+    /// the cluster slot has stored that revision.
     ///
     /// # Errors
     ///
-    /// Returns an error if the node can never serve with this configuration. The stored revision and level only
-    /// increase, so a lagging replica never rejects a node that the leader would accept.
+    /// Returns an error if the node can never serve with this configuration. The error is reliable even if `stored`
+    /// comes from a lagging replica, because the stored revision and level never decrease.
     pub fn check(&self, stored: &Self) -> Result<bool, ClusterJoinError> {
         let revision = stored.revision;
         if self.level < stored.level {
@@ -84,8 +90,8 @@ fn get_member(r: &mut RowReader) -> Result<Member, CorruptRow> {
 }
 
 impl RowFormat for ClusterState {
-    // Higher feature levels must add new rows and keep this format, so that an older version can still read the level
-    // and detect that it is too old.
+    // Higher feature levels must add new rows instead of changing this format. An older server version can then still
+    // read the level and detect that it does not support it.
     const FORMAT: u8 = 1;
 
     fn encode_body(&self, out: &mut Vec<u8>) {
@@ -106,6 +112,7 @@ impl RowFormat for ClusterState {
         let (level, cluster) = (r.u16()?, u128::from(r.u64()?) << 64 | u128::from(r.u64()?));
         let (identity, revision) = (ClusterIdentity { cluster, members: get_vec(r, get_member)? }, r.u64()?);
         let settings = get_vec(r, |r| Ok((get_string(r)?, get_string(r)?)))?;
+        // The encoder writes sorted, unique keys, so any other order is corruption.
         if !settings.is_sorted_by(|a, b| a.0 < b.0) {
             return Err(CorruptRow);
         }

@@ -1,8 +1,13 @@
 //! Rows for message events (semantics 7).
 //!
-//! An event updates a message after it was sent, for example by streaming text into it. The events of a message are
-//! grouped into *lanes* by their `event_key`. [`MessageEvents`] stores the state of each lane, and [`StreamSession`]
-//! stores the sender of the message.
+//! An event updates a message after it was sent, for example by streaming text into it. The client or backend that
+//! sends the events is the *producer*. The events of a message are grouped into *lanes* by their `event_key`. A *delta*
+//! event appends to the content of a lane, and a *snapshot* event replaces the content. The seq of an event counts the
+//! events of its message and is unrelated to message seqs.
+//!
+//! [`MessageEvents`] stores the state of each lane, and [`StreamSession`] stores the sender of the message. Both rows
+//! are keyed by `client_msg_no`, the id that the sender gave the message. That id is not always unique, so the rows
+//! also protect a message with an *audience* (a restricted set of viewers) from being confused with another message.
 
 use super::lists::{get_uids, put_uids};
 use super::rows::{CorruptRow, RowFormat, RowReader, put_bytes32, put_text, put_u64};
@@ -69,7 +74,7 @@ pub struct Lane {
     pub event_type: Text,
     /// The `visibility` field of the last stored event.
     pub visibility: Text,
-    /// The time of the last stored event in Unix milliseconds, as given by the producer. Defaults to the time when the
+    /// The time of the last stored event in Unix milliseconds. If the producer gave no time, this is the time when the
     /// server accepted the event.
     pub occurred_at: i64,
     /// The reason code of the event that ended the lane. 0 if the lane has not ended.
@@ -108,9 +113,9 @@ pub struct MessageEvents {
 }
 
 impl MessageEvents {
-    /// Returns `true` if these events may be shown with `message_id`, a message that has the same `client_msg_no`.
+    /// Returns `true` if these events may be shown with the message `message_id`, which has the same `client_msg_no`.
     #[must_use]
-    pub const fn belong_to(&self, message_id: i64) -> bool {
+    pub const fn may_be_shown_with(&self, message_id: i64) -> bool {
         self.restricted_message_id == 0 || self.restricted_message_id == message_id as u64
     }
 
@@ -152,6 +157,7 @@ impl RowFormat for MessageEvents {
             put_text(out, &a.id);
             put_u64(a.seq, out);
         }
+        // The field is omitted when it is 0. See `RowReader::optional`.
         if self.restricted_message_id != 0 {
             put_u64(self.restricted_message_id, out);
         }
@@ -187,8 +193,8 @@ impl RowFormat for MessageEvents {
 
 /// The sender and the id of a message that can receive events.
 ///
-/// The row's key contains the channel id as the sender wrote it, so an event request that omits `from_uid` can still
-/// find the row.
+/// The row's key contains the channel id as the sender wrote it. For a person channel, that id is only the recipient's
+/// uid. The key does not depend on the sender, so an event request that omits `from_uid` can still find the row.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamSession {
     /// The uid of the sender of the message.
@@ -201,10 +207,10 @@ pub struct StreamSession {
     pub required_match: RequiredMatch,
 }
 
-/// The fields that an event must specify when a later message has the same `client_msg_no` but possibly different
-/// viewers.
+/// The fields that an event must specify to identify its message.
 ///
-/// The discriminants are stored on disk and must not change.
+/// They are needed when a later, *conflicting* message has the same `client_msg_no` but may have different viewers. The
+/// discriminants are stored on disk and must not change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum RequiredMatch {
@@ -235,10 +241,12 @@ impl StreamSession {
         self.audience.is_empty() && self.required_match == RequiredMatch::Nothing
     }
 
-    /// Returns the session to store after `later` was sent with the same `client_msg_no`.
+    /// Returns the session to store after another message, described by `later`, was sent with the same
+    /// `client_msg_no`.
     ///
-    /// `later` replaces this session if both are public. Otherwise the first message keeps its lanes, because lanes are
-    /// keyed by `client_msg_no` and the two messages may have different viewers.
+    /// `later` replaces this session if neither message has an audience. Otherwise the first message keeps the session,
+    /// so that the viewers of the later message cannot see its lanes. Events may then have to specify more fields (see
+    /// [`RequiredMatch`]).
     pub(crate) fn merge(self, later: &Self) -> Self {
         if self.is_public() && later.is_public() {
             return later.clone();

@@ -1,7 +1,10 @@
 //! Rows that track pending hook deliveries (docs/guide/hooks.md).
 //!
-//! A *feed* is one kind of event for one receiver, such as stored messages for the webhook. The rows belong to the
-//! replicated slot tables, so a new slot leader continues the deliveries of the previous one.
+//! A *receiver* is a target of hook calls: a webhook, a plugin or the search index. A *feed* is one kind of event for
+//! one receiver, such as stored messages for the webhook. An *item* is one event to deliver. A [`HookTask`] holds
+//! pending items and numbers them with consecutive *positions*.
+//!
+//! The rows belong to the replicated slot tables, so a new slot leader continues the deliveries of the previous one.
 
 use super::events::LaneStatus;
 use super::lists::{get_uids, put_uids};
@@ -22,8 +25,8 @@ pub struct HookTask {
     pub delivered_to: u64,
     /// The position of the last pending item. Always greater than `delivered_to`.
     pub pending_to: u64,
-    /// The time when the task was enqueued, in steady clock milliseconds. The max retry age of an item never counts
-    /// from an earlier time.
+    /// The time when the task was enqueued, in steady clock milliseconds. For the max retry age, the age of an item is
+    /// measured from this time, or from the time of its message if that is later.
     pub since_ms: u64,
     /// The items that the positions refer to.
     pub subject: TaskSubject,
@@ -45,10 +48,10 @@ pub enum TaskSubject {
     Status {
         /// The user whose status changed.
         uid: Text,
-        /// One line per pending position, oldest first.
+        /// One status event per pending position, oldest first.
         lines: Vec<StatusLine>,
     },
-    /// The end of a lane. The task has exactly one position.
+    /// The end of a lane, which is one stream of updates to a message. The task has exactly one position.
     Stream(Box<EndedStream>),
 }
 
@@ -57,8 +60,8 @@ pub enum TaskSubject {
 pub struct OfflineRecipient {
     /// The uid of the recipient.
     pub uid: Text,
-    /// The device flags of any connections that the user has despite being considered offline, sorted and without
-    /// duplicates.
+    /// The device flags of the user's connections, sorted and without duplicates. An offline user can have connections,
+    /// because some feeds count only master devices as online.
     pub devices: Vec<u8>,
 }
 
@@ -80,7 +83,7 @@ pub struct StatusLine {
 /// A message lane that has ended, as reported to `Stream` feeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndedStream {
-    /// The channel of the message, in its stored form rather than the form that clients use.
+    /// The channel of the message, with its stored id. For a person channel, this differs from the id that clients use.
     pub channel: ChannelKey,
     /// The uid of the sender of the message.
     pub from_uid: Text,
@@ -130,9 +133,7 @@ impl DeadLetterCause {
     }
 }
 
-/// The highest seq of a channel log that was ever enqueued for a feed.
-///
-/// The cursor prevents messages that are redelivered after a crash from being enqueued twice.
+/// After a crash, a channel may distribute some messages again. The cursor prevents them from being enqueued twice.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FeedCursor {
     /// The generation of the log that `seq` refers to.
@@ -141,11 +142,11 @@ pub struct FeedCursor {
     pub seq: u64,
 }
 
-/// The connections of a user for which an online event, but no offline event, has been enqueued for a feed.
+/// The connections of a user that a feed considers online: their online event was enqueued, but no offline event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReportedConns {
-    /// The epoch of the slot leader that tracked these connections. In a later epoch they are reported as offline,
-    /// unless the new leader finds them still connected.
+    /// The epoch of the slot leader that tracked these connections. The leader of a later epoch reports them as
+    /// offline, unless it finds that they are still connected.
     pub epoch: Epoch,
     /// The connections with their device flags.
     pub conns: Vec<(ConnRef, u8)>,
@@ -161,6 +162,7 @@ impl HookTask {
     /// Returns the approximate size of the task's row in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
+        // 64 bytes is an estimate for the fixed-size fields.
         64 + match &self.subject {
             TaskSubject::Log { channel, offline, .. } => {
                 channel.id.len() + offline.iter().map(OfflineRecipient::bytes).sum::<usize>()
@@ -197,6 +199,7 @@ impl OfflineRecipient {
     /// Returns the approximate size in memory in bytes, which is larger than the encoded size.
     #[must_use]
     pub fn bytes(&self) -> usize {
+        // 56 bytes is an estimate for the struct itself.
         56 + self.uid.len() + self.devices.len()
     }
 }
@@ -212,8 +215,8 @@ fn get_feed(r: &mut RowReader) -> Result<Feed, CorruptRow> {
 
 /// The tag byte that precedes a full `u64` shard address.
 ///
-/// Older rows have a one-byte shard number in place of the tag. That form is still used for small addresses, so such
-/// rows re-encode to the same bytes.
+/// An address below this value is encoded as a single byte, without the tag. Older rows contain only that short form,
+/// and they must re-encode to the same bytes.
 const SHARD_ADDR_TAG: u8 = 0xff;
 
 /// Appends a connection and its device flag.
@@ -328,7 +331,7 @@ impl RowFormat for HookTask {
             TaskSubject::Status { lines, .. } => Some(lines.len() as u64),
             TaskSubject::Stream(_) => Some(1),
         };
-        // Real positions never reach 2^63. The bound ensures that adding to a position cannot overflow.
+        // Real positions never reach 2^63. Rejecting such values ensures that later additions cannot overflow.
         let is_valid = delivered_to < pending_to
             && pending_to < 1 << 63
             && item_count.is_none_or(|n| n == pending_to - delivered_to);

@@ -1,8 +1,12 @@
 //! Functions that build and parse storage keys. docs/internals/storage.md lists the layouts.
 //!
 //! Every key that belongs to a slot starts with the slot id, so a slot is one contiguous range in each column family.
-//! Integers are big-endian, so byte order equals numeric order. Ranges are returned as `(from, to)`, where `to` is
-//! exclusive.
+//! Most keys start with the three bytes `u16 slot | u8 table`. Integers are big-endian, so byte order equals numeric
+//! order. Ranges are returned as `(from, to)`, where `to` is exclusive.
+//!
+//! Names such as `meta`, `raft` and `index` refer to [column families](crate::Family). The keys of a channel's log and
+//! index rows contain a *channel number* ([`ChannelNo`]), which each replica allocates locally, instead of the channel
+//! id.
 
 pub mod hook;
 
@@ -25,9 +29,10 @@ pub mod table {
     pub const DEVICE: u8 = 0x10;
     /// `meta`: the leader and replicas of each channel.
     pub const ASSIGNMENT: u8 = 0x20;
-    /// `meta`: the internal flags of each channel.
+    /// `meta`: the internal flags of each channel ([`ChannelMeta`](crate::rows::ChannelMeta)).
     pub const CHANNEL_META: u8 = 0x21;
-    /// `meta`: the flags and list heads of each channel.
+    /// `meta`: the [`ChannelRecord`](crate::lists::ChannelRecord) of each channel, which holds its flags and the
+    /// metadata of its member, deny and allow lists.
     pub const RECORD: u8 = 0x22;
     /// `meta`: the entries of member lists.
     pub const MEMBERS: u8 = 0x23;
@@ -39,12 +44,12 @@ pub mod table {
     pub const OUTBOX: u8 = 0x26;
     /// `meta`: the system accounts. Only slot 0 has this table.
     pub const SYSTEM: u8 = 0x27;
-    /// `meta`: replaced lists whose entries are being deleted.
+    /// `meta`: replaced member, deny and allow lists whose entries are being deleted.
     pub const OBSOLETE_LIST: u8 = 0x28;
     /// `meta`: the state of the lanes of each message that has events.
     pub const EVENTS: u8 = 0x29;
-    /// `meta`: the sender of each message that can receive events. The channel id that the sender used selects the
-    /// slot.
+    /// `meta`: the sender of each message that can receive events. The row is in the slot of the channel id as the
+    /// sender wrote it.
     pub const STREAM: u8 = 0x2a;
     /// `meta`: the deleted messages of each channel log.
     pub const DELETIONS: u8 = 0x2b;
@@ -78,21 +83,21 @@ pub mod table {
     pub const COMMIT_HINT: u8 = 0x04;
     /// `raft`: the counter from which this replica allocates channel numbers.
     pub const NEXT_CHANNEL_NO: u8 = 0x05;
-    /// `raft`: the marker that a received snapshot is completely staged.
+    /// `raft`: the marker that all rows of a received snapshot are staged in [`SNAPSHOT_ROW`].
     pub const SNAPSHOT: u8 = 0x06;
     /// `raft`: the rows of a staged snapshot. Each key is a `meta` key with this byte inserted after the slot id.
     pub const SNAPSHOT_ROW: u8 = 0x07;
-    /// `raft`: the head row of each channel replica.
+    /// `raft`: the head row of each channel, which summarizes the channel's log on this replica.
     pub const HEAD: u8 = 0x10;
     /// `raft`: markers for channels whose head row may be behind their log.
     pub const DIRTY: u8 = 0x11;
-    /// `raft`: the channel numbers of logs whose rows are being deleted.
+    /// `raft`: the channel numbers of obsolete channel logs, whose rows are being deleted.
     pub const OBSOLETE_LOG: u8 = 0x12;
-    /// `raft`: the deleted messages of each log whose rows this replica has already removed.
+    /// `raft`: for each channel log, the deleted messages whose rows this replica has already removed.
     pub const PRUNED: u8 = 0x13;
-    /// `raft`, node slot: the end of the reserved message ids of each shard.
+    /// `raft`, node slot: for each shard, the end of the block of message ids that it has reserved.
     pub const ID_BLOCK: u8 = 0x20;
-    /// `raft`, node slot: the steady clock of the process.
+    /// `raft`, node slot: the parameters of the steady clock, which never goes backward, even across restarts.
     pub const STEADY_TIME: u8 = 0x21;
     /// `index`: maps a channel, a `client_msg_no` and a sender to a message.
     pub const DEDUP: u8 = 0x01;
@@ -119,6 +124,7 @@ fn put_text16(k: &mut BytesMut, s: impl AsRef<[u8]>) {
     k.put_slice(s);
 }
 
+/// Returns a key with the layout `u16 slot | u8 table | u16 id length | channel id | u8 channel type`.
 fn channel(slot: SlotId, table: u8, key: &ChannelKey) -> Bytes {
     let mut k = prefix(slot, table, 3 + key.id.len());
     put_text16(&mut k, &key.id);
@@ -128,7 +134,7 @@ fn channel(slot: SlotId, table: u8, key: &ChannelKey) -> Bytes {
 
 /// Returns the key of a table that has one row per slot, such as [`table::APPLIED`] or [`table::HARD_STATE`].
 ///
-/// For any other table, this is the inclusive lower bound of its keys.
+/// For a table with many rows, the result is the inclusive lower bound of the table's keys.
 #[must_use]
 pub fn singleton(slot: SlotId, table: u8) -> Bytes {
     prefix(slot, table, 0).freeze()
@@ -254,7 +260,7 @@ pub fn parse_channel(key: &Bytes) -> Option<ChannelKey> {
     Some(ChannelKey { id, kind: key[5 + n] })
 }
 
-/// Returns the `meta` key of a channel's record.
+/// Returns the key of a channel's [`ChannelRecord`](crate::lists::ChannelRecord).
 #[must_use]
 pub fn record(slot: SlotId, key: &ChannelKey) -> Bytes {
     channel(slot, table::RECORD, key)
@@ -276,7 +282,8 @@ fn list_prefix(slot: SlotId, key: &ChannelKey, list: ListKind, generation: u64, 
     k
 }
 
-/// Returns the key of the entry for `uid` in the given generation of a channel's list.
+/// Returns the key of the entry for `uid` in a channel's member, deny or allow list. `generation` distinguishes the
+/// list from the lists that it replaced.
 #[must_use]
 pub fn list_entry(slot: SlotId, key: &ChannelKey, list: ListKind, generation: u64, uid: &str) -> Bytes {
     let mut k = list_prefix(slot, key, list, generation, uid.len());
@@ -284,7 +291,7 @@ pub fn list_entry(slot: SlotId, key: &ChannelKey, list: ListKind, generation: u6
     k.freeze()
 }
 
-/// Returns the key range of the entries in the given generation of a list whose uids sort after `after`.
+/// Returns the key range of the entries in one generation of a list, restricted to the uids that sort after `after`.
 ///
 /// An empty `after` selects the whole list.
 #[must_use]
@@ -305,6 +312,7 @@ pub fn list_range(slot: SlotId, key: &ChannelKey, list: ListKind, generation: u6
 /// Returns the uid in a [`list_entry`] key of the channel `key`, or `None` if `row_key` is malformed.
 #[must_use]
 pub fn parse_list_entry(row_key: &Bytes, key: &ChannelKey) -> Option<Text> {
+    // Skip the slot id (2 bytes), table id (1), id length (2), channel id, channel type (1) and generation (8).
     let at = 14 + key.id.len();
     (row_key.len() > at).then(|| Text::try_from(row_key.slice(at..)).ok()).flatten()
 }
@@ -323,13 +331,14 @@ fn numbered(slot: SlotId, table: u8, number: u64) -> Bytes {
 
 /// Returns the key of the row that lists the deleted messages of a channel log.
 ///
-/// The generation is a slot log index, so it identifies the channel log within the slot.
+/// `generation` is the slot log index of the command that created the channel. No two channels of a slot have the same
+/// generation, so the key needs no channel id.
 #[must_use]
 pub fn deletions(slot: SlotId, generation: u64) -> Bytes {
     numbered(slot, table::DELETIONS, generation)
 }
 
-/// Returns the key of the row that lists the deleted messages of a channel log whose rows this replica has removed.
+/// Returns the key of the row that lists which deleted messages of a channel log this replica has already removed.
 #[must_use]
 pub fn pruned(slot: SlotId, generation: u64) -> Bytes {
     numbered(slot, table::PRUNED, generation)
@@ -337,13 +346,14 @@ pub fn pruned(slot: SlotId, generation: u64) -> Bytes {
 
 /// Returns the key of the retention rule for `scope`.
 ///
-/// A scope with an empty id covers all channels of its type, or all channels if the type is 0.
+/// A scope with a non-empty id is a single channel. A scope with an empty id covers all channels of its type, or all
+/// channels if the type is 0.
 #[must_use]
 pub fn retention_rule(slot: SlotId, scope: &ChannelKey) -> Bytes {
     channel(slot, table::RETENTION_RULE, scope)
 }
 
-/// Returns the key of the row that marks the list with this generation as obsolete.
+/// Returns the key of the row that marks the member, deny or allow list with this generation as obsolete.
 #[must_use]
 pub fn obsolete_list(slot: SlotId, generation: u64) -> Bytes {
     numbered(slot, table::OBSOLETE_LIST, generation)
@@ -393,7 +403,8 @@ pub fn events_range(slot: SlotId, key: &ChannelKey) -> (Bytes, Bytes) {
     (from, to.into())
 }
 
-/// Returns the key of a message's stream session. `key` contains the channel id as the sender wrote it.
+/// Returns the key of a message's [`StreamSession`](crate::events::StreamSession). `key` contains the channel id as the
+/// sender wrote it.
 #[must_use]
 pub fn stream(slot: SlotId, key: &ChannelKey, client_msg_no: &str) -> Bytes {
     message_key(slot, table::STREAM, key, client_msg_no)
@@ -413,7 +424,8 @@ pub fn membership(slot: SlotId, uid: &str, key: &ChannelKey) -> Bytes {
     user_channel_key(slot, table::MEMBERSHIP, uid, key)
 }
 
-/// Returns the key of a user's command cursor. `key` is the base channel, not its command channel.
+/// Returns the key of a user's command cursor in a channel. `key` is the base channel, without the suffix of its
+/// command channel.
 #[must_use]
 pub fn command_cursor(slot: SlotId, uid: &str, key: &ChannelKey) -> Bytes {
     user_channel_key(slot, table::COMMAND_CURSOR, uid, key)
@@ -438,10 +450,10 @@ pub fn user_rows_range(slot: SlotId, table: u8, uid: &str) -> (Bytes, Bytes) {
     (from.freeze(), to.freeze())
 }
 
-/// Returns the smallest key in `table` that sorts after the user and channel in `key`.
+/// Returns the smallest key in `table` that sorts after the row with the same user and channel as `key`.
 ///
-/// `key` and `table` may each belong to [`table::MEMBERSHIP`] or [`table::COMMAND_CURSOR`], because both tables have
-/// the same key layout.
+/// `key` may come from [`table::MEMBERSHIP`] or [`table::COMMAND_CURSOR`], and `table` may be either of them, because
+/// both tables have the same key layout.
 #[must_use]
 pub fn after_user_row(key: &Bytes, table: u8) -> Bytes {
     let mut k = BytesMut::with_capacity(key.len() + 1);
@@ -455,6 +467,7 @@ pub fn after_user_row(key: &Bytes, table: u8) -> Bytes {
 /// Returns the channel in a [`membership`] or [`command_cursor`] key of `uid`, or `None` if the key is malformed.
 #[must_use]
 pub fn parse_membership(key: &Bytes, uid: &str) -> Option<ChannelKey> {
+    // Skip the slot id (2 bytes), table id (1), uid length (2) and uid.
     let at = 5 + uid.len();
     let n = usize::from(u16::from_be_bytes([*key.get(at)?, *key.get(at + 1)?]));
     if key.len() != at + 3 + n {
@@ -480,7 +493,7 @@ pub fn slot_entry(slot: SlotId, index: u64) -> Bytes {
     k.freeze()
 }
 
-/// Returns the `raft` key of the row that holds the end of a shard's reserved message ids.
+/// Returns the `raft` key of the row that holds the end of the block of message ids that `shard` has reserved.
 #[must_use]
 pub fn id_block(shard: ShardId) -> Bytes {
     let mut k = prefix(NODE_SLOT, table::ID_BLOCK, 1);
@@ -519,10 +532,10 @@ pub fn epoch_marker(slot: SlotId, channel: ChannelNo, epoch: Epoch) -> [u8; 18] 
     log(slot, channel, epoch.0)
 }
 
-/// Replaces the contents of `k` with the key of a dedup row.
+/// Replaces the contents of `k` with the key of a [`DedupRow`](crate::rows::DedupRow), which detects resent messages.
 ///
 /// The key contains the full `client_msg_no` and sender rather than a hash, so two messages never collide. The
-/// `client_msg_no` comes first, so a message can be found without knowing its sender (http-api 4.7).
+/// `client_msg_no` comes before the sender, so a message can be found without knowing its sender (http-api 4.7).
 pub fn dedup_into(k: &mut BytesMut, slot: SlotId, channel: ChannelNo, uid: &Text, client_msg_no: &Text) {
     k.clear();
     k.put_u16(slot.0);
@@ -567,9 +580,10 @@ pub fn parse_message_id(key: &[u8]) -> Option<i64> {
     Some(i64::from_be_bytes(key.get(3..11)?.try_into().ok()?))
 }
 
-/// Returns the key of the empty row that records that `uid` can see the message at `seq`, which has an audience.
+/// Returns the key of the empty row that marks `uid` as a viewer of the message at `seq`.
 ///
-/// The row with an empty `uid` records that the message has an audience.
+/// Only a message with an audience (a restricted set of viewers) has such rows. It also has one row with an empty
+/// `uid`, which marks the message itself as restricted.
 #[must_use]
 pub fn audience(slot: SlotId, channel: ChannelNo, uid: &str, seq: u64) -> Bytes {
     let mut k = prefix(slot, table::AUDIENCE, 17 + uid.len());

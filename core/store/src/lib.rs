@@ -1,4 +1,5 @@
 //! The data model of the server: key layouts, row formats, write batches, bounded reads, and the [`tables`] of a slot.
+//! A *slot* is one hash partition of users and channels, and is replicated as a Raft group.
 //!
 //! This crate encodes and decodes rows but performs no I/O. `wukong-storage` stores the rows in RocksDB; tests and the
 //! simulator use [`MemoryStore`]. docs/internals/storage.md describes the formats.

@@ -1,11 +1,15 @@
 //! Rows for channel records, channel lists and command cursors.
 //!
-//! A channel's slot stores the channel record, the member, deny and allow lists, and an outbox of membership updates
-//! that are pending for other slots (semantics 6.2.8, 8.3). A user's slot stores how far the user has acknowledged the
-//! command messages of each channel.
+//! A channel's slot stores the [`ChannelRecord`] and the channel's member, deny and allow lists. A user's slot stores
+//! one *membership row* for each of the user's channels. When a list changes, the channel's slot stores the required
+//! updates of membership rows in an *outbox* until the users' slots have applied them (semantics 6.2.8, 8.3).
 //!
-//! The key of each list entry contains the *generation* of its list, so clearing or replacing a list takes a single
-//! write of the channel record. The entries of older generations are obsolete and are deleted in the background.
+//! A user's slot also stores how far the user has acknowledged the *command messages* of each channel. These are
+//! messages for the client application. They are unrelated to the commands in a slot log.
+//!
+//! The key of each list entry contains the *generation* of its list. A single write of the channel record can therefore
+//! clear or replace a list, by switching to another generation. The entries of older generations are obsolete and are
+//! deleted in the background.
 
 use super::rows::{CorruptRow, RowFormat, RowReader, put_text, put_u64};
 use alloc::vec::Vec;
@@ -43,10 +47,11 @@ impl ListKind {
 /// record* below.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChannelFlags {
-    /// Upstream's marker for large groups. It is stored and returned, but has no effect: paging depends only on the
-    /// length of a list.
+    /// Upstream's marker for large groups. It is stored and returned, but has no effect. Whether a list is read in
+    /// pages depends only on its length.
     pub large: bool,
-    /// All sends to the channel are rejected. In a user record: the user may not connect.
+    /// All sends to the channel are rejected, if the channel type enforces flags. In a user record: the user may not
+    /// connect.
     pub ban: bool,
     /// The channel is disbanded.
     pub disband: bool,
@@ -54,8 +59,8 @@ pub struct ChannelFlags {
     pub send_ban: bool,
     /// In a user record: users who are not on the allow list may also send to the user.
     pub allow_stranger: bool,
-    /// In a user record: only users on the allow list may send to the user. This overrides `allow_stranger` and the
-    /// server setting.
+    /// In a user record: only users on the allow list may send to the user. This overrides `allow_stranger`, and
+    /// applies even if the server has disabled allow lists for person channels.
     pub whitelist_only: bool,
 }
 
@@ -90,11 +95,12 @@ pub(crate) fn get_flags(r: &mut RowReader) -> Result<ChannelFlags, CorruptRow> {
 /// The metadata of one list in a [`ChannelRecord`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListHead {
-    /// The log index of the command that started the current list, or 0 if the list was never started.
+    /// The slot log index of the command that started the current list, or 0 if the list was never started.
     pub generation: u64,
     /// The number of entries in the current list.
     pub count: u64,
-    /// The generation of an incomplete list that will replace the current one, or 0 if no list is staged.
+    /// The generation of the *staged* list, or 0 if there is none. A staged list is built by several commands and
+    /// replaces the current list when it is complete.
     pub staged: u64,
     /// The id of the API call that is building the staged list.
     pub staged_by: u64,
@@ -107,7 +113,7 @@ pub struct ListHead {
 pub struct ChannelRecord {
     /// The flags that the backend sets through the HTTP API.
     pub flags: ChannelFlags,
-    /// The log index of the last command that changed the record or one of its lists.
+    /// The slot log index of the last command that changed the record or one of its lists.
     pub version: u64,
     /// The creation time of the record in Unix milliseconds.
     pub created_ms: u64,
@@ -166,10 +172,10 @@ impl RowFormat for ChannelRecord {
     }
 }
 
-/// The value of a list entry. The uid is part of the key.
+/// The value of a list entry. The uid is part of the key. The list of system accounts uses this type too.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ListEntryRow {
-    /// The time when the user was added to the list, in Unix milliseconds. 0 for system accounts.
+    /// The time when the user was added to the list, in Unix milliseconds. Always 0 in the list of system accounts.
     pub since_ms: u64,
 }
 
@@ -187,8 +193,8 @@ impl RowFormat for ListEntryRow {
 
 /// Pending updates of membership rows, caused by a change of a channel's lists (semantics 6.2.8).
 ///
-/// The entry is stored until the slots of all affected users have committed the updates. Its key contains the log index
-/// of the list command, which becomes the version of the membership rows.
+/// The entry is stored until the slots of all affected users have committed the updates. Its key contains the slot log
+/// index of the command that changed the list. That index becomes the version of the membership rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutboxEntry {
     /// The channel whose list changed.
@@ -206,13 +212,14 @@ pub struct MembershipChange {
     pub live: bool,
     /// The channel's last seq at the time of the change. Messages up to this seq count as read for a joining user.
     pub last_seq: u64,
-    /// The last seq of the channel's command log. A new member does not receive the command messages up to this seq.
+    /// The last seq in the log of the channel's command messages. A new member does not receive the command messages up
+    /// to this seq.
     pub last_command_seq: u64,
-    /// If `true`, a membership that starts or restarts ignores `last_seq`, so messages are unread from seq 1. This
-    /// applies after changes of an allow list or a deny list (semantics 6.2.4).
+    /// If `true`, a membership that starts or restarts ignores `last_seq`, so all messages are unread. For example,
+    /// this is set after a change of an allow list or a deny list (semantics 6.2.4).
     pub unread: bool,
-    /// Whether the users were not on the member list before this change. If so, messages up to `last_seq` count as read
-    /// even in a membership row that is already live.
+    /// `true` if the users were not on the member list before this change. Messages up to `last_seq` then count as
+    /// read, even if the user's membership row was already `live`.
     pub newly_added: bool,
 }
 
@@ -281,7 +288,8 @@ impl RowFormat for ObsoleteList {
 
 /// A user's position in the command messages (`sync_once`) of a channel (semantics 6.5).
 ///
-/// The row is keyed like a membership row, by the uid and the base channel.
+/// The row is keyed like a membership row: by the uid and the base channel, which is the channel without the command
+/// suffix.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CommandCursor {
     /// The command messages up to this seq were acknowledged or are not meant for the user.
@@ -305,7 +313,7 @@ impl RowFormat for CommandCursor {
 /// The row is stored until the user acknowledges the messages or syncs again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UnackedCommands {
-    /// The seq up to which command messages were returned, for each channel.
+    /// For each channel, the seq up to which command messages were returned.
     pub up_to: Vec<(ChannelKey, u64)>,
 }
 

@@ -1,7 +1,7 @@
 //! An in-memory store for tests and examples.
 //!
-//! Every write is visible immediately and is never lost. The simulated disk in `sim` also models the loss of unsynced
-//! writes.
+//! Every write is visible immediately and is never lost. To test the loss of unsynced writes, use the simulated disk in
+//! `sim`.
 
 use super::{Family, Snapshot, Write, WriteBatch, visit_rows};
 use alloc::collections::BTreeMap;

@@ -1,7 +1,11 @@
 //! The presence watermarks of a slot (semantics 3.8.6).
 //!
-//! Each slot leader keeps an in-memory registry of the connections of the slot's users. The watermarks are replicated,
-//! and tell a leader whether a connection has been registered without interruption since its login.
+//! Each slot leader keeps an in-memory registry of the connections of the slot's users. The *owner* of a connection is
+//! the shard that holds its socket. If the leader cannot reach an owner, it continues without that owner's connections,
+//! and they may miss pushes or kicks.
+//!
+//! The watermarks record when this last happened to each owner. They are replicated, so any later leader can tell
+//! whether a connection has been registered without interruption since its login.
 
 use super::hooks::{get_vec, put_vec};
 use super::rows::{CorruptRow, RowFormat, RowReader, put_u64};
@@ -29,7 +33,8 @@ impl LoginSeq {
     }
 }
 
-/// For each owner shard, the [`LoginSeq`] at which a slot leader last continued without that owner's connections.
+/// One watermark for each owner shard: the [`LoginSeq`] at which a slot leader last continued without that owner's
+/// connections.
 ///
 /// A connection that logged in before its owner's watermark may have missed a push or a kick.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,16 +45,17 @@ pub struct PresenceWatermarks {
 }
 
 impl PresenceWatermarks {
-    /// Returns the lowest [`LoginSeq`] for which a connection of `owner` is known to have missed nothing.
+    /// Returns the watermark of `owner`. A connection of `owner` whose [`LoginSeq`] is at or above it has been
+    /// registered without interruption.
     #[must_use]
     pub fn watermark(&self, owner: ShardAddr) -> LoginSeq {
         self.by_owner.iter().find(|(addr, _)| *addr == owner).map_or(self.default, |(_, watermark)| *watermark)
     }
 
-    /// Returns the watermarks after the leader continues with only `owners`.
+    /// Returns the watermarks that apply after the leader has dropped the connections of all owners except `owners`.
     ///
-    /// These owners keep their watermarks. All other owners get `next`, which is the sequence number of the leader's
-    /// next login.
+    /// The shards in `owners` keep their watermarks. All other owners get `next`, which is the sequence number of the
+    /// leader's next login.
     #[must_use]
     pub fn with_owners(&self, owners: &[ShardAddr], next: LoginSeq) -> Self {
         Self { by_owner: owners.iter().map(|owner| (*owner, self.watermark(*owner))).collect(), default: next }

@@ -39,7 +39,7 @@ pub enum Query {
 
 /// A list of queries that run against the same snapshot.
 ///
-/// The snapshot includes every `Persist` that the same shard started before the load, unless
+/// The snapshot includes every write (`Persist`) that the same shard started before the load, unless
 /// [`Load::needs_only_durable`] returns `true`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Load {
@@ -50,9 +50,11 @@ pub struct Load {
 impl Load {
     /// Returns `true` if the load does not need to see writes that are still in flight.
     ///
-    /// This is the case for a load that consists only of point reads of index rows. The core keeps the index keys of
-    /// uncommitted entries in memory. While committed entries are not yet durable on this node, the core adds a read of
-    /// another row to the load. All other loads see every earlier write of their shard.
+    /// This is the case for a load that consists only of point reads in [`Family::Index`]. Such a load need not wait,
+    /// because the core keeps the index keys of uncommitted entries in memory.
+    ///
+    /// An entry can also be committed before it is durable on this node. To see such an entry, the core adds a query
+    /// for another column family to the load, so that this method returns `false`.
     #[must_use]
     pub fn needs_only_durable(&self) -> bool {
         self.queries.iter().all(|q| matches!(q, Query::Get { family: Family::Index, .. }))
@@ -133,10 +135,11 @@ impl QueryResult {
         results.and_then(|results| results.into_iter().next()).ok_or(StoreFault::Io)?.into_page()
     }
 
-    /// Returns the error to report for a load whose results the caller could not use.
+    /// Returns the error to report when the caller could not use the results of a load.
     ///
-    /// This is [`StoreFault::Io`] if the whole load failed, or else the error of the first failed query. If all queries
-    /// succeeded, the data must have been invalid, so the error is [`StoreFault::Corrupt`].
+    /// The error is [`StoreFault::Io`] if the whole load failed (`results` is `None`). Otherwise it is the error of the
+    /// first failed query. If all queries succeeded, the data must have been invalid, so the error is
+    /// [`StoreFault::Corrupt`].
     #[must_use]
     pub fn fault(results: Option<&[Self]>) -> StoreFault {
         let unreadable = |f: &Self| if let Self::Unreadable(fault) = f { Some(*fault) } else { None };
@@ -150,7 +153,8 @@ impl QueryResult {
     }
 }
 
-/// A consistent read-only view of a store. It is implemented for RocksDB and for the simulated disk.
+/// A consistent read-only view of a store. It is implemented for RocksDB, the simulated disk and
+/// [`MemoryStore`](crate::MemoryStore).
 pub trait Snapshot {
     /// Returns the value of `key`, or `None` if the key does not exist.
     ///

@@ -49,8 +49,8 @@ pub struct ImportSource {
 /// Rarely used fields of a message. They are allocated separately to keep [`Record`] small.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extras {
-    /// The [`payload_hash`] of the original payload, if an interceptor changed the payload. It is needed to recognize a
-    /// resend of the message (semantics 9.2.4).
+    /// The [`payload_hash`] of the original payload, if an interceptor (a hook that runs before a message is accepted)
+    /// changed the payload. The hash is needed to recognize a resend of the message (semantics 9.2.4).
     pub sent_hash: Option<u64>,
     /// The users, besides the sender, who may see the message, sorted. Empty means all channel members.
     pub audience: Vec<Text>,
@@ -58,8 +58,8 @@ pub struct Extras {
     pub by_plugin: bool,
     /// Whether the message was imported from another server. See [`Record::is_imported`].
     pub imported: bool,
-    /// The original fields of an imported message. Set only until the message is appended to the log, when they are
-    /// moved into the [`Record`].
+    /// The original fields of an imported message. When the message is appended to the log, they are moved into the
+    /// [`Record`], and this field becomes `None`.
     pub original: Option<Box<ImportSource>>,
 }
 
@@ -73,6 +73,7 @@ impl Extras {
     /// Returns an upper bound on the encoded size in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
+        // 8 bytes for `sent_hash` and 2 for the number of uids.
         10 + self.audience.iter().map(|uid| 2 + uid.len()).sum::<usize>()
     }
 
@@ -114,11 +115,12 @@ pub struct Record {
     pub seq: u64,
     /// The epoch of the leader that appended the message.
     pub epoch: Epoch,
-    /// The cluster-wide unique id of the message. 0 in a tombstone.
+    /// The cluster-wide unique id of the message. 0 in a [tombstone](Self::tombstone).
     pub message_id: i64,
     /// The time when the message was proposed, in Unix milliseconds. Clients see it in seconds.
     pub timestamp_ms: u64,
-    /// The steady clock time minus `timestamp_ms`, in milliseconds. 0 unless the wall clock was adjusted.
+    /// The steady clock time of the proposal minus `timestamp_ms`, in milliseconds. 0 unless the wall clock was
+    /// adjusted. See [`Self::steady_ms`].
     pub drift_ms: i64,
     /// The flag bits from the header of the SEND frame.
     pub flags: Flags,
@@ -144,8 +146,8 @@ pub struct Record {
 }
 
 impl Record {
-    /// Creates a tombstone: the empty entry that a follower receives in place of a deleted message whose row was
-    /// already pruned. A tombstone has no index rows and is never returned to readers.
+    /// Creates a tombstone, which is an empty log entry. A follower receives it in place of a deleted message if the
+    /// leader has already removed the message's row. A tombstone has no index rows and is never returned to readers.
     #[must_use]
     pub fn tombstone(seq: u64, epoch: Epoch) -> Self {
         Self { seq, epoch, ..Self::default() }
@@ -160,6 +162,7 @@ impl Record {
     /// Returns an upper bound on the encoded size in bytes, for use in batch size limits.
     #[must_use]
     pub fn size(&self) -> usize {
+        // 56 bytes cover the fixed-size fields, the length prefixes of the four texts, and the checksum.
         56 + self.from_uid.len()
             + self.client_msg_no.len()
             + self.topic.len()
@@ -208,7 +211,8 @@ impl Record {
         (self.timestamp_ms / 1000) as i32
     }
 
-    /// Returns the timestamp in steady clock milliseconds, which do not decrease when the wall clock is set back.
+    /// Returns the timestamp in milliseconds of the steady clock, which does not go backward when the wall clock is set
+    /// back.
     #[must_use]
     pub const fn steady_ms(&self) -> u64 {
         self.timestamp_ms.saturating_add_signed(self.drift_ms)
@@ -217,13 +221,14 @@ impl Record {
     /// Returns a key that orders messages of different channels by arrival: the time in milliseconds, then the message
     /// id.
     ///
-    /// The time is the later of the steady time and the time embedded in the message id. Older versions did not store
-    /// `drift_ms`, so for their messages the id is more accurate after the wall clock was set back. In newer messages,
-    /// the time in the id never exceeds the steady time.
+    /// The time is the later of [`Self::steady_ms`] and the time embedded in the message id. The time in the id is
+    /// later only for messages from older server versions, which did not store `drift_ms`. If the wall clock was set
+    /// back, only the id of such a message has the correct time.
     #[must_use]
     pub fn order_key(&self) -> (u64, i64) {
-        let by_id = ((self.message_id as u64) >> 22) + ID_EPOCH_MS;
-        (self.steady_ms().max(by_id), self.message_id)
+        // The bits above the lowest 22 hold the milliseconds since `ID_EPOCH_MS` (semantics 4.9.1).
+        let id_time_ms = ((self.message_id as u64) >> 22) + ID_EPOCH_MS;
+        (self.steady_ms().max(id_time_ms), self.message_id)
     }
 
     /// Returns `true` if the message has expired at `now_ms` (Unix milliseconds). Expired messages are hidden from
@@ -317,9 +322,11 @@ impl Record {
             client_msg_no: r.text()?,
             topic: if field_mask & TOPIC != 0 { r.text()? } else { Text::default() },
             stream_no: if field_mask & STREAM_NO != 0 { r.text()? } else { Text::default() },
+            // `SENT_HASH` and all higher bits belong to `Extras`.
             extras: if field_mask >= SENT_HASH { Extras::decode(field_mask, &mut r)?.into_non_empty() } else { None },
             payload: r.rest(),
         };
+        // Reject a non-canonical row, in which an optional field is present but holds its default value.
         if record.field_mask() == field_mask { Ok(record) } else { Err(CorruptRow) }
     }
 }
@@ -356,7 +363,7 @@ mod tests {
 
     #[test]
     fn record_round_trips() {
-        let plain =
+        let minimal =
             || Record { expire: 0, drift_ms: 0, topic: Text::default(), stream_no: Text::default(), ..sample() };
         let extras = Extras {
             sent_hash: Some(0),
@@ -365,7 +372,7 @@ mod tests {
             imported: true,
             original: None,
         };
-        for r in [sample(), plain(), Record { extras: extras.into_non_empty(), ..sample() }] {
+        for r in [sample(), minimal(), Record { extras: extras.into_non_empty(), ..sample() }] {
             let mut row = Vec::new();
             r.encode(&mut row);
             assert!(row.len() <= r.size());
@@ -386,8 +393,8 @@ mod tests {
             rows::append_checksum(&mut row, 0);
             assert_eq!(Record::decode(7, &Bytes::from(row)), Err(CorruptRow));
         }
-        let old = Record { timestamp_ms: u64::MAX, ..sample() };
-        assert!(!old.is_expired(u64::MAX), "the expiry time must saturate instead of overflowing");
+        let at_max_timestamp = Record { timestamp_ms: u64::MAX, ..sample() };
+        assert!(!at_max_timestamp.is_expired(u64::MAX), "the expiry time must saturate instead of overflowing");
     }
 
     #[test]

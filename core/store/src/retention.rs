@@ -6,7 +6,8 @@ use core::ops::Range;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::ChannelKey;
 
-/// Limits on the messages that a channel retains. A message is deleted when it exceeds any of the limits.
+/// Limits on the messages that a channel retains. The oldest messages are deleted until the channel is within all
+/// limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetentionRule {
     /// The maximum age of a message in milliseconds. 0 means no limit.
@@ -67,9 +68,10 @@ impl SeqSet {
         self.0.last().map_or(0, |run| run.end - 1)
     }
 
-    /// Returns the highest `n` for which the set contains all of `1..=n`, or 0 if it does not contain 1.
+    /// Returns the end of the set's contiguous prefix: the highest `n` for which the set contains all of `1..=n`.
+    /// Returns 0 if the set does not contain 1.
     #[must_use]
-    pub fn floor(&self) -> u64 {
+    pub fn prefix_end(&self) -> u64 {
         self.first_outside(1) - 1
     }
 
@@ -104,7 +106,8 @@ impl SeqSet {
     /// Returns the highest cutoff for which `cutoff + 1..=last` contains `count` seqs that are not in the set. Returns
     /// 0 if there are fewer than `count` such seqs.
     ///
-    /// For a set of deleted seqs, deleting everything up to the cutoff keeps the newest `count` messages.
+    /// If the set holds the deleted seqs of a log that ends at `last`, then deleting everything up to the cutoff keeps
+    /// the newest `count` messages.
     #[must_use]
     pub fn cutoff_keeping(&self, mut count: u64, mut last: u64) -> u64 {
         while count > 0 && last > 0 {
@@ -162,20 +165,21 @@ impl RowFormat for SeqSet {
             end = start.saturating_add(delta[1]);
             start..end
         });
+        // Encoding the set again detects non-canonical input, such as empty or adjacent runs.
         Some(runs.collect::<Self>()).filter(|set| set.pack() == packed).ok_or(CorruptRow)
     }
 }
 
-/// The deleted messages of one generation of a channel.
+/// The deleted messages of one generation of a channel. A channel gets a new generation when it is recreated.
 ///
-/// The set only grows. Reads hide these messages even if their rows have not been pruned yet.
+/// The set only grows. Reads hide these messages even if a replica has not removed their rows yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deletions {
     /// The channel that owns the log. The generation is part of the row's key.
     pub channel: ChannelKey,
     /// The seqs of the deleted messages.
     pub seqs: SeqSet,
-    /// None of the remaining messages up to this seq has an expiry time.
+    /// None of the remaining messages up to this seq has an expiry time, so a scan for expired messages can skip them.
     pub non_expiring_to: u64,
 }
 
@@ -213,7 +217,7 @@ mod tests {
     fn small_seq_sets_match_bitmask_model() {
         for a in (0..256).step_by(2) {
             assert_eq!(SeqSet::decode(&from_bits(a).to_bytes()), Ok(from_bits(a)));
-            assert_eq!(from_bits(a).floor(), u64::from((a >> 1).trailing_ones()));
+            assert_eq!(from_bits(a).prefix_end(), u64::from((a >> 1).trailing_ones()));
             let remaining: Vec<u64> = (1..=7).rev().filter(|seq| a >> seq & 1 == 0).collect();
             assert_eq!(from_bits(a).cutoff_keeping(3, 7), remaining.get(2).map_or(0, |seq| seq - 1));
             for b in (0..256).step_by(2) {

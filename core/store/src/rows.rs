@@ -126,7 +126,8 @@ impl RowReader {
 
     /// Reads an optional trailing field with `read`, or returns the default value if the body has ended.
     ///
-    /// Encoders omit such a field when it has the default value, so this method fails if it reads the default value.
+    /// Encoders omit such a field when it has the default value. A stored default value is therefore not canonical, and
+    /// this method returns [`CorruptRow`] for it.
     pub fn optional<T: Default + PartialEq>(
         &mut self,
         read: fn(&mut Self) -> Result<T, CorruptRow>,
@@ -247,7 +248,8 @@ pub(crate) fn put_u64(v: u64, out: &mut Vec<u8>) {
 }
 
 row! {
-    /// The marker that a slot snapshot has been received completely and its rows are staged.
+    /// The marker that all rows of a slot snapshot have been received. The rows themselves are in a staging table until
+    /// they replace the slot's state.
     SnapshotRow {
         /// The position of the last log entry that the snapshot covers.
         base: Position = |r| Ok(Position { epoch: Epoch(r.u64()?), index: r.u64()? }),
@@ -256,7 +258,7 @@ row! {
 }
 
 row! {
-    /// The Raft hard state of a group that elects its own leader (cluster-and-raft 4.4).
+    /// The Raft hard state of a slot replica (cluster-and-raft 4.4).
     HardState {
         /// The current epoch (Raft term).
         epoch: Epoch = |r| Ok(Epoch(r.u64()?)), |v, o| put_u64(v.0, o);
@@ -266,8 +268,8 @@ row! {
 }
 
 row! {
-    /// An epoch marker, which records where an epoch starts in a log (cluster-and-raft 4.3). The epoch is part of the
-    /// key.
+    /// An epoch marker, which records where an epoch (Raft term) starts in a log (cluster-and-raft 4.3). The epoch is
+    /// part of the key.
     EpochMarkerRow {
         /// The index of the last entry before the epoch.
         at: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
@@ -286,7 +288,8 @@ row! {
 }
 
 row! {
-    /// The progress of a slot's state machine. It is written in the same batch as the rows that the entries changed.
+    /// The progress of a slot's state machine. It is written in the same batch as the rows that the applied entries
+    /// changed.
     AppliedIndex {
         /// The index of the last applied entry.
         index: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
@@ -294,8 +297,8 @@ row! {
 }
 
 row! {
-    /// A row that holds one number: a slot's next channel number, the end of a reserved message id block, or the last
-    /// seq of a sender.
+    /// A row that holds one number: a slot's next channel number, the end of a reserved block of message ids, or the
+    /// seq of a sender's last message.
     Counter {
         /// The number. Its meaning depends on the table.
         value: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
@@ -303,7 +306,8 @@ row! {
 }
 
 row! {
-    /// The steady clock of a process, stored so that all of its shards use the same one.
+    /// The parameters of a process's steady clock, which never goes backward. They are stored so that all shards of the
+    /// process use the same clock.
     SteadyTimeRow {
         /// The incarnation of the process that the clock belongs to.
         incarnation: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
@@ -313,10 +317,10 @@ row! {
     }
 }
 
-/// The replica-local summary of a channel log (docs/internals/storage.md).
+/// The *head row* of a channel: the summary of the channel's log on this replica (docs/internals/storage.md).
 ///
-/// The row is exact when the channel is quiesced. Otherwise the channel has a dirty row, and the log may extend beyond
-/// the head by up to `limits::HEAD_INTERVAL_ENTRIES` entries plus one append.
+/// The row is up to date when the channel is quiesced (idle). Otherwise a separate row marks the channel as dirty, and
+/// the log may extend beyond `end` by up to `limits::HEAD_INTERVAL_ENTRIES` entries plus one append.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChannelHead {
     /// The number that identifies the log in the keys of this node's store. Other replicas may use another number.
@@ -332,7 +336,8 @@ pub struct ChannelHead {
     pub hw: u64,
     /// All messages up to this seq were accepted for delivery by the slots of all recipients.
     pub distributed: u64,
-    /// No message above this seq has an audience. This also holds while the channel is dirty.
+    /// No message above this seq has an audience (a restricted set of viewers). This holds even while the channel is
+    /// dirty.
     pub audience_to: u64,
     /// No message in `expiring_to + 1..=hw` has an expiry time.
     pub expiring_to: u64,
@@ -345,6 +350,7 @@ impl RowFormat for ChannelHead {
         let Self { channel_no, generation, epoch, end, hw, distributed, audience_to, expiring_to } = *self;
         let fields =
             [channel_no.0, generation, epoch.0, end.epoch.0, end.index, hw, distributed, audience_to, expiring_to];
+        // Trailing zeros are omitted: first `expiring_to`, then `audience_to`. See `RowReader::optional`.
         let omitted = if expiring_to > 0 { 0 } else { 1 + usize::from(audience_to == 0) };
         fields[..fields.len() - omitted].iter().for_each(|v| put_u64(*v, out));
     }
@@ -358,7 +364,8 @@ impl RowFormat for ChannelHead {
 }
 
 row! {
-    /// Identifies the message that a sender sent with a given `client_msg_no`, to detect resends (semantics 4.8.2).
+    /// Identifies the message that a sender sent with a given `client_msg_no`. The row is used to detect resends
+    /// (semantics 4.8.2).
     DedupRow {
         /// The seq of the stored message.
         seq: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
@@ -392,7 +399,7 @@ row! {
 row! {
     /// The internal replicated flags of a channel, stored in the channel's slot.
     ChannelMeta {
-        /// Whether the membership rows of both participants of a person channel have been written.
+        /// Whether the [`Membership`] rows of both participants of a person channel have been written.
         directory_ready: bool = |r| r.flag(), |v, o| o.push(u8::from(*v));
     }
 }
@@ -402,7 +409,7 @@ row! {
     Membership {
         /// `false` if the membership has ended. The row is kept, so that a delayed older change cannot restore it.
         live: bool = |r| r.flag(), |v, o| o.push(u8::from(*v));
-        /// The first seq that belongs to the user's conversation.
+        /// The first seq that belongs to the user's conversation. Currently always 1.
         join_seq: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
         /// The seq up to which the user has read the conversation.
         read_seq: u64 = |r| r.u64(), |v, o| put_u64(*v, o);

@@ -1,5 +1,7 @@
-//! Runs random SENDs, resends and crashes on one node while delaying writes, loads and shard messages, then checks the
-//! invariants of semantics 12.
+//! Runs random SENDs, resends and crashes on one node while delaying storage writes, storage reads (loads) and messages
+//! between shards. Then checks the invariants in section 12 of docs/spec/semantics.md.
+//!
+//! Each distinct chat message has a *message number*, from which its `client_msg_no` and its payload are derived.
 //!
 //! To run more seeds: `REVIEW_SEEDS=500 REVIEW_FIRST=1 cargo test -p wukong-core --test core chaos::`
 
@@ -44,7 +46,7 @@ struct Chaos {
     users: Vec<String>,
     sessions: BTreeMap<u64, Session>,
     next_conn: u64,
-    next_seq: u32,
+    next_client_seq: u32,
     next_msg_no: u32,
     step: u64,
     /// Acknowledged messages, as (sender, recipient, message number) → (seq, message id, step of the first ack).
@@ -60,6 +62,7 @@ impl Chaos {
         let tiny_dedup_cache = rng.below(2) == 0;
         let config = ShardConfig {
             overlay_rows_max: [0, 1, 4096][rng.below(3) as usize],
+            // One cached key takes 112 bytes, so the tiny cache holds at most three keys.
             dedup_bytes_max: if tiny_dedup_cache { 112 * rng.below(4) as usize } else { 1 << 20 },
             shard_msg_credit: [64, 8_192][rng.below(2) as usize],
             ..config(shards)
@@ -71,7 +74,7 @@ impl Chaos {
             users,
             sessions: BTreeMap::new(),
             next_conn: 1,
-            next_seq: 1,
+            next_client_seq: 1,
             next_msg_no: 1,
             step: 0,
             acked: BTreeMap::new(),
@@ -123,8 +126,8 @@ impl Chaos {
                 self.sent.push((user, peer, msg_no, self.step));
                 (peer, msg_no)
             };
-            let seq = self.next_seq;
-            self.next_seq += 1;
+            let seq = self.next_client_seq;
+            self.next_client_seq += 1;
             let frame = crate::support::send_frame_with_seq(
                 seq,
                 &self.users[peer],
@@ -249,7 +252,7 @@ impl Chaos {
         self.collect_frames();
     }
 
-    /// Releases all held work, waits for the remaining acks, and checks the invariants.
+    /// Releases all delayed writes, loads and shard messages, waits for the remaining acks, and checks the invariants.
     fn finish(&mut self) {
         self.release_all();
         self.node.advance(SECOND);
@@ -277,6 +280,8 @@ impl Chaos {
                 }
             }
         }
+        // A connection must have received every acknowledged message that another user first sent to it after its
+        // login.
         for (conn, s) in &self.sessions {
             for ((from, to, msg_no), (_, id, _)) in &self.acked {
                 let sent_at = self.sent.iter().find(|x| (x.0, x.1, x.2) == (*from, *to, *msg_no)).unwrap().3;

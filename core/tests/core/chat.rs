@@ -29,6 +29,7 @@ struct World {
     hold_writes: bool,
     /// Number of completed syncs.
     syncs: usize,
+    /// For each connection, its decoder and the received frames that the test has not taken yet.
     inbox: BTreeMap<u64, (Decoder, Vec<Frame>)>,
     closed: BTreeMap<u64, CloseReason>,
     responses: Vec<ApiResponse>,
@@ -71,7 +72,8 @@ impl World {
         self.run_until_idle();
     }
 
-    /// Executes outputs until none are left. Loads complete immediately, and so do writes unless `hold_writes` is set.
+    /// Executes outputs until none are left. Loads (storage reads) complete immediately. So do writes, unless
+    /// `hold_writes` is set.
     fn run_until_idle(&mut self) {
         loop {
             let mut completions = Vec::new();
@@ -340,6 +342,7 @@ fn write_failure_halts_shard_and_stops_all_output() {
     let (op, _) = w.held_writes.pop_front().unwrap();
     w.feed_and_run(Input::Completed { op, completion: Completion::Persisted(Err(StoreFault::Io)) });
     assert!(w.shard.view().is_halted());
+    // 0x70 is a PING frame.
     w.send_bytes(1, &[0x70]);
     assert!(w.take_frames(1).is_empty(), "a halted shard must not send even a PONG");
 }
@@ -423,11 +426,13 @@ fn quiesced_channel_resumes_after_eviction_and_restart() {
     w.send(1, "bob", "n1", "one");
     w.take_frames(1);
     for _ in 0..10 {
+        // Send a PING to keep the connection open.
         w.send_bytes(1, &[0x70]);
         w.advance(10 * SECOND);
     }
     w.take_frames(1);
     assert_eq!(w.shard.view().channels(), 0, "the channel must be quiesced and evicted");
+    // A row in table 0x11 marks a channel as dirty: it may have unfinished work after a crash.
     let dirty_rows = |d: &Disk| d.0.keys().filter(|(f, k)| *f == Family::Raft && k[2] == 0x11).count();
     assert_eq!(dirty_rows(&w.disk), 0);
     assert_eq!(w.history("bob", "alice"), [(1, "one".into())]);

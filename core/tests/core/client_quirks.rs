@@ -31,7 +31,8 @@ fn send_before_connack(msg_no: &str, payload: &str) -> BytesMut {
 #[test]
 fn send_before_connack_is_dropped_and_resend_is_stored() {
     let mut n = Node::new(config(1));
-    // The first SEND arrives together with the CONNECT. The others arrive while the CONNACK is in flight.
+    // The first SEND arrives together with the CONNECT. The SENDs in the loop arrive after the server has sent the
+    // CONNACK, but the client wrote them before reading it.
     n.open(0, 1);
     n.send_bytes(1, &[&connect_frame("ann", "d", "")[..], &send_before_connack("n1", "hi")].concat());
     assert!(matches!(n.take_frames(1).as_slice(), [Frame::ConnAck(ack)] if ack.reason == ReasonCode::SUCCESS));
@@ -77,6 +78,7 @@ fn refused_connections_are_bounded_and_evicted_first() {
     n.open(0, 1);
     for conn in first..=last {
         n.open(0, conn);
+        // The server rejects this login because `@` is not allowed in a uid.
         n.send_bytes(conn, &connect_frame("a@b", "d", ""));
         assert_eq!(n.take_frames(conn).len(), 1);
     }
@@ -90,9 +92,10 @@ fn refused_connections_are_bounded_and_evicted_first() {
         Some(first + 1),
         "a refused connection must be evicted before one that can still log in"
     );
-    // A refused connection that the client closes is no longer tracked.
+    // When the client closes a refused connection, the shard stops tracking it.
     n.close(first + 1);
     assert_eq!(oldest_unauthenticated(&n), Some(first + 2));
+    // Connection 1 logs in just before its 5 s login timeout. One second later, all refused connections are closed.
     n.advance(4_900_000_000);
     n.send_bytes(1, &connect_frame("ann", "d", ""));
     n.advance(SECOND);

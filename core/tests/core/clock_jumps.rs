@@ -1,4 +1,5 @@
-//! Tests that the most recent conversation still sorts first after a wrong wall clock is corrected, on any shard.
+//! Tests that the most recent conversation still sorts first after a wall clock that was ahead is set back. The test
+//! runs with one shard and with several.
 
 use crate::support::{Node, SECOND, START_WALL_MS, config};
 use wukong_core::ShardConfig;
@@ -7,7 +8,7 @@ use wukong_proto::ReasonCode;
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// Sends a message from `from` to Bob through the shard of their channel.
+/// Sends a message from `from` to Bob through the API, and advances the time by 100 ms.
 fn send_to_bob(n: &mut Node, from: &str) {
     let send = SendRequest {
         from_uid: from.into(),
@@ -39,7 +40,7 @@ fn set_clock(mut n: Node, wall_ms: u64, restart: bool) -> Node {
 #[test]
 fn newest_conversation_stays_first_after_clock_is_set_back() {
     for (shards, restart) in [(1, false), (1, true), (4, false), (4, true)] {
-        // The first limit fits all conversations into the response. The second forces the server to select the newest.
+        // A limit of 100 fits all conversations into the response. A limit of 3 forces the server to select the newest.
         for conversations_max in [100, 3] {
             let mut n = Node::new(ShardConfig { conversations_max, ..config(shards) });
             let mut senders = Vec::new();

@@ -1,4 +1,5 @@
-//! Tests `conn::crypto` against the wire test vectors and against a simple reference implementation of wire-protocol 7.
+//! Tests `conn::crypto` against the wire test vectors and against a simple reference implementation of the encryption
+//! scheme (wire-protocol 7).
 
 use aes::cipher::block_padding::Pkcs7;
 use aes::cipher::{BlockDecryptMut, BlockEncryptMut, KeyIvInit};

@@ -53,8 +53,8 @@ fn deleted_channel_has_no_rows_and_restarts_at_seq_1() {
     assert_eq!(n.history("bob", "alice"), [(1, "new".to_owned())]);
 }
 
-/// Deleted keys leave tombstones in the store. A scan that restarted at the first key would have to skip them again for
-/// every page.
+/// Deleted keys leave deletion markers in RocksDB. If the scan for each page started at the first key, it would have to
+/// skip the markers of all earlier pages.
 #[test]
 fn deletion_scans_each_page_only_once() {
     let mut n = node_with_messages();
@@ -66,7 +66,7 @@ fn deletion_scans_each_page_only_once() {
     start_keys.dedup();
     assert!(page_count > 2 && start_keys.len() == page_count && start_keys.is_sorted(), "{start_keys:?}");
 
-    // The sweep of a replaced list must not rescan pages either.
+    // The deletion of a replaced member, allow or deny list must not rescan pages either.
     let channel = ChannelKey { id: "g".into(), kind: 2 };
     for list in [ListKind::Members, ListKind::Allowed, ListKind::Denied] {
         let set = |uids| ApiRequest::ChangeList { channel: channel.clone(), list, change: ListChange::Set(uids) };
@@ -77,7 +77,8 @@ fn deletion_scans_each_page_only_once() {
         let (table, _) = keys::list_range(SlotId(0), &channel, list, 0, "");
         let pages = n.scanned_ranges.iter().filter(|(family, from, _)| *family == Family::Meta && from[2] == table[2]);
         let start_keys: Vec<_> = pages.map(|(_, from, _)| from.clone()).collect();
-        // For the member and deny lists, each user is looked up before their row is deleted, which takes a second read.
+        // Each page of a member or deny list is read twice: first to update the membership rows of its users, and then
+        // to delete it.
         let reads_per_page = if list == ListKind::Allowed { 1 } else { 2 };
         assert_eq!(start_keys.len() as u64, reads_per_page * MANY.div_ceil(limits::SWEEP_ROWS.into()), "{list:?}");
         assert!(start_keys.is_sorted(), "{list:?}: {start_keys:?}");
@@ -93,7 +94,8 @@ fn deletion_is_retried_after_read_error() {
     n.advance(retry_ns);
     assert!(channel_rows(&n) > MANY as usize);
 
-    // After a restart, the deletion resumes only when the table of obsolete logs can be read.
+    // The table of obsolete logs lists the logs that are still to be deleted. After a restart, the deletion resumes
+    // only when that table can be read.
     n = Node::unstarted(n.disk, 2, n.config, n.now.wall.0);
     let slot = slot_of(compose("alice", "bob"), n.config.slots);
     n.unreadable_prefix = Some((Family::Raft, keys::obsolete_log(slot, ChannelNo(0))[..3].to_vec()));

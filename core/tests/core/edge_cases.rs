@@ -1,4 +1,4 @@
-//! Edge cases on one node: pipelines of maximum length, extreme values and unreadable rows.
+//! Tests edge cases on one node, such as the longest allowed pipelines of SENDs, extreme values and unreadable rows.
 
 use crate::support::{Disk, Node, SECOND, START_WALL_MS, config, send_frame};
 use bytes::BytesMut;
@@ -12,6 +12,7 @@ fn count_successes(acks: &[(ReasonCode, u64, i64)]) -> usize {
     acks.iter().filter(|a| a.0 == ReasonCode::SUCCESS).count()
 }
 
+/// Encodes `count` SENDs to the user `to` in one buffer.
 fn burst(to: &str, count: usize) -> BytesMut {
     let mut frames = BytesMut::new();
     for i in 0..count {
@@ -43,7 +44,7 @@ fn client_can_pipeline_as_many_sends_as_owner_admits() {
     assert_eq!(count_successes(&n.take_acks(1)), 1_010);
 }
 
-// ---- Credit
+// ---- Flow control credit between shards
 
 #[test]
 fn sends_queued_at_authority_do_not_deadlock_on_credit() {
@@ -100,7 +101,8 @@ fn pushes_do_not_hold_credit_needed_by_their_deliveries() {
 #[test]
 fn shards_pushing_to_each_other_do_not_deadlock() {
     let mut n = Node::new(ShardConfig { shard_msg_credit: 64, ..config(2) });
-    // Choose recipients whose authority is not the channel's shard, but who connect to the channel's shard.
+    // Choose 100 pairs of users per shard. The authorities of the sender and of the channel are on that shard, and both
+    // users connect to it. The recipient's authority is on the other shard, so each push goes there and comes back.
     let mut pairs = Vec::new();
     for i in 0.. {
         let (a, b) = (format!("s{i}"), format!("r{i}"));
@@ -262,7 +264,7 @@ fn slot_entries_are_not_skipped_after_read_error_at_boot() {
     restarted.unreadable_prefix = Some((Family::Meta, keys::device(slot, "alice", 0).to_vec()));
     restarted.boot_all();
     restarted.unreadable_prefix = None;
-    // The slot must not serve as if the log were empty.
+    // The slot must not accept new writes as if its log were empty.
     let token = ApiRequest::SetToken { uid: "alice".into(), token: "later".into(), device_flag: 1, device_level: 0 };
     restarted.call_on_shard(0, token);
     let device = restarted.disk.0.get(&(Family::Meta, keys::device(slot, "alice", 0).to_vec()));
@@ -343,7 +345,8 @@ fn concurrent_resend_on_second_connection_is_deduplicated() {
 #[test]
 fn transient_message_from_uid_with_cmd_suffix_is_not_delivered() {
     let mut n = Node::new(config(1));
-    // Find a uid that makes a person channel's id look like the command channel of two other users.
+    // The suffix `____cmd` marks a command channel. Find a uid for which the person channel of `{uid}____cmd` and Bob
+    // has the same id as the command channel of `uid` and Bob.
     let uid = (0..)
         .map(|i| format!("x{i}"))
         .find(|uid| wukong_core::ids::channel::compose(&format!("{uid}____cmd"), "bob").ends_with("____cmd"))
@@ -380,7 +383,8 @@ fn graceful_shutdown_sends_pending_acks_on_all_shards() {
         assert_eq!(count_successes(&n.take_acks(c)), 1, "conn {c}");
         assert!(n.closed.contains_key(&c));
     }
-    // The shutdown flush revisits channels that were still distributing their last messages.
+    // The shutdown skips channels that are still distributing their last messages, and stores their state after this
+    // interval.
     n.advance(wukong_core::limits::SHUTDOWN_FLUSH_INTERVAL.as_nanos() as u64);
     assert!(n.shards.iter().flatten().all(|s| s.view().is_stopped()));
 }
@@ -408,8 +412,8 @@ fn unreadable_hard_state_at_boot_affects_only_its_slot() {
     assert!(n.is_ready() && !n.shards[0].as_ref().unwrap().view().is_halted());
 }
 
-/// On disk, the row that records the reserved message ids shares a block with slot rows, so it can become unreadable
-/// together with them.
+/// The row that records the reserved message ids shares an SST block with the rows of slots, so it can become
+/// unreadable together with them.
 #[test]
 fn shard_with_unreadable_id_block_serves_without_reusing_ids() {
     let mut n = Node::new(config(1));

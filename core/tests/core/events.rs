@@ -1,4 +1,7 @@
 //! Tests message events (streams) as backends and clients observe them.
+//!
+//! An event updates a message that was already sent. Each event belongs to a *lane*, which is one stream of updates to
+//! the message. A *delta* appends to the lane's text, and a *snapshot* replaces the text.
 
 use crate::support::{Node, config};
 use bytes::Bytes;
@@ -31,6 +34,7 @@ fn delta(id: &str, text: &str) -> EventRequest {
     event("stream.delta", id, &format!(r#"{{"kind":"text","delta":"{text}"}}"#))
 }
 
+/// Test helpers that write and read the streamed message "m" from `bot` to Alice.
 trait Producer {
     fn start_stream(&mut self);
     fn append_event(&mut self, e: EventRequest) -> Result<(u64, LaneStatus), Refusal>;
@@ -56,7 +60,7 @@ impl Producer for Node {
     fn append_event(&mut self, e: EventRequest) -> Result<(u64, LaneStatus), Refusal> {
         match self.call(ApiRequest::AppendEvent(e.into())) {
             ApiResponse::Event(EventResponse { seq, status, from_uid, .. }) => {
-                assert_eq!(from_uid, "bot", "the sender must be taken from the stream's session");
+                assert_eq!(from_uid, "bot", "the server must fill in the sender of the stream");
                 Ok((seq, status))
             }
             ApiResponse::Refused(refusal) => Err(refusal),
@@ -190,7 +194,8 @@ fn snapshot_text_counts_once_toward_limit_and_stream_can_finish() {
     assert_eq!(n.append_event(delta("3", &kib(20))), Ok((2, LaneStatus::Open)));
     assert_eq!(n.append_event(snapshot("4", 190)), Ok((3, LaneStatus::Open)), "a snapshot must replace the text");
     assert_eq!(n.append_event(delta("5", &kib(100))), Ok((3, LaneStatus::Open)));
-    // 490 of 512 KiB are used. The slot has stored only 390 KiB of that.
+    // The lanes now use 490 KiB of the message's 512 KiB limit. Only 390 KiB of that is stored, because the last delta
+    // is only in memory.
     assert_eq!(n.append_event(delta("6", &kib(23))), Err(Refusal::StreamFull));
     assert_eq!(n.append_event(in_lane("notes", snapshot("7", 23))), Err(Refusal::StreamFull));
     assert_eq!(n.append_event(event("stream.finish", "8", "")).map(|(_, status)| status), Ok(LaneStatus::Closed));

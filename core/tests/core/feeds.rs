@@ -1,5 +1,9 @@
 //! Tests hook feeds at sizes and durations that the simulator does not reach: a day-long outage, hundreds of poison
 //! messages, and large groups.
+//!
+//! A *feed* delivers one kind of event to one hook receiver, and an *item* is one such event. A *poison message* is one
+//! that the receiver always rejects. An item that fails in a call of its own is a *poison candidate* and is retried
+//! alone. A *dead letter* stores items that are no longer retried.
 
 use crate::support::{Node, SECOND, config, connect_frame_with_flag, transient_send};
 use wukong_core::api::hooks::{HookItem, HookPayload, HookReport, HookRequest, HookResult};
@@ -71,6 +75,7 @@ fn dead_letters(n: &mut Node) -> Vec<(DeadLetterId, DeadLetter)> {
     (0..SLOTS).flat_map(slot_dead_letters).collect()
 }
 
+/// Returns the number of items that the feed has dropped, summed over both shards.
 fn lost_count(n: &mut Node) -> u64 {
     let shard_lost_count = |shard| match hook_report(n, HookRequest::State { shard: ShardId(shard) }) {
         HookReport::State { feeds, .. } => feeds[0].counts.lost,
@@ -240,7 +245,7 @@ fn only_poison_candidate_is_read_while_receiver_is_unavailable() {
     run_receiver(&mut n, 60, unavailable);
     let log_scans: std::collections::BTreeSet<_> =
         n.scanned_ranges.iter().filter(|(family, ..)| *family == Family::Log).collect();
-    assert_eq!(log_scans.len(), 1, "only the poison candidate must be read");
+    assert_eq!(log_scans.len(), 1, "the poison candidate must be the only message that is read");
 }
 
 #[test]
@@ -257,8 +262,8 @@ fn transient_items_do_not_starve_stored_items() {
     );
 }
 
-/// Sends one message to each of `groups` within one batching round. Returns the resulting hook calls as (start time in
-/// ms, number of items).
+/// Sends one message to each of `groups` within one batch delay, so that the messages are passed to the feed together.
+/// Returns the resulting hook calls as (start time in ms, number of items).
 fn hook_calls_for(groups: impl Iterator<Item = String>) -> Vec<(u64, usize)> {
     let feeds = vec![FeedConfig { concurrency: 4, ..FeedConfig::new(Receiver::WEBHOOK, FeedKind::Stored) }];
     let hooks = HookConfig { feeds, ..HookConfig::default() };
@@ -274,6 +279,7 @@ fn hook_calls_for(groups: impl Iterator<Item = String>) -> Vec<(u64, usize)> {
         }
         n.advance(SECOND / 1_000);
     }
+    // Omit the call for the "early" message, which only started the batch delay.
     calls.split_off(1)
 }
 

@@ -1,4 +1,5 @@
-//! Tests the flight recorder: replaying a recording of two shards reproduces their outputs and detects any divergence.
+//! Tests the flight recorder, which records all inputs of a shard and hashes of its outputs. Replaying the recordings
+//! of two shards must reproduce their outputs, and must fail if an output differs.
 
 use crate::support::{Disk, connect_frame, send_frame_with_seq};
 use bytes::Bytes;
@@ -195,7 +196,8 @@ fn torn_tail_is_not_reported_as_mismatch() {
         }
         match replay_recordings(recordings) {
             Ok(_) => {}
-            // One shard's recording may end much earlier than the other's.
+            // One shard's recording may end much earlier than the other's. The replay then lacks a shard message that
+            // the other shard received.
             Err(ReplayError::MissingShardMsg { .. }) => {}
             Err(other) => panic!("truncated by {truncated_bytes} bytes: {other}"),
         }

@@ -1,4 +1,8 @@
-//! Tests groups, their lists, commands, conversations and devices as clients and backends observe them.
+//! Tests groups, member, allow and deny lists, commands, conversations and devices as clients and backends observe
+//! them.
+//!
+//! A *command* is a message with the `SYNC_ONCE` flag. It is meant for the client application and appears in no
+//! conversation.
 
 use crate::support::{Node, SECOND, config};
 use wukong_core::api::{
@@ -175,7 +179,7 @@ fn permission_checks_return_reason_codes_in_priority_order() {
     assert_eq!(n.send_acked(1, "g", GROUP, "9", NO_FLAGS).0, ReasonCode::SUCCESS);
     n.change_list("g", GROUP, ListKind::Denied, ListChange::Add(texts(&["alice", "____system"])));
     assert_eq!(n.api_send(system).reason, ReasonCode::SUCCESS, "deny lists must not apply to the system uid");
-    // A send ban on the sender's own channel record also applies.
+    // A send ban on the sender also applies. A user's flags are set on the channel of type 1 whose id is the uid.
     n.set_flags("alice", 1, flags_with(|f| f.send_ban = true));
     assert_eq!(n.send_acked(1, "bob", 1, "10", NO_FLAGS).0, ReasonCode::SEND_BAN);
 }
@@ -259,8 +263,8 @@ fn group_conversation_has_unread_count_per_member() {
     );
 }
 
-/// Bob loses access in several ways. When access is restored, his conversation must reappear immediately, without a new
-/// message.
+/// Bob loses access to the group in several ways. When his access is restored, his conversation must reappear
+/// immediately, even if no new message is sent.
 #[test]
 fn returning_member_regains_conversation_and_pending_commands() {
     let (add, remove) = (ListChange::Add(texts(&["bob"])), ListChange::Remove(texts(&["bob"])));
@@ -274,8 +278,8 @@ fn returning_member_regains_conversation_and_pending_commands() {
     ];
     let leave_cases =
         [(ListKind::Members, remove.clone(), add.clone(), 0), (ListKind::Members, remove, set(&["alice", "bob"]), 0)];
-    // As in upstream WuKongIM, all messages are unread after removal from a deny list, even those that were read
-    // before.
+    // The last value of a case is the expected unread count. As in upstream WuKongIM, all messages are unread after a
+    // user is removed from a deny list, even those that the user had read.
     let cases = deny_cases
         .into_iter()
         .map(|(remove_access, restore_access)| (ListKind::Denied, remove_access, restore_access, 4))
@@ -311,7 +315,8 @@ fn returning_member_regains_conversation_and_pending_commands() {
     assert_eq!(n.conversations("bob").iter().map(|c| (c.unread, c.recents.len())).collect::<Vec<_>>(), [(0, 1)]);
 }
 
-/// The member list changes between the failed read and the retry. The waiting push must still be delivered.
+/// A push has to wait because the member list cannot be read, and the list changes before the read is retried. The push
+/// must still be delivered.
 #[test]
 fn push_is_retried_promptly_after_member_list_read_error() {
     // A small member list is cached. A large one is read for each push.
@@ -327,8 +332,8 @@ fn push_is_retried_promptly_after_member_list_read_error() {
             ..SendRequest::default()
         };
         for (index, change) in [("carol", "dora"), ("eve", "fred")].into_iter().enumerate() {
-            // In the second round, the large list is already known to be too large to cache, so the read that fails is
-            // a page of the push.
+            // Leave the large list unchanged in the second round. The channel then still knows that the list is too
+            // large to cache, so the failing read is the push's own read of a page of members.
             if others == 0 || index == 0 {
                 n.change_list("g", GROUP, ListKind::Members, ListChange::Add(texts(&[change.0])));
             }
@@ -365,7 +370,8 @@ fn membership_rows_interrupted_by_crash_are_written_after_restart() {
                 request: ApiRequest::ChangeList { channel: channel_key("g", GROUP), list, change },
             },
         );
-        // Commit the list change, but none of the membership rows that it requires.
+        // Commit the list change, but not the new member's membership row, which is written afterwards to the member's
+        // own slot.
         n.sync_next_write();
         n = n.crash_and_restart();
         n.advance(3 * SECOND);
@@ -438,7 +444,7 @@ fn backend_sends_to_channels_users_and_subscriber_lists() {
     assert_eq!(n.call(batch), ApiResponse::SentBatch(vec![("b@d".into(), ReasonCode::CHANNEL_ID_ERROR)]));
     assert_eq!(n.take_messages(2), [("carol".to_owned(), "carol".to_owned(), 1)]);
     n.take_frames(1);
-    // A stored command to a subscriber list. Offline subscribers get it when they sync.
+    // Send a stored command to a list of subscribers. Offline subscribers get it when they sync.
     let list = SendRequest {
         subscribers: texts(&["bob", "dora"]),
         flags: Flags::SYNC_ONCE,
@@ -525,7 +531,7 @@ fn large_member_list_is_paged_and_all_members_receive() {
     assert_eq!(
         (rows(&n, table::MEMBERS), rows(&n, table::OBSOLETE_LIST)),
         (1_100, 0),
-        "the obsolete list must be swept"
+        "the rows of the replaced list must be deleted"
     );
 }
 

@@ -1,4 +1,6 @@
-//! Tests interceptors and token checks, mainly that one sender or device cannot degrade them for other users.
+//! Tests interceptors and token checks. Both are hook calls that the server waits for: an interceptor can reject a
+//! message, and a token check can reject a login. Most tests check that one sender cannot degrade an interceptor for
+//! other users.
 
 use crate::support::{Node, SECOND, config};
 use std::time::Duration;
@@ -70,7 +72,7 @@ fn one_sender_does_not_open_circuit_breaker_for_others() {
     assert_eq!(n.hook_calls.len(), 11);
     n.advance(SECOND);
     n.send(3, "ann", "c", "x");
-    assert_eq!(n.hook_calls.len(), 11, "timeouts from two senders must open the circuit breaker for all");
+    assert_eq!(n.hook_calls.len(), 11, "timeouts from two senders must open the circuit breaker for all senders");
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Tests JSON-RPC connections, including message exchange with binary protocol clients.
+//! Tests JSON-RPC connections, including message exchange with binary protocol clients. A *document* is one top-level
+//! JSON value on such a connection.
 
 use crate::support::{Node, SECOND, config};
 use bytes::Bytes;
@@ -207,7 +208,8 @@ fn malformed_document_returns_error_and_closes_only_tcp() {
         send_text(&mut n, 1, &ping_json(1));
         assert_eq!(take_replies(&mut n, 1).len(), 1, "after {text}");
     }
-    // TCP has no message boundaries, so the server cannot find the start of the next document.
+    // On TCP, a malformed document closes the connection. TCP has no message boundaries, so the server cannot find the
+    // start of the next document.
     for (index, (text, id)) in malformed.into_iter().enumerate() {
         let conn = 100 + index as u64;
         log_in(&mut n, conn, &format!("tcp{index}"), Tcp);

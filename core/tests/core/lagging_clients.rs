@@ -1,5 +1,7 @@
-//! Tests clients that read more slowly than messages arrive. Up to a limit, such a client loses no messages, and it
-//! never slows down other clients.
+//! Tests *lagging* clients, which read more slowly than messages arrive. The server stops writing messages to such a
+//! client. When the client's output buffer drains, it *catches up*: the server reads the missed messages from the log.
+//!
+//! Up to a limit, a lagging client loses no stored messages. It never slows down other clients.
 
 use crate::support::*;
 use wukong_core::api::{ApiRequest, ApiResponse, ListChange};
@@ -18,9 +20,9 @@ fn lagging_count(n: &Node) -> usize {
 
 /// Starts a node with Alice and Bob logged in. A connection starts lagging at about ten unread messages.
 fn node_with_users(shards: u8) -> Node {
-    let limits =
+    let shard_config =
         ShardConfig { outbound_lagging: 2_000, outbound_max: 20_000, missed_max: MISSED_MAX, ..config(shards) };
-    let mut n = Node::new(limits);
+    let mut n = Node::new(shard_config);
     n.log_in(0, ALICE, "alice");
     n.log_in(usize::from(shards) - 1, BOB, "bob");
     n
@@ -55,7 +57,7 @@ fn missed_messages_are_delivered_when_buffer_drains() {
         let mut n = node_with_users(shards);
         let last = make_bob_lag(&mut n);
         send_messages(&mut n, "bob", last + 1..=last + 100);
-        assert_eq!(n.take_recvs(BOB), [], "no RECVs may be written to a lagging client");
+        assert_eq!(n.take_recvs(BOB), [], "RECVs must not be written to a lagging client");
         assert_eq!(n.counter("recvs_missed"), 100);
         let mut received = Vec::new();
         while received.len() < 100 {
@@ -109,7 +111,11 @@ fn unacked_recvs_are_retried_only_while_client_reads() {
         "earlier RECVs must be retried until the client lags again"
     );
     n.idle_for_secs(1);
-    assert_eq!(n.take_recvs(BOB), [(last, true)], "after less than 10 s of lagging, a due retry must only be deferred");
+    assert_eq!(
+        n.take_recvs(BOB),
+        [(last, true)],
+        "if the client lagged for less than 10 s, a due retry must be sent soon after the lag ends"
+    );
     n.idle_for_secs(15);
     assert_eq!(n.take_recvs(BOB), [(last + 1, true)], "the RECV must be retried one minute after it was written");
 }
@@ -120,6 +126,7 @@ fn lagging_client_gets_responses_but_no_transient_messages() {
     make_bob_lag(&mut n);
     let transient = transient_send("bob", "now or never");
     n.send_bytes(ALICE, &transient);
+    // 0x70 is a PING frame.
     n.send_bytes(BOB, &[0x70]);
     n.send(BOB, "alice", "mine", "mine");
     assert!(matches!(n.take_frames(BOB)[..], [Frame::Pong, Frame::SendAck(_)]));

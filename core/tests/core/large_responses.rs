@@ -81,7 +81,7 @@ fn conversation_sync_omits_older_messages_and_keeps_newest() {
     }
 }
 
-/// With 300 conversations, each one gets only a small share of the response size.
+/// With 300 conversations, each one gets only a small share of the response's byte limit.
 #[test]
 fn streamed_messages_include_their_text_or_are_omitted() {
     let (chats, streams, length) = (300, 12, 40_000);
@@ -125,7 +125,8 @@ fn streamed_messages_include_their_text_or_are_omitted() {
 fn oversized_conversation_sync_returns_only_newest_conversations() {
     let (chats, fitting_chats) = (115, limits::CONVERSATION_NEWEST_BYTES / (PICTURE_BYTES + 200));
     let mut n = node_with_groups(chats);
-    // The newest conversation has one short message, followed by pictures that expire quickly.
+    // The last group gets the oldest message and also the two newest. The two newest are pictures that expire before
+    // the sync.
     send(&mut n, chats - 1, 10, SendRequest::default());
     (0..chats - 1).for_each(|i| send(&mut n, i, PICTURE_BYTES, SendRequest::default()));
     for _ in 0..2 {
@@ -135,8 +136,8 @@ fn oversized_conversation_sync_returns_only_newest_conversations() {
     let channel_ids = |list: &[Conversation]| list.iter().map(|c| c.channel_id.to_string()).collect::<Vec<_>>();
     let all = channel_ids(&sync_conversations(&mut n, sync_request(ConversationSync::default())));
     assert_eq!(all, (chats - 1 - fitting_chats..chats - 1).rev().map(group_id).collect::<Vec<_>>());
-    // Requests for specific channels or for a page are rejected instead, because the caller would mistake omitted
-    // conversations for empty ones.
+    // An oversized request for specific channels or for a page is rejected instead of truncated, because the caller
+    // would mistake omitted conversations for empty ones.
     let page = ConversationSync { page: 1, page_size: 200, ..ConversationSync::default() };
     for request in [sync_by_channels_request(chats), sync_request(page)] {
         let response = n.call(request);

@@ -72,7 +72,8 @@ fn default_limits_allow_many_clients_behind_one_address() {
     assert!(n.closed.is_empty());
 }
 
-/// A WebSocket ping or a partial WebSocket message reaches the core as an empty read.
+/// A WebSocket ping or a partial WebSocket message reaches the shard as an *empty read*, which is an input of zero
+/// bytes.
 #[test]
 fn empty_read_resets_idle_timeout_only_after_login() {
     let mut n = Node::new(config(1));
@@ -113,7 +114,7 @@ fn full_disk_rejects_writes_and_serves_reads() {
     n.send(1, "bob", "", "without a key");
     let refused = n.take_acks(1);
     assert_eq!(refused.iter().map(|a| a.0).collect::<Vec<_>>(), [ReasonCode::SYSTEM_ERROR; 3]);
-    assert_eq!(n.disk.0, before.0, "nothing may be written, not even to create a channel");
+    assert_eq!(n.disk.0, before.0, "nothing must be written, not even to create a channel");
     // A resend of a stored message still succeeds.
     n.send(1, "bob", "first", "one");
     assert_eq!(n.take_acks(1).iter().map(|a| (a.0, a.1)).collect::<Vec<_>>(), [(ReasonCode::SUCCESS, 1)]);
@@ -130,7 +131,8 @@ fn full_disk_rejects_writes_and_serves_reads() {
     assert_eq!(n.history("ann", "bob"), [(1, "one".to_owned()), (2, "two".to_owned())]);
 }
 
-/// Disk space runs low during the dedup lookup of a message. The message and its resend must both be rejected.
+/// Disk space runs low while the shard reads from disk to check whether a message is a duplicate. The message and its
+/// resend must both be rejected.
 #[test]
 fn send_in_dedup_lookup_is_rejected_once_when_disk_space_gets_low() {
     let mut n = Node::new(ShardConfig { dedup_bytes_max: 0, overlay_rows_max: 0, ..config(1) });
@@ -153,8 +155,8 @@ fn send_in_dedup_lookup_is_rejected_once_when_disk_space_gets_low() {
     assert_eq!(n.take_acks(1).iter().map(|a| (a.0, a.1)).collect::<Vec<_>>(), [(ReasonCode::SUCCESS, 4)]);
 }
 
-/// Sends to fifty channels continue while the disk is stalled. The queued bytes must stay bounded, and the accepted
-/// sends must complete when the disk resumes.
+/// A backend keeps sending to 50 channels while the disk is stalled. The size of the write queue must stay bounded, and
+/// the accepted sends must complete when the disk resumes.
 #[test]
 fn write_queue_is_bounded_during_disk_stall() {
     let mut n = Node::new(config(16));

@@ -81,10 +81,10 @@ fn visitor_login_requires_token_once_registered() {
     assert_eq!(try_log_in(&mut n, 1, "v2___vstr", ""), ACCEPTED);
 }
 
-/// A user's SENDs and 2,000 failed logins for the same uid arrive at once, as they do on an overloaded shard.
+/// A user's SENDs arrive together with 2,000 failing logins for the same uid, as they would on an overloaded shard.
 #[test]
 fn failed_logins_do_not_fill_queue_of_targeted_user() {
-    // The device row is either cached or read from disk for each login.
+    // The row that stores the token is either cached, or read from disk for each login.
     for overlay_rows_max in [limits::OVERLAY_ROWS_MAX, 0] {
         let mut n = Node::new(ShardConfig { token_auth: true, overlay_rows_max, ..config(1) });
         set_token(&mut n, "ann", 0, "right", 0);
@@ -156,7 +156,8 @@ fn failed_logins_are_delayed_per_address_and_valid_ones_are_not() {
     );
 }
 
-/// A change that commits while a login's rows are being read applies as if the login had arrived after it.
+/// A token changes while the shard is still reading the rows for a login. The new token must apply, as if the login had
+/// arrived after the change.
 #[test]
 fn token_change_or_close_during_login_check_takes_effect() {
     let mut n = node_with_token_auth(None);
@@ -191,11 +192,11 @@ fn input_before_login_is_limited_to_one_small_connect() {
     let long_token = "t".repeat(2_048);
     set_token(&mut n, "ann", 0, &long_token, 0);
     assert_eq!(try_log_in(&mut n, 1, "ann", &long_token), ACCEPTED, "a long token must be accepted");
-    // An oversized CONNECT is rejected from its header alone.
+    // An oversized CONNECT is rejected as soon as its header arrives.
     n.open(0, 2);
     n.send_bytes(2, &[0x10, 0xFF, 0x7F]);
     assert_eq!(n.closed.get(&2), Some(&CloseReason::Violation));
-    // It is rejected whether it arrives whole or byte by byte.
+    // Such a CONNECT is rejected whether it arrives whole or byte by byte.
     let frame = connect_frame("ann", &"d".repeat(3_000), &"t".repeat(1_500));
     n.open(0, 3);
     n.send_bytes(3, &frame);

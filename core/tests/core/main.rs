@@ -1,4 +1,5 @@
-//! Integration tests of the state machines: shards run in memory, and the test controls time, disk and network.
+//! Integration tests of the sans-IO core. Shards run in memory, and each test controls the time, the disk and the
+//! network.
 
 mod chaos;
 mod chat;

@@ -1,4 +1,4 @@
-//! Tests users who have more conversations than fit into one response, and more rows than fit into one page.
+//! Tests users who have more conversations than fit into one response, or than the server reads from disk in one page.
 
 use crate::support::{Node, SECOND, START_WALL_MS, config};
 use std::collections::BTreeSet;
@@ -12,11 +12,12 @@ use wukong_proto::{Flags, ReasonCode};
 
 const GROUP: u8 = 2;
 
-/// Returns the id of group `i`. Higher indexes sort first among a user's rows.
+/// Returns the id of group `i`. A group with a higher `i` comes earlier in the key order of a user's rows.
 fn group_id(i: usize) -> String {
     format!("g{:02}", 99 - i)
 }
 
+/// Returns a config with at most `conversations_max` conversations per response and `rows` rows per disk read.
 fn small_page_config(shards: u8, conversations_max: u32, rows: u32) -> ShardConfig {
     ShardConfig { conversations_max, page_sizes: PageSizes { rows, ..PageSizes::default() }, ..config(shards) }
 }
@@ -110,7 +111,8 @@ fn pagination_covers_all_conversations() {
 #[test]
 fn filtered_conversations_do_not_count_toward_limit() {
     let mut n = node_with_groups(small_page_config(2, 4, 3), 11);
-    // Delete conversation 9. Then the last two messages of group 8 and the last message of group 2 expire.
+    // Delete Bob's conversation for group 9. Then send two messages to group 8 and one to group 2, and let these three
+    // expire.
     let delete = ApiRequest::MoveCursor {
         uid: "bob".into(),
         channel_id: group_id(9).as_str().into(),
@@ -125,9 +127,10 @@ fn filtered_conversations_do_not_count_toward_limit() {
     n.advance(3 * SECOND);
     let expected = [10, 7, 6, 5].map(group_id);
     assert_eq!(channel_ids(&sync_conversations(&mut n, default_query())), expected);
-    // With a larger `msg_count`, the oldest message of group 8 is found and determines the group's position.
-    let more = ConversationSync { msg_count: 3, ..default_query() };
-    assert_eq!(channel_ids(&sync_conversations(&mut n, more)), [10, 8, 7, 6].map(group_id));
+    // With a larger `msg_count`, the sync reads past the two expired messages of group 8. It finds the group's oldest
+    // message, which determines the group's position in the list.
+    let larger_query = ConversationSync { msg_count: 3, ..default_query() };
+    assert_eq!(channel_ids(&sync_conversations(&mut n, larger_query)), [10, 8, 7, 6].map(group_id));
     // Conversations that the client already has are omitted, which makes room for others.
     let last_seqs = vec![(group_id(10).as_str().into(), GROUP, 1), (group_id(7).as_str().into(), GROUP, 1)];
     assert_eq!(
@@ -174,7 +177,8 @@ fn conversation_sync_activates_no_channels() {
     let (before, loads) = (activations(&n), n.shards[0].as_ref().unwrap().view().counters().loads);
     assert_eq!(channel_ids(&sync_conversations(&mut n, default_query())), [39, 38, 37].map(group_id));
     assert_eq!(activations(&n), before, "quiesced channels must be read without activation");
-    // The channels of one page share their loads, regardless of how many there are.
+    // The channels of one page are read together, so the number of loads (disk reads) depends only on the number of
+    // pages.
     let loads = n.shards[0].as_ref().unwrap().view().counters().loads - loads;
     assert!(loads <= 3 * 10 + 3, "{loads} loads for ten pages");
 }
@@ -222,8 +226,8 @@ fn command_seqs(n: &mut Node, limit: u32) -> Vec<u64> {
     sync_commands(n, limit).into_iter().map(|(_, seq)| seq).collect()
 }
 
-/// Starts `request` while Bob has three pending commands, and delays its loads until a later sync of the first command
-/// has completed.
+/// Starts `request` while Bob has three pending commands, and holds its disk reads. A later command sync, which returns
+/// only the first command, overtakes `request`. The held reads then complete.
 fn node_with_overtaken_call(request: ApiRequest) -> Node {
     let mut n = Node::new(config(1));
     add_bob_to_group(&mut n, "team");
@@ -234,7 +238,8 @@ fn node_with_overtaken_call(request: ApiRequest) -> Node {
     n.hold_loads = false;
     assert_eq!(command_seqs(&mut n, 1), [1]);
 
-    // Advance past the deadlines of the earlier calls, so that state that is no longer needed is dropped.
+    // Advance past the deadlines of the calls that preceded `request`, so that the shard drops the state that it no
+    // longer needs. The deadline of `request` itself is not reached.
     n.advance(limits::CALL_TIMEOUT.as_nanos() as u64 - SECOND / 200);
     n.loads = delayed_loads;
     n.run_until_idle();

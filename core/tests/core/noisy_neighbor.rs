@@ -40,6 +40,8 @@ fn count_acks(n: &mut Node, conn: u64) -> usize {
     n.take_frames(conn).into_iter().filter_map(|f| is_ack(f).then_some(())).count()
 }
 
+/// Returns whether the shard accepts more input from the connection. It does not while the connection is paused by a
+/// rate limit.
 fn wants_bytes(n: &Node, shard: usize, conn: u64) -> bool {
     n.shards[shard].as_ref().unwrap().wants_bytes(ConnId(conn))
 }
@@ -63,7 +65,8 @@ fn sends_beyond_burst_are_throttled_to_rate_limit() {
         let mut n = node_with_user_limits(shards, UserLimits { messages: 20, ..UNLIMITED });
         n.advance(SECOND);
         send_many(&mut n, ALICE, &|_| "bob".into(), 0..300, "hello");
-        // All SENDs of one read may pass before the user's authority throttles the connection.
+        // All SENDs that arrive in one socket read may be accepted before the user's authority throttles the
+        // connection.
         let immediate_acks = count_acks(&mut n, ALICE);
         assert!(immediate_acks >= 20, "{immediate_acks}");
         assert!(!wants_bytes(&n, 0, ALICE), "the shard must stop reading from the socket");
@@ -99,7 +102,7 @@ fn undecryptable_sends_count_toward_rate_limit() {
     assert!(!wants_bytes(&n, 0, ALICE));
     n.send_bytes(ALICE, &frames);
     n.advance(SECOND);
-    assert_eq!(n.take_acks(ALICE).len(), 1, "only one SEND may pass between two pauses");
+    assert_eq!(n.take_acks(ALICE).len(), 1, "only one SEND must be processed between two pauses");
 }
 
 #[test]
@@ -141,6 +144,7 @@ fn large_fan_out_counts_extra_toward_rate_limit() {
 fn ping_flood_is_rate_limited() {
     let mut n = node_with_user_limits(1, UNLIMITED);
     n.advance(SECOND);
+    // Each 0x70 byte is a PING frame.
     n.send_bytes(ALICE, &[0x70; 1_000]);
     let pongs = |n: &mut Node| n.take_frames(ALICE).len();
     assert_eq!(pongs(&mut n), limits::PINGS_PER_SECOND as usize + 1);
@@ -180,8 +184,8 @@ fn rate_limit_is_shared_by_connections_and_survives_reconnect() {
     n.connect(0, 9, "alice", "dev");
     n.take_frames(9);
     n.send(9, "bob", "first", "hello");
-    assert_eq!((count_acks(&mut n, 9), wants_bytes(&n, 0, 9)), (1, false), "the usage must survive a reconnect");
-    // The usage expires over time.
+    assert_eq!((count_acks(&mut n, 9), wants_bytes(&n, 0, 9)), (1, false), "the used quota must survive a reconnect");
+    // The quota refills over time.
     n.close(9);
     n.advance(10 * SECOND);
     n.connect(0, 10, "alice", "dev");
@@ -194,7 +198,11 @@ fn rate_limit_is_shared_by_connections_and_survives_reconnect() {
 fn throttled_connection_gets_one_send_per_second_and_pongs() {
     let mut n = node_with_user_limits(1, UserLimits { messages: 1, ..UNLIMITED });
     send_many(&mut n, ALICE, &|_| "bob".into(), 0..90, "hello");
-    assert_eq!(count_acks(&mut n, ALICE), 90, "the first read must pass, and use up 90 s of quota");
+    assert_eq!(
+        count_acks(&mut n, ALICE),
+        90,
+        "all SENDs of the first input must be accepted, although they use up 90 s of quota"
+    );
     n.send(ALICE, "bob", "a", "hello");
     n.send_bytes(ALICE, &[0x70]);
     n.send(ALICE, "bob", "b", "hello");
@@ -285,7 +293,7 @@ fn changed_rate_limit_applies_immediately_and_resets_usage() {
         assert_eq!((count_acks(&mut n, ALICE), wants_bytes(&n, 0, ALICE)), (1, false));
         send_many(&mut n, ALICE, &|_| "bob".into(), 0..50, "hello");
         set_limits(&mut n, low, 1 << 20);
-        assert_eq!(acks_per_second(&mut n, ALICE, 2), [1, 1], "setting the same limit must not reset the usage");
+        assert_eq!(acks_per_second(&mut n, ALICE, 2), [1, 1], "setting the same limit must not reset the used quota");
         set_limits(&mut n, UserLimits { bytes: 1_000, ..UNLIMITED }, 1 << 20);
         assert_eq!(acks_per_second(&mut n, ALICE, 2), [48, 0]);
         assert!(wants_bytes(&n, 0, ALICE));
@@ -295,7 +303,8 @@ fn changed_rate_limit_applies_immediately_and_resets_usage() {
 #[test]
 fn lowering_output_buffer_limit_closes_largest_immediately() {
     let mut n = node_with_user_limits(1, UNLIMITED);
-    // This buffer is smaller than one size bucket of the initial limit.
+    // The shard tracks buffer sizes in units that grow with the limit. Under the initial limit, Bob's buffer is smaller
+    // than one unit.
     n.send(ALICE, "bob", "1", &"x".repeat(900));
     n.drain_socket(ALICE);
     set_limits(&mut n, UNLIMITED, 500);

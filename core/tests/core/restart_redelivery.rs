@@ -1,5 +1,8 @@
-//! Tests redelivery after a restart. Redelivery must not disconnect a client that keeps reading, and messages that were
-//! distributed before a graceful shutdown must not be redelivered.
+//! Tests redelivery: after a restart, the server pushes messages again if it has no record that they were distributed
+//! to their recipients.
+//!
+//! Redelivery must not disconnect a client that keeps reading. Messages that were distributed before a graceful
+//! shutdown must not be redelivered.
 
 use crate::support::*;
 use wukong_core::api::{ApiRequest, ApiResponse, ListChange};
@@ -35,6 +38,8 @@ fn send_messages(n: &mut Node, to: &str, count: u64, readers: &[u64]) {
     }
 }
 
+/// Returns the number of channels that are marked as dirty on disk. A restart checks these channels for messages to
+/// redeliver.
 fn dirty_rows(n: &Node) -> usize {
     let is_dirty_key = |key: &[u8]| key.get(2) == Some(&keys::table::DIRTY);
     n.disk.0.keys().filter(|(family, key)| *family == Family::Raft && is_dirty_key(key)).count()
@@ -140,7 +145,7 @@ fn graceful_shutdown_leaves_nothing_to_redeliver() {
         n.log_in(0, CAROL, "carol");
         n.advance(SECOND);
         assert_eq!((n.take_recvs(BOB), n.take_recvs(CAROL)), (vec![], vec![]));
-        assert_eq!(n.channel_count(), 0, "no channel may be activated at boot");
+        assert_eq!(n.channel_count(), 0, "the restart must not activate any channel");
         n.log_in(0, ALICE, "alice");
         send_messages(&mut n, "bob", 1, &[ALICE, BOB]);
         assert_eq!(n.take_recvs(BOB), [], "a resend must be deduplicated, not delivered");
@@ -151,7 +156,7 @@ fn graceful_shutdown_leaves_nothing_to_redeliver() {
 
 #[test]
 fn shutdown_waits_for_in_flight_pushes_until_grace_period_ends() {
-    // A push to another shard is not accepted while shard messages are held.
+    // While shard messages are held, a push to another shard stays in flight.
     let mut n = Node::new(small_buffer_config(2));
     let (from, to) = (n.uid_on_shard(0, "a"), n.uid_on_shard(1, "b"));
     n.log_in(0, ALICE, &from);
@@ -184,7 +189,7 @@ fn shutdown_waits_for_pending_writes() {
     }
     n.hold_writes = true;
     shut_down(&mut n);
-    // One batch is in flight. The shard must not report that it has stopped until the batch is durable.
+    // One write is in flight. The shard must not report that it has stopped until that write is durable.
     assert_eq!((n.held_writes.len(), is_stopped(&n)), (1, false));
     n.release_writes();
     assert!(is_stopped(&n));

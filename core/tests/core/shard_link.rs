@@ -1,5 +1,5 @@
-//! Tests shard links between nodes (cluster-and-raft 4.21). Shard messages arrive exactly once and in order, or the
-//! link fails.
+//! Tests shard links, which carry shard messages between the shards of two nodes (cluster-and-raft 4.21). The messages
+//! arrive exactly once and in order, or the link fails.
 
 use crate::support::{Disk, Node, SECOND, START_WALL_MS};
 use bytes::Bytes;
@@ -35,6 +35,7 @@ fn peer_process(node: u16, link: u64) -> PeerProcess {
     }
 }
 
+/// Returns a small shard message that `count` identifies. The message type is irrelevant.
 fn numbered_msg(count: u32) -> ShardMsg {
     ShardMsg::Credit { class: WorkClass::Push, count }
 }
@@ -156,7 +157,7 @@ fn msgs_for_old_link_or_old_incarnation_are_dropped() {
 fn stalled_link_fails_and_idle_link_does_not() {
     let [mut a, mut b] = Endpoint::pair();
     b.receive(&a.send(&[numbered_msg(1)]));
-    assert!(b.send(&[]).is_empty(), "the ack must wait to be sent with other data");
+    assert!(b.send(&[]).is_empty(), "the ack must be delayed so that it can be sent together with other data");
     a.receive(&b.advance(limits::SHARD_LINK_ACK_DELAY));
     assert_eq!((a.links.deadline(), b.links.deadline()), (Instant::NEVER, Instant::NEVER));
     for fault in [None, Some(ShardLinkFault::Stall)] {
@@ -206,8 +207,8 @@ fn node_with_fake_peer() -> (Node, Endpoint) {
     (node, a)
 }
 
-/// Sends `work_count` work items to the shard and waits for `duration`. Returns the count of each credit message that
-/// came back.
+/// Sends `work_count` work messages to the shard, each of which consumes one credit, and waits for `duration`. Returns
+/// the number of credits in each `Credit` message that came back.
 fn returned_credit(node: &mut Node, a: &mut Endpoint, work_count: usize, duration: Duration) -> Vec<usize> {
     for frame in a.send(&vec![deliver_msg(&delivery_of_size(7)); work_count]) {
         node.feed_and_run(0, Input::PeerFrame { node: NodeId(1), incarnation: Incarnation(1), frame });
@@ -244,8 +245,8 @@ fn shard_resets_link_when_acks_are_missing() {
     assert_eq!(node.link_resets, [NodeId(1)]);
 }
 
-/// The sender's connection, the channel, the recipient's authority and the recipient's connection are on four different
-/// shards.
+/// The sender's connection, the channel's authority, the recipient's authority and the recipient's connection are on
+/// four different shards.
 #[test]
 fn message_across_four_shards_needs_few_shard_msgs() {
     let mut n = Node::new(crate::support::config(4));

@@ -1,10 +1,10 @@
-//! Fuzzes the binary client protocol decoder. The result must not depend on how the stream is split into chunks, and
-//! every decoded frame must survive a round trip.
+//! Fuzzes the decoder of the binary client protocol. The result must not depend on how the stream is split into chunks,
+//! and every decoded frame must survive a round trip.
 //!
 //! Input layout:
 //!
 //! 1. The protocol version (one byte). If the high bit is set, the decoder adopts the version of each CONNECT.
-//! 2. The number of chunk specs (low four bits of one byte).
+//! 2. The number of *chunk specs* (low four bits of one byte). The specs say how to split the stream.
 //! 3. The chunk specs, one byte each, used cyclically. The low seven bits are the chunk length minus 1. If the high bit
 //!    is set, at most one frame is read before the next chunk is fed.
 //! 4. The stream.
@@ -68,6 +68,7 @@ fn decode_in_chunks(stream: &Bytes, chunk_specs: &[u8], version: u8, adopt_versi
                     }
                 }
                 Ok(None) => {
+                    // A frame header has at most 5 bytes.
                     assert!(decoder.buffered() < FRAME_BODY_MAX + 5);
                     break;
                 }

@@ -1,6 +1,7 @@
 //! Fuzzes the reader of flight recordings, with a valid, partial or missing header.
 //!
-//! The input is the sequence of recorded items. Items that decode must encode and decode again to the same values.
+//! A flight recording stores the inputs of a shard for a later replay. It consists of a header and a sequence of items.
+//! The fuzz input is used as the bytes of the items. Every item that decodes must survive a round trip.
 
 use bytes::Bytes;
 use wukong_core::flight::{Encoder, Header, ItemReader, RecordedInput, RecorderKey, RecordingError, RecordingItem};
@@ -44,7 +45,8 @@ pub fn run(input: &[u8]) {
                 encoder.encode_input(*now, input, &mut reencoded)
             }
             Ok(RecordingItem::Drained { hash }) => encoder.encode_drain(*hash, &mut reencoded),
-            // A shard message cannot be re-encoded, because the encoder assigns its number.
+            // A shard message is recorded as an ordinal number that the encoder assigns itself, so this item cannot be
+            // re-encoded.
             Ok(RecordingItem::Handled { input: RecordedInput::ShardMsg { .. }, .. }) => return,
             Err(error) => {
                 assert!(matches!(error, RecordingError::Corrupt { at } if *at < file.len()), "{error}");

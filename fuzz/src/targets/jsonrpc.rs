@@ -1,7 +1,9 @@
-//! Fuzzes the server's JSON-RPC decoder, in stream mode and in message mode, and the client's reply parser.
+//! Fuzzes the server's JSON-RPC decoder and the client's reply parser. The decoder runs both in stream mode (TCP) and
+//! in message mode (WebSocket), where each chunk is a complete message.
 //!
-//! Input layout: the number of chunk specs (low four bits of one byte), the chunk specs, and the text. Each spec is one
-//! byte whose low seven bits are the chunk length minus 1. The specs are used cyclically to split the text.
+//! Input layout: the number of *chunk specs* (low four bits of one byte), the chunk specs, and the JSON text. The specs
+//! are used cyclically to split the text into chunks. Each spec is one byte whose low seven bits are the chunk length
+//! minus 1.
 
 use bytes::{Bytes, BytesMut};
 use wukong_proto::jsonrpc::{self, Decoder, Document, ErrorKind, Reply, ReplyBody, RequestError};
@@ -20,10 +22,12 @@ pub fn run(input: &[u8]) {
     let text = Bytes::copy_from_slice(text);
     let as_stream = decode_in_chunks(&text, &[], false);
     assert_eq!(decode_in_chunks(&text, chunk_specs, false), as_stream);
+    // In message mode the result depends on the chunks, so this call only checks that the decoder does not panic.
     decode_in_chunks(&text, chunk_specs, true);
     let as_messages = decode_in_chunks(&text, &[], true);
     for (document, stream) in as_messages.iter().zip(&as_stream) {
-        // The two modes may differ only at the end of the message or at a record separator (0x1E).
+        // The two modes may differ in only two cases. Message mode reports an error for an incomplete document at the
+        // end, and it treats the byte 0x1E (record separator) as the end of a message.
         assert!(document == stream || text.contains(&0x1E) || document.is_err());
     }
     for result in as_stream.iter().chain(&as_messages) {

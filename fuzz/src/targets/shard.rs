@@ -1,9 +1,11 @@
 //! Fuzzes complete shards with client frames, API calls, clock jumps and faults. The cluster is one node with one or
-//! two shards, or three nodes.
+//! two shards, or three nodes with one shard each.
 //!
 //! The first input byte selects the `ClusterSetup`. The rest is a sequence of actions, each one byte followed by its
-//! arguments (see `run_action`). At the end, all held operations complete. Every call must then have exactly one
-//! response, and a graceful shutdown must complete.
+//! arguments (see `run_action`). Some actions *hold* operations such as disk writes, so that they complete later.
+//!
+//! At the end, all held operations complete. Every call must then have exactly one response, and a graceful shutdown
+//! must complete, unless a storage fault has halted a shard.
 
 use crate::calls;
 use crate::frames::{self, ClientProtocol};
@@ -104,6 +106,7 @@ fn login(cluster: &mut Cluster, node: usize, f: &mut FuzzInput<'_>) {
     let transport = if f.flag() { Transport::WebSocket } else { Transport::Tcp };
     let protocol = ClientProtocol::generate(f);
     cluster.open_conn(node, f.u8(), transport, protocol);
+    // Usually send a CONNECT. Otherwise the connection stays unauthenticated.
     if f.u8() < 240
         && let Some(id) = cluster.conns.keys().last().copied()
     {
@@ -116,6 +119,7 @@ fn advance_time(cluster: &mut Cluster, f: &mut FuzzInput<'_>) {
     const MS: u64 = 1_000_000;
     let n = u64::from(f.u8());
     let ms = [n, 100 * n, 1_000 * n, 60_000 * n][usize::from(f.below(4))];
+    // Sometimes the wall clock also jumps forward or backward, by one hour or by about 70 years.
     let jump = match f.u8() {
         0..200 => 0,
         200..220 => 3_600_000,
@@ -134,13 +138,14 @@ fn set_hold_flags(cluster: &mut Cluster, f: &mut FuzzInput<'_>) {
         loads: is_set(1),
         shard_msgs: is_set(2),
         frames: is_set(3),
-        credit: is_set(4),
+        client_reads: is_set(4),
         hooks: is_set(7),
-        drains: is_set(5) && is_set(6),
+        output_polls: is_set(5) && is_set(6),
     };
     cluster.run_until_idle();
 }
 
+/// Completes, fails, drops or corrupts one held operation.
 fn release_one(cluster: &mut Cluster, f: &mut FuzzInput<'_>) {
     match f.below(8) {
         0 | 1 => cluster.complete_load(None),
@@ -167,7 +172,7 @@ fn hook_action(cluster: &mut Cluster, node: usize, f: &mut FuzzInput<'_>) {
 }
 
 fn link_action(cluster: &mut Cluster, setup: ClusterSetup, node: usize, f: &mut FuzzInput<'_>) {
-    // `other` may not exist, so a standalone node also receives frames from unknown peers.
+    // Node `other` may not exist. In this way, even a standalone node receives frames from unknown peers.
     let other = usize::from(f.below(3));
     match f.below(4) {
         0 if other < setup.nodes.into() && other != node => cluster.link_down(node, other),

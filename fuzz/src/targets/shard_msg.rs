@@ -15,6 +15,8 @@ fn addr(node: u16) -> ShardAddr {
     ShardAddr::new(NodeId(node), Incarnation(1), ShardId(0))
 }
 
+/// Returns the links of a shard on node `local`, with an open link to node `remote`. Frames carry at most 50 bytes of
+/// messages, so that most batches are split into fragments.
 fn links(local: u16, remote: u16) -> ShardLinks {
     let mut links = ShardLinks::new(addr(local), 1, 50);
     let (node, incarnation) = (NodeId(remote), Incarnation(1));
@@ -40,13 +42,13 @@ fn receive_frame(frame: Vec<u8>) {
 /// Runs the target on one input. Panics if a check fails.
 pub fn run(input: &[u8]) {
     receive_frame(input.to_vec());
-    let Ok(msgs) = decode(input, Clocks { writer: Instant(7), reader: NOW }) else { return };
+    let Ok(msgs) = decode(input, Clocks { sent_at: Instant(7), received_at: NOW }) else { return };
     let (mut sender, mut receiver, mut out, mut delivered) = (links(1, 2), links(2, 1), Vec::new(), Vec::new());
     msgs.iter().for_each(|msg| sender.send(addr(2), msg.clone()));
     sender.flush(NOW, &mut out);
     for output in out {
         let Output::Frame { frame, .. } = output else { panic!("unexpected link reset") };
-        // Prefix the input with the start of a real frame, so that it passes the address checks.
+        // Prefix the input with the start of a real frame, so that the result can pass the receiver's address checks.
         receive_frame([&frame[..input.len() % frame.len()], input].concat());
         if let Some(received) = receiver.receive(NOW, NodeId(1), &frame) {
             delivered.extend(decode(&received.batch, received.clocks).expect("the batch was encoded by the sender"));

@@ -1,8 +1,8 @@
-//! Fuzzes the on-disk formats: rows, message records, keys and slot log entries. A valid checksum is added, so that the
-//! input reaches the decoders.
+//! Fuzzes the on-disk formats: rows, message records, keys and slot log entries. The target appends a valid checksum to
+//! the input, because otherwise the checksum test would reject almost every input before it is decoded.
 //!
-//! The first input byte selects the format and the rest is the body. A slot log entry is prefixed with its length and
-//! followed by the rows that its command reads.
+//! The first input byte selects the format, and the rest is the body. For a slot log entry, the body consists of the
+//! entry's length, the entry, and the rows that the entry's command reads.
 
 use crate::input::FuzzInput;
 use bytes::Bytes;
@@ -29,6 +29,7 @@ pub fn run(input: &[u8]) {
             _ => check_entry(&mut FuzzInput(body)),
         },
     }
+    // Also try the body without a valid checksum.
     let raw = Bytes::copy_from_slice(body);
     check_row(table, &raw);
     check_record(&raw);
@@ -92,6 +93,7 @@ fn check_keys(body: &[u8]) {
     assert_eq!(keys::parse_obsolete_log(&raw).map(|no| no.0), keys::parse_numbered(&raw));
     if let Some(no) = keys::parse_log_channel_no(&raw) {
         let seq = keys::parse_log_seq(&raw);
+        // A log key consists of the slot (2 bytes), the channel number (8) and the seq (8).
         assert_eq!(seq.is_some(), raw.len() >= 18);
         assert_eq!(keys::parse_log_seq(&keys::log(SLOT, no, seq.unwrap_or(0))), Some(seq.unwrap_or(0)));
         let (from, to) = keys::index_range(SLOT, keys::table::DEDUP, no);
@@ -103,8 +105,8 @@ fn check_keys(body: &[u8]) {
     }
 }
 
-/// Checks that an entry is either rejected as corrupt or re-encodes to the same bytes, and that its command applies
-/// deterministically to arbitrary rows.
+/// Checks that a slot log entry is either rejected as corrupt or re-encodes to the same bytes. Also checks that the
+/// entry's command applies deterministically to arbitrary rows.
 fn check_entry(f: &mut FuzzInput<'_>) {
     let len = usize::from(f.u16() & 0x3FF);
     let entry = with_checksum(f.bytes(len));
@@ -119,6 +121,8 @@ fn check_entry(f: &mut FuzzInput<'_>) {
     assert!(applied.outcome != Outcome::Corrupt || applied.written.is_empty());
     let _ = command.deleted_channel(&applied.outcome);
     for (key, row) in &applied.written {
+        // A command must read each row that it writes. The exceptions are rows whose key contains the entry's index,
+        // and rows of the table of obsolete lists.
         let contains_index = key.windows(8).any(|part| part == index.to_be_bytes());
         assert!(
             contains_index || key[2] == keys::table::OBSOLETE_LIST || reads.contains(key),

@@ -1,4 +1,7 @@
-//! Splits the bytes from a JSON-RPC client into documents. The `read` module parses each document.
+//! Splits the bytes from a JSON-RPC client into *documents* (top-level JSON values). The `read` module parses each
+//! document.
+//!
+//! In this module, *message* always means a WebSocket message.
 
 use alloc::vec::Vec;
 
@@ -9,7 +12,7 @@ use super::{DEPTH_MAX, Document, ErrorKind, RequestError};
 use crate::text::Text;
 
 /// The ASCII record separator (as in RFC 7464), which the decoder inserts between buffered WebSocket messages. Valid
-/// JSON never contains this byte. If a client sends it, the decoder treats it as the end of a message.
+/// JSON never contains this byte. If a WebSocket client sends it, the decoder treats it as the end of a message.
 const SEPARATOR: u8 = 0x1E;
 
 /// An incremental decoder for the documents from a JSON-RPC client.
@@ -45,7 +48,7 @@ struct Scanner {
 }
 
 enum ScanResult {
-    /// The document ends before this offset.
+    /// The document is complete. The offset is that of the first byte after it.
     End(usize),
     /// A `SEPARATOR` at this offset ends the message before the document is complete.
     Separator(usize),
@@ -99,7 +102,7 @@ impl Decoder {
         self.partial.len() + self.chunk.len() + self.backlog.len()
     }
 
-    /// Appends received bytes to the input. They are copied only if `next` has not read all earlier input yet.
+    /// Appends received bytes to the input. The bytes are copied only if earlier input is still waiting for `next`.
     pub fn feed(&mut self, bytes: Bytes) {
         if self.chunk.is_empty() && self.backlog.is_empty() {
             self.chunk = bytes;
@@ -115,9 +118,9 @@ impl Decoder {
     ///
     /// # Errors
     ///
-    /// Returns a [`RequestError`] if the document is invalid, and then continues with the next document. If the end of
-    /// the invalid document cannot be determined, the decoder drops the rest of the message, or all buffered bytes of a
-    /// byte stream.
+    /// Returns a [`RequestError`] if the document is invalid. The next call continues with the following document.
+    /// After a syntax error or too deep nesting, the end of the document is unknown. The decoder then drops the rest of
+    /// the WebSocket message, or all buffered bytes of a byte stream.
     #[allow(clippy::should_implement_trait, reason = "unlike an iterator, the decoder resumes after `feed`")]
     pub fn next(&mut self) -> Result<Option<Document>, RequestError> {
         loop {
@@ -158,11 +161,12 @@ impl Decoder {
     /// Skips whitespace and separators up to the start of a document. Returns `false` if that exhausts the chunk.
     fn skip_to_document(&mut self) -> Result<bool, RequestError> {
         let message_framed = self.message_framed;
-        let is_separator = |b: &u8| matches!(b, b' ' | b'\t' | b'\n' | b'\r') || message_framed && *b == SEPARATOR;
-        let skip = self.chunk.iter().take_while(|b| is_separator(b)).count();
+        let is_skippable = |b: &u8| matches!(b, b' ' | b'\t' | b'\n' | b'\r') || message_framed && *b == SEPARATOR;
+        let skip = self.chunk.iter().take_while(|b| is_skippable(b)).count();
         let _ = self.chunk.split_to(skip);
         match self.chunk.first() {
             None => {
+                // Replace the empty slice, which would keep the chunk's memory alive.
                 self.chunk = Bytes::new();
                 Ok(false)
             }
@@ -182,6 +186,7 @@ impl Decoder {
             head = Bytes::from(whole);
         }
         if self.chunk.is_empty() {
+            // Replace the empty slice, which would keep the chunk's memory alive.
             self.chunk = Bytes::new();
         }
         head

@@ -1,7 +1,8 @@
 //! Looks up the fields of a JSON object by name and converts their values (wire-protocol 9.1).
 //!
-//! Names are case-insensitive, unknown fields are skipped, and the last of several duplicates wins. Some clients use
-//! snake_case names, which apply if the camelCase field is absent or null.
+//! Names are case-insensitive, unknown fields are skipped, and the last of several duplicates wins. Callers request
+//! fields by their camelCase names. Some clients send snake_case names instead, so the snake_case field is used if the
+//! camelCase field is absent or null.
 
 use alloc::string::String;
 use core::fmt;
@@ -71,9 +72,9 @@ impl<'a, const N: usize> Visitor<'a> for FieldsVisitor<N> {
                 }
             }
         }
-        for (value, other) in camel.iter_mut().zip(snake) {
-            if other.is_some() && value.is_none_or(|json| json == "null") {
-                *value = other;
+        for (value, snake_value) in camel.iter_mut().zip(snake) {
+            if snake_value.is_some() && value.is_none_or(|json| json == "null") {
+                *value = snake_value;
             }
         }
         Ok(camel)
@@ -156,6 +157,8 @@ impl<'a> RawField<'a> {
         self.non_null().map_or_else(|| Ok(T::default()), |json| serde_json::from_str(json).map_err(|_| InvalidValue))
     }
 
+    /// Parses a boolean. Returns `false` if the field is absent or null. `number` works here because it is generic over
+    /// the result type.
     fn flag(self) -> Result<bool, InvalidValue> {
         self.number()
     }
@@ -189,8 +192,11 @@ impl<'a> RawField<'a> {
         }
     }
 
-    /// Parses the payload of a client's SEND. A string must contain base64, or the JSON of an object or array. An
-    /// inline object or array becomes its JSON text without whitespace.
+    /// Parses the payload of a client's SEND, which can have these forms:
+    ///
+    /// - A string that contains base64, which is decoded.
+    /// - A string that contains the JSON text of an object or array, which is used unchanged.
+    /// - An inline object or array, which becomes its JSON text without the whitespace between tokens.
     pub fn payload(self) -> Result<Bytes, InvalidValue> {
         let Some(json) = self.non_null() else { return Ok(Bytes::new()) };
         match json.as_bytes().first() {
@@ -203,7 +209,8 @@ impl<'a> RawField<'a> {
         }
     }
 
-    /// Parses the payload of a server's RECV. Unlike `payload`, this keeps the whitespace of an inline object.
+    /// Parses the payload of a RECV from the server. Unlike `Self::payload`, this keeps the whitespace of an inline
+    /// object.
     pub fn server_payload(self) -> Result<Bytes, InvalidValue> {
         match self.json {
             Some(json) if json.starts_with('{') => Ok(self.document.slice_ref(json.as_bytes())),

@@ -55,15 +55,16 @@ pub struct RequestError {
 /// The reason why a document is invalid. The `Display` text is sent to the client as the error message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
-    /// The document is not a JSON object in valid UTF-8. The decoder drops the rest of the message.
+    /// The document is not a JSON object in valid UTF-8. The decoder drops the rest of the WebSocket message or, on
+    /// TCP, all buffered bytes.
     Syntax,
     /// The WebSocket message ends before the document is complete.
     Truncated,
-    /// The nesting depth exceeds [`DEPTH_MAX`]. The decoder drops the rest of the message.
+    /// The nesting depth exceeds [`DEPTH_MAX`]. The decoder drops the same input as for [`Syntax`](Self::Syntax).
     TooDeep,
     /// The document is a batch (an array of requests), which is not supported.
     Batch,
-    /// The `jsonrpc` field is not `"2.0"`.
+    /// The `jsonrpc` field is present, but is not `"2.0"`.
     Version,
     /// The ID is not a string or a number, or is longer than [`ID_MAX`] bytes.
     Id,
@@ -72,7 +73,7 @@ pub enum ErrorKind {
     /// The method with this name does not exist. The decoder leaves the name empty if it is longer than
     /// [`METHOD_NAME_MAX`] bytes.
     Method(Text),
-    /// The method has a response, but the request has no ID.
+    /// The document has no ID, but its method (`connect` or `send`) needs one for the response.
     NoId,
     /// The parameter with this name is missing or invalid.
     Param(&'static str),

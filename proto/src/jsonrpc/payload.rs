@@ -15,13 +15,15 @@ pub enum PayloadFormat {
     Base64,
 }
 
-/// The maximum nesting depth of an inline payload. The document and its `params` object use the other two levels.
+/// The maximum nesting depth of an inline payload. It is two less than `DEPTH_MAX`, because the payload is nested in
+/// the `params` object of a top-level JSON-RPC object.
 const PAYLOAD_DEPTH_MAX: usize = DEPTH_MAX - 2;
 
 /// Returns the payload without surrounding whitespace if it is a JSON object that is safe to send inline.
 ///
 /// Returns `None` for anything that a strict parser would reject, including unpaired surrogates, numbers outside the
-/// range of `f64`, and excessive nesting. Otherwise a sender could use such a payload to disconnect the recipients.
+/// range of `f64`, and excessive nesting. Such a payload would make a recipient's JSON parser fail, so a sender could
+/// use it to disconnect the recipients.
 pub fn as_object(payload: &[u8]) -> Option<&str> {
     let text = payload.trim_ascii();
     if text.first() != Some(&b'{') {
@@ -41,7 +43,8 @@ struct DepthLimitedValue {
 }
 
 impl DepthLimitedValue {
-    fn inner<E: Error>(self) -> Result<DepthLimitedValue, E> {
+    /// Returns the parser for the elements of an array or object. Fails if no nesting level is left.
+    fn nested<E: Error>(self) -> Result<DepthLimitedValue, E> {
         let depth = self.depth.checked_sub(1).ok_or_else(|| E::custom("nested too deeply"))?;
         Ok(DepthLimitedValue { depth })
     }
@@ -87,13 +90,13 @@ impl<'a> Visitor<'a> for DepthLimitedValue {
     }
 
     fn visit_seq<A: SeqAccess<'a>>(self, mut list: A) -> Result<(), A::Error> {
-        let inner = self.inner()?;
+        let inner = self.nested()?;
         while list.next_element_seed(inner)?.is_some() {}
         Ok(())
     }
 
     fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<(), A::Error> {
-        let inner = self.inner()?;
+        let inner = self.nested()?;
         while map.next_key_seed(inner)?.is_some() {
             map.next_value_seed(inner)?;
         }

@@ -1,4 +1,5 @@
-//! Parses one JSON-RPC document from a client into a frame (wire-protocol 9.1 and 9.2).
+//! Parses one JSON-RPC document (a top-level JSON value) from a client into the equivalent [`Frame`] of the binary
+//! protocol (wire-protocol 9.1 and 9.2).
 
 use bytes::Bytes;
 
@@ -11,7 +12,8 @@ use crate::text::Text;
 /// The maximum length of a request ID, in bytes of raw JSON.
 pub const ID_MAX: usize = 255;
 
-/// The maximum length in bytes of an unknown method name that is echoed in the error response.
+/// The maximum length in bytes of an unknown method name that is echoed in the error response. A longer name is
+/// omitted.
 pub const METHOD_NAME_MAX: usize = 64;
 
 /// Parses one document, which must have no surrounding whitespace.
@@ -29,8 +31,9 @@ pub fn read(document: &Bytes) -> Result<Document, RequestError> {
         return Err(reject(ErrorKind::Version));
     }
     if method.non_null().is_none() {
-        let response = result.json.is_some() || error.json.is_some();
-        return if response && !id.is_empty() {
+        // The server sends no requests, so it ignores a response from the client.
+        let is_response = result.json.is_some() || error.json.is_some();
+        return if is_response && !id.is_empty() {
             Ok(Document::Ignored)
         } else {
             Err(reject(ErrorKind::InvalidEnvelope))
@@ -44,11 +47,12 @@ pub fn read(document: &Bytes) -> Result<Document, RequestError> {
     }
 }
 
-/// Validates a request ID and returns its raw JSON. Returns an empty text if the ID is absent or null.
+/// Validates a request ID and returns its raw JSON. The ID must be a string or a number of at most [`ID_MAX`] bytes.
+/// Returns an empty text if the ID is absent or null.
 pub(super) fn read_id(id: RawField<'_>) -> Result<Text, ErrorKind> {
     let Some(json) = id.non_null() else { return Ok(Text::EMPTY) };
-    let fits = json.len() <= ID_MAX && json.starts_with(|c: char| c == '"' || c == '-' || c.is_ascii_digit());
-    if fits { Ok(id.slice(json)) } else { Err(ErrorKind::Id) }
+    let is_valid = json.len() <= ID_MAX && json.starts_with(|c: char| c == '"' || c == '-' || c.is_ascii_digit());
+    if is_valid { Ok(id.slice(json)) } else { Err(ErrorKind::Id) }
 }
 
 /// Converts a method and its parameters into a frame. Returns `None` if the document must be ignored. `is_request` is
@@ -64,6 +68,7 @@ fn read_frame(method: &str, params: RawField<'_>, is_request: bool) -> Result<Op
         },
         ("ping", true) => Frame::Ping,
         ("disconnect", _) => Frame::Disconnect(disconnect(params)),
+        // Any other notification is ignored, because it has no ID for an error response.
         (_, false) => return Ok(None),
         (other, true) => {
             return Err(ErrorKind::Method(if other.len() <= METHOD_NAME_MAX { other.into() } else { Text::EMPTY }));
@@ -88,10 +93,11 @@ fn param<T>(name: &'static str, value: Result<T, InvalidValue>) -> Result<T, Err
 fn connect(params: RawField<'_>) -> Result<Connect, ErrorKind> {
     let names = &["uid", "token", "deviceId", "deviceFlag", "clientTimestamp", "version"];
     let [uid, token, device_id, device_flag, timestamp, version] = object(params, names)?;
-    // Current clients send no version. The 0 is preserved, because it selects the `PayloadFormat`.
+    // Current clients send no version, which is parsed as 0. The 0 must not be clamped to 1, because the server chooses
+    // the `PayloadFormat` by whether the client specified a version.
     let version = match param("version", version.number::<i64>())? {
         0 => 0,
-        named => named.clamp(1, 255) as u8,
+        specified => specified.clamp(1, 255) as u8,
     };
     Ok(Connect {
         version,
@@ -123,7 +129,8 @@ fn send(params: RawField<'_>) -> Result<Send, ErrorKind> {
     })
 }
 
-/// Parses the parameters of `recvack`. Returns `None` if the message ID is malformed.
+/// Parses the parameters of `recvack`. Returns `None` if the message ID is malformed, in which case the acknowledgement
+/// is ignored.
 fn recv_ack(params: RawField<'_>) -> Result<Option<RecvAck>, ErrorKind> {
     let [header, message_id, message_seq] = object(params, &["header", "messageId", "messageSeq"])?;
     let flags = param("header", header.header())?;

@@ -1,4 +1,5 @@
-//! Parses the JSON-RPC documents that a server sends, for use by clients (wire-protocol 9.2).
+//! Parses the JSON-RPC documents (top-level JSON values) that a server sends. Clients use this module (wire-protocol
+//! 9.2).
 
 use bytes::Bytes;
 
@@ -29,7 +30,7 @@ pub enum ReplyBody {
     SendAck(SendAck),
     /// The response to a ping.
     Pong,
-    /// An error response, except for a rejected SEND.
+    /// An error response. A rejected SEND is reported as `SendAck` instead.
     Error {
         /// The reason code if a CONNECT was rejected, otherwise 0.
         code: i64,
@@ -57,6 +58,7 @@ pub fn parse_reply(document: &Bytes) -> Result<Reply, ErrorKind> {
         return Err(ErrorKind::Version);
     }
     // A notification must not have an ID, because clients treat any document with an ID as a response.
+    // `is_valid_notification` is `None` if the document has no method, which makes it a response.
     let is_valid_notification =
         method.json.is_some().then(|| id.json.is_none() && result.json.is_none() && error.json.is_none());
     let body = match (is_valid_notification, error.json, result.json) {
@@ -64,12 +66,13 @@ pub fn parse_reply(document: &Bytes) -> Result<Reply, ErrorKind> {
         (Some(true), _, _) => read_notification(method, params)?,
         (None, Some(_), None) => read_error(error)?,
         (None, None, Some(json)) if json != "null" => read_result(result)?,
-        // A pong has a null result. Upstream WuKongIM sends neither `result` nor `error`.
+        // This server's pong has a null result. Upstream WuKongIM's pong has neither `result` nor `error`.
         (None, None, _) => ReplyBody::Pong,
     };
     Ok(Reply { id: read_id(id)?, body })
 }
 
+/// Returns the named fields of `value`. Fails if `value` is absent or is not an object.
 fn object<'a, const N: usize>(
     value: RawField<'a>,
     names: &'static [&'static str; N],
@@ -79,6 +82,7 @@ fn object<'a, const N: usize>(
 
 fn read_error(error: RawField<'_>) -> Result<ReplyBody, ErrorKind> {
     let [code, message, data] = object(error, &["code", "message", "data"])?;
+    // The error for a rejected SEND has the fields of a SENDACK in `data`.
     if let Ok(ReplyBody::SendAck(ack)) = read_result(data) {
         return Ok(ReplyBody::SendAck(ack));
     }
@@ -86,6 +90,7 @@ fn read_error(error: RawField<'_>) -> Result<ReplyBody, ErrorKind> {
     read().map_err(|InvalidValue| ErrorKind::Param("error"))
 }
 
+/// Parses a `result` object. It is a SENDACK if it has a `messageId`, and a CONNACK otherwise.
 fn read_result(result: RawField<'_>) -> Result<ReplyBody, ErrorKind> {
     let [header, id, seq, reason, version, time_diff, node] =
         object(result, &["header", "messageId", "messageSeq", "reasonCode", "serverVersion", "timeDiff", "nodeId"])?;
@@ -118,6 +123,8 @@ fn read_notification(method: RawField<'_>, params: RawField<'_>) -> Result<Reply
     body.map_err(|InvalidValue| ErrorKind::Param("params"))
 }
 
+/// Parses the parameters of a `recv` notification. The outer error means that `params` is not an object. The inner
+/// error means that a field has an invalid value.
 fn recv(params: RawField<'_>) -> Result<Result<Recv, InvalidValue>, ErrorKind> {
     let [
         header,
@@ -169,6 +176,8 @@ fn recv(params: RawField<'_>) -> Result<Result<Recv, InvalidValue>, ErrorKind> {
     Ok(read())
 }
 
+/// Parses the parameters of an `event` notification. The outer error means that `params` is not an object. The inner
+/// error means that a field has an invalid value.
 fn event(params: RawField<'_>) -> Result<Result<Event, InvalidValue>, ErrorKind> {
     let [header, id, kind, timestamp, data] = object(params, &["header", "id", "type", "timestamp", "data"])?;
     let read = || {

@@ -1,6 +1,7 @@
-//! Encodes a client's JSON-RPC requests and notifications in the same form as the Easy SDK (wire-protocol 9.3).
+//! Encodes a client's JSON-RPC requests and notifications in the same form as WuKongIM's Easy SDKs (wire-protocol 9.3).
 //!
-//! Each function appends one document. An `id` argument is the raw JSON of the request ID, including any quotes.
+//! Each function appends one top-level JSON object to `out`. An `id` argument is the raw JSON of the request ID,
+//! including any quotes.
 
 use bytes::BytesMut;
 

@@ -1,10 +1,10 @@
 //! Encodes a server's JSON-RPC responses and notifications (wire-protocol 9.2 to 9.4).
 //!
-//! Each function appends one document and cannot fail. An `id` argument is the raw JSON of the request ID.
+//! Each `put_*` function appends to `out` and cannot fail. An `id` argument is the raw JSON of the request ID.
 //!
-//! Results contain their fields in both camelCase and snake_case (`timeDiff` and `time_diff`), even if the value is
-//! zero. The Easy SDKs differ in which spelling they read, and some fail if a field is missing. Notifications omit
-//! optional fields that are empty.
+//! A result contains each field in both camelCase and snake_case (`timeDiff` and `time_diff`), even if the value is
+//! zero. The reason is that WuKongIM's Easy SDKs differ in which spelling they read, and some fail if a field is
+//! missing. Notifications omit optional fields that are empty.
 
 use alloc::string::String;
 use core::fmt::Display;
@@ -95,17 +95,18 @@ pub fn reason_message(reason: ReasonCode) -> String {
 pub fn put_send_ack(id: &Text, ack: &SendAck, out: &mut BytesMut) {
     put_response(id, out, |response| {
         if ack.reason == ReasonCode::SUCCESS {
-            return response.object("result", |result| put_outcome(ack, result));
+            return response.object("result", |result| put_send_ack_fields(ack, result));
         }
         response.object("error", |error| {
             error.number("code", ack.reason.0);
             error.text("message", &reason_message(ack.reason));
-            error.object("data", |data| put_outcome(ack, data));
+            error.object("data", |data| put_send_ack_fields(ack, data));
         });
     });
 }
 
-fn put_outcome(ack: &SendAck, result: &mut ObjectWriter<'_>) {
+/// Writes the fields of a SENDACK in both spellings.
+fn put_send_ack_fields(ack: &SendAck, result: &mut ObjectWriter<'_>) {
     result.header_if_any(ack.flags);
     for [id, seq, reason] in [["messageId", "messageSeq", "reasonCode"], ["message_id", "message_seq", "reason_code"]] {
         result.digits(id, ack.message_id);
@@ -120,7 +121,8 @@ pub fn put_pong(id: &Text, out: &mut BytesMut) {
 }
 
 /// Appends a `recv` notification with the unencrypted payload in the given format.
-pub fn put_recv(recv: &Recv, payloads: PayloadFormat, out: &mut BytesMut) {
+pub fn put_recv(recv: &Recv, payload_format: PayloadFormat, out: &mut BytesMut) {
+    // The payload in base64, plus an estimate for the other fields.
     out.reserve(256 + recv.payload.len().div_ceil(3) * 4);
     put_notification("recv", out, |params| {
         params.header(recv.flags);
@@ -134,7 +136,7 @@ pub fn put_recv(recv: &Recv, payloads: PayloadFormat, out: &mut BytesMut) {
         params.number("channelType", recv.channel_type);
         params.text_if_any("topic", &recv.topic);
         params.text("fromUid", &recv.from_uid);
-        match as_object(&recv.payload).filter(|_| payloads == PayloadFormat::Objects) {
+        match as_object(&recv.payload).filter(|_| payload_format == PayloadFormat::Objects) {
             Some(object) => params.json("payload", object),
             None => params.base64("payload", &recv.payload),
         }

@@ -1,4 +1,5 @@
-//! A minimal JSON writer that appends directly to a byte buffer. JSON-RPC documents and event data are written with it.
+//! A minimal JSON writer that appends directly to a byte buffer. It writes JSON-RPC documents and the data of message
+//! events.
 
 use core::fmt::{Display, Write};
 
@@ -55,7 +56,7 @@ impl ObjectWriter<'_> {
         let _ = write!(self.name(name), "{number}");
     }
 
-    /// Writes a number as a decimal string.
+    /// Writes a number as a JSON string of decimal digits.
     pub fn digits(&mut self, name: &str, number: i64) {
         let _ = write!(self.name(name), "\"{number}\"");
     }
@@ -98,14 +99,14 @@ impl ObjectWriter<'_> {
         self.flags("header", flags.0, HEADER, HEADER_BITS.map(|f| f.0));
     }
 
-    /// Writes the `header` object, unless no flag is set.
+    /// Writes the `header` object if at least one of `HEADER_BITS` is set.
     pub fn header_if_any(&mut self, flags: Flags) {
         if HEADER_BITS.iter().any(|bit| flags.0 & bit.0 != 0) {
             self.header(flags);
         }
     }
 
-    /// Writes the `setting` object, unless none of `SETTING_BITS` is set.
+    /// Writes the `setting` object if at least one of `SETTING_BITS` is set.
     pub fn setting_if_any(&mut self, setting: Setting) {
         if SETTING_BITS.iter().any(|bit| setting.0 & bit.0 != 0) {
             self.flags("setting", setting.0, SETTING, SETTING_BITS.map(|s| s.0));
@@ -127,21 +128,22 @@ fn put_quoted(out: &mut BytesMut, text: &str) {
 pub fn put_escaped(out: &mut BytesMut, text: &str) {
     let mut from = 0;
     for (at, c) in text.char_indices() {
-        let short = match c {
+        let short_escape = match c {
             '"' => "\\\"",
             '\\' => "\\\\",
             '\n' => "\\n",
             '\r' => "\\r",
             '\t' => "\\t",
+            // These characters are written as `\uXXXX` below.
             '\0'..='\u{1F}' | '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => "",
             _ => continue,
         };
         out.put_slice(&text.as_bytes()[from..at]);
         from = at + c.len_utf8();
-        if short.is_empty() {
+        if short_escape.is_empty() {
             let _ = write!(out, "\\u{:04x}", u32::from(c));
         } else {
-            out.put_slice(short.as_bytes());
+            out.put_slice(short_escape.as_bytes());
         }
     }
     out.put_slice(&text.as_bytes()[from..]);

@@ -1,4 +1,5 @@
-//! A protobuf list whose length is limited during decoding, which bounds the memory that a peer frame can allocate.
+//! A protobuf list whose length is limited during decoding. The limit bounds the memory that is allocated for a frame
+//! from another node.
 
 use alloc::vec::Vec;
 use bytes::{Buf, BufMut};
@@ -7,8 +8,8 @@ use prost::{DecodeError, Message};
 
 /// A message type that can be stored in a [`List`].
 pub trait Element: Message + Default {
-    /// Returns how many items this element counts as toward [`FRAME_ITEMS_MAX`](super::FRAME_ITEMS_MAX), including
-    /// nested elements.
+    /// Returns the number of items that this element contributes toward the limit
+    /// [`FRAME_ITEMS_MAX`](super::FRAME_ITEMS_MAX): one for the element itself, plus its nested elements.
     fn weight(&self) -> usize {
         1
     }
@@ -16,8 +17,9 @@ pub trait Element: Message + Default {
 
 /// A list of at most `MAX` messages. Decoding fails if there are more.
 ///
-/// On the wire, this is a message whose field 1 is repeated. A plain repeated field has no such limit, so every two
-/// received bytes could allocate an element of arbitrary size.
+/// On the wire, this is a message whose field 1 is repeated. A plain repeated field has no length limit. An empty
+/// element takes only two bytes on the wire but its full size in memory, so a small frame could cause a large
+/// allocation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct List<M, const MAX: usize>(pub Vec<M>);
 

@@ -1,8 +1,11 @@
-//! The protobuf messages that peer frames carry: Raft messages, channel leader assignments, pings and anti-entropy.
+//! The protobuf messages that nodes send to each other in frames: Raft messages, channel leader assignments, pings and
+//! anti-entropy messages.
+//!
+//! There are two kinds of Raft groups. A *slot* is a hash partition of the metadata and elects its own leader. A
+//! *channel* is a log of chat messages, and the leader of its slot assigns its leader. An *epoch* is a Raft term.
 //!
 //! This module defines only the wire format. The types with the same names in `wukong-raft`, `wukong-base` and
-//! `wukong-api` define the behavior. An *epoch* is a Raft term. A oneof field decodes as `None` if its variant is
-//! unknown to this build.
+//! `wukong-api` define the behavior. A oneof field decodes as `None` if its variant is unknown to this build.
 //!
 //! Never reuse a field tag.
 
@@ -71,7 +74,7 @@ pub struct Assignment {
     /// The assigned leader, or `None` during an election.
     #[prost(message, optional, tag = "4")]
     pub leader: Option<Replica>,
-    /// The incarnation of the leader's process. Meaningful only if `leader` is set.
+    /// The incarnation of the leader's process, which increases with each restart. Meaningful only if `leader` is set.
     #[prost(uint64, tag = "5")]
     pub leader_incarnation: u64,
     /// The voters. In a joint configuration, the incoming voters.
@@ -178,7 +181,7 @@ pub struct ConfigEntry {
 impl Element for Replica {}
 impl Element for LogItem {}
 
-/// One message in a frame.
+/// One message in a frame. Not to be confused with a [`LogItem`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Item {
     /// The content of the item, or `None` if its kind is unknown.
@@ -226,13 +229,13 @@ impl Element for Item {
     }
 }
 
-/// A Raft message with its addressing. The sender is the process that sent the frame.
+/// A Raft message with its group and destination. The source is the replica on the node that sent the frame.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct GroupItem {
     /// The group that the message belongs to, or `None` if its kind is unknown.
     #[prost(oneof = "Group", tags = "1, 2")]
     pub group: Option<Group>,
-    /// The destination replica. `None` means the replica of the process that receives the frame.
+    /// The destination replica. `None` means the replica on the node that receives the frame.
     #[prost(message, optional, tag = "3")]
     pub to: Option<Replica>,
     /// The sender's current epoch.
@@ -327,7 +330,7 @@ pub enum GroupMessage {
     /// The response to `ReadReq`.
     #[prost(message, tag = "21")]
     ReadResp(ReadResp),
-    /// Asks a replica to reject older epochs.
+    /// Asks a channel's replica to reject messages from older epochs.
     #[prost(message, tag = "22")]
     Fence(Fence),
     /// The response to `Fence`.
@@ -339,7 +342,7 @@ pub enum GroupMessage {
     /// The response to `Quiesce`.
     #[prost(message, tag = "25")]
     QuiesceAck(QuiesceAck),
-    /// Wakes a quiesced replica.
+    /// Wakes a replica that has stopped its timers after a `Quiesce`.
     #[prost(message, tag = "26")]
     Wake(Empty),
 }
@@ -348,7 +351,8 @@ pub enum GroupMessage {
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Empty {}
 
-/// Asks a replica to persist [`GroupItem::epoch`] and to reject older epochs from then on.
+/// Asks a channel's replica to persist [`GroupItem::epoch`] and to reject messages from older epochs from then on. The
+/// slot leader sends it before it chooses a new channel leader.
 pub type Fence = Empty;
 
 /// Log items that the leader sends in response to a [`Fetch`].
@@ -360,7 +364,7 @@ pub struct Items {
     /// Entries and epoch markers in log order. May be empty.
     #[prost(message, required, tag = "2")]
     pub items: List<LogItem, LOG_ITEMS_MAX>,
-    /// The high watermark, which is the leader's commit index.
+    /// The leader's high watermark (commit index).
     #[prost(uint64, tag = "3")]
     pub hw: u64,
     /// The index of the last entry in the leader's log.
@@ -369,7 +373,8 @@ pub struct Items {
     /// The `seq` of the last [`Fetch`] that the leader received from this follower.
     #[prost(uint64, tag = "5")]
     pub fetch_seq: u64,
-    /// The index up to which all recipient slots have accepted the channel's messages for delivery.
+    /// The index up to which the channel's messages were *distributed*: the slots of all recipients have accepted them
+    /// for delivery.
     #[prost(uint64, tag = "6")]
     pub distributed: u64,
 }
@@ -386,7 +391,7 @@ pub struct Fetch {
     /// The end of the durable part of the follower's log.
     #[prost(message, required, tag = "3")]
     pub durable: Position,
-    /// The high watermark, which is the follower's commit index.
+    /// The follower's high watermark (commit index).
     #[prost(uint64, tag = "4")]
     pub hw: u64,
     /// The highest heartbeat sequence number that the follower has received in this epoch.
@@ -395,7 +400,7 @@ pub struct Fetch {
     /// Whether the leader must respond even if it has no items.
     #[prost(bool, tag = "6")]
     pub respond_now: bool,
-    /// Whether the follower has lost acknowledged entries. If so, it does not count toward a quorum.
+    /// Whether the follower has lost entries that it had acknowledged. If so, it does not count toward a quorum.
     #[prost(bool, tag = "7")]
     pub corrupt: bool,
 }
@@ -406,7 +411,7 @@ pub struct Heartbeat {
     /// The sequence number, which increases with each heartbeat of this leader.
     #[prost(uint64, tag = "1")]
     pub seq: u64,
-    /// The high watermark, which is the leader's commit index.
+    /// The leader's high watermark (commit index).
     #[prost(uint64, tag = "2")]
     pub hw: u64,
 }
@@ -414,10 +419,10 @@ pub struct Heartbeat {
 /// Announces that the sender leads [`GroupItem::epoch`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct BeginEpoch {
-    /// The last log index when the sender became leader.
+    /// The index of the last log entry at the time when the sender became leader. The epoch marker follows that entry.
     #[prost(uint64, tag = "1")]
     pub marker_index: u64,
-    /// The high watermark, which is the leader's commit index.
+    /// The leader's high watermark (commit index).
     #[prost(uint64, tag = "2")]
     pub hw: u64,
     /// The current assignment, or `None` if the group elects its own leader.
@@ -530,8 +535,8 @@ pub struct SnapshotChunk {
 /// The rejection of a Raft request.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Refuse {
-    /// The reason: 1 not the leader, 2 fenced (outdated epoch), 3 busy, 4 removed from the group, 5 unsupported
-    /// request.
+    /// The reason: 1 = not the leader, 2 = fenced (outdated epoch), 3 = busy, 4 = removed from the group, 5 =
+    /// unsupported request.
     #[prost(uint32, tag = "1")]
     pub kind: u32,
     /// The leader that the sender knows of, if any.
@@ -542,7 +547,7 @@ pub struct Refuse {
 /// Announces that the leader resigns.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct EndEpoch {
-    /// The other voters, with the most up-to-date first. The first one campaigns immediately.
+    /// The other voters, starting with the one whose log is most up to date. That voter campaigns immediately.
     #[prost(message, required, tag = "1")]
     pub successors: Replicas,
 }
@@ -572,13 +577,13 @@ pub struct FenceResp {
     /// The end of the durable part of the sender's log.
     #[prost(message, required, tag = "1")]
     pub durable: Position,
-    /// The high watermark, which is the sender's commit index.
+    /// The sender's high watermark (commit index).
     #[prost(uint64, tag = "2")]
     pub hw: u64,
-    /// Whether the sender has lost acknowledged entries. If so, it does not count toward the quorum.
+    /// Whether the sender has lost entries that it had acknowledged. If so, it does not count toward the quorum.
     #[prost(bool, tag = "3")]
     pub corrupt: bool,
-    /// The index up to which the sender knows that the channel's messages were distributed.
+    /// The index up to which the channel's messages were distributed to their recipients, as far as the sender knows.
     #[prost(uint64, tag = "4")]
     pub distributed: u64,
 }
@@ -589,10 +594,10 @@ pub struct Quiesce {
     /// The end of the leader's log. The follower's log must end there too.
     #[prost(message, required, tag = "1")]
     pub pos: Position,
-    /// The high watermark, which is the leader's commit index.
+    /// The leader's high watermark (commit index).
     #[prost(uint64, tag = "2")]
     pub hw: u64,
-    /// The index up to which the channel's messages were distributed.
+    /// The index up to which the channel's messages were distributed to their recipients.
     #[prost(uint64, tag = "3")]
     pub distributed: u64,
 }
@@ -656,7 +661,7 @@ pub enum ReportKind {
     /// The leader has stepped down for a handover, and the target has the entire log on disk.
     #[prost(message, tag = "6")]
     HandoverReady(HandoverReady),
-    /// The assigned leader cannot lead this epoch, so the slot must start a new one.
+    /// The assigned leader cannot lead this epoch, so the slot must start a new epoch.
     #[prost(message, tag = "7")]
     NeedElect(Empty),
 }
@@ -678,7 +683,7 @@ pub struct Ping {
     /// The sender's wall clock in Unix milliseconds.
     #[prost(uint64, tag = "1")]
     pub clock_ms: u64,
-    /// The sender's load. Receivers currently ignore it.
+    /// The sender's load. Other nodes currently ignore it.
     #[prost(uint32, tag = "2")]
     pub load: u32,
     /// A counter that increases as long as the sender's shards make progress.
@@ -686,11 +691,11 @@ pub struct Ping {
     pub progress: u64,
 }
 
-/// A message of an anti-entropy scan, in which a slot's leader compares its quiesced channels with those of another
-/// member of the slot.
+/// A message of an anti-entropy scan. In this scan, a slot's leader compares its replicas of the slot's quiesced (idle)
+/// channels with the replicas on another member of the slot.
 ///
-/// Each channel hashes to a bucket. The leader requests a checksum per bucket, and then the rows of the buckets that
-/// differ.
+/// Each channel is summarized by one row ([`AntiEntropyRow`]) and hashes to one bucket. The leader first requests the
+/// checksum of each bucket. It then requests the rows of the buckets whose checksums differ from its own.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct AntiEntropy {
     /// The slot whose channels are compared.
@@ -710,7 +715,7 @@ pub enum AntiEntropyKind {
     /// Requests the checksums of all buckets.
     #[prost(message, tag = "3")]
     GetSums(Empty),
-    /// The response to `GetSums`: the non-empty buckets in ascending order.
+    /// The response to `GetSums`: the checksums of the non-empty buckets, in ascending bucket order.
     #[prost(message, tag = "4")]
     Sums(List<AntiEntropySum, ANTI_ENTROPY_BUCKETS_MAX>),
     /// Requests one page of the rows in some buckets.
@@ -766,10 +771,10 @@ pub struct AntiEntropyRow {
     /// The position of the last log entry.
     #[prost(message, required, tag = "3")]
     pub end: Position,
-    /// The high watermark, which is the replica's commit index.
+    /// The replica's high watermark (commit index).
     #[prost(uint64, tag = "4")]
     pub hw: u64,
-    /// The state of the replica: 1 quiesced, 2 dirty (its log is not known to be fully committed), 3 active.
+    /// The state of the replica: 1 = quiesced, 2 = dirty (its log is not known to be fully committed), 3 = active.
     #[prost(uint32, tag = "5")]
     pub state: u32,
 }

@@ -1,9 +1,12 @@
-//! The frames that cluster nodes exchange over a link (cluster-and-raft 4.20). The protobuf messages are defined
-//! directly with prost, without a `.proto` file.
+//! The frames that cluster nodes exchange (cluster-and-raft 4.20). The protobuf messages are defined directly with
+//! prost, without a `.proto` file.
 //!
-//! A frame has the layout `u8 format | u8 class | u8 shard | body`. The three header bytes let the runtime route a
-//! frame without decoding it. The body is one protobuf message with the fields of [`FrameHead`], any number of
-//! [`Item`]s and up to two [`Pack`]s.
+//! A frame has the layout `u8 format | u8 class | u8 shard | body`. `class` is the traffic class, such as control, data
+//! or bulk. Each class has its own stream on the link between two nodes. `shard` is the destination shard. These three
+//! header bytes let the runtime route a frame without decoding it.
+//!
+//! The body is one protobuf message with the fields of [`FrameHead`], any number of [`Item`]s (messages) and up to two
+//! [`Pack`]s (compressed Raft heartbeats or fetches).
 //!
 //! Decoding never panics. It skips unknown fields, limits the sizes of frames and lists, and returns byte fields as
 //! slices of the received frame. An unknown oneof variant decodes as `None`, which the caller must reject
@@ -36,8 +39,8 @@ pub const FRAME_HEADER_BYTES: usize = 3;
 pub const FRAME_MAX: usize = 6 << 20;
 /// The maximum number of items in a frame, including nested log items and anti-entropy checksums and rows.
 pub const FRAME_ITEMS_MAX: usize = 1 << 17;
-/// The maximum number of log items in one message. This is enough for a 1 MiB fetch of empty entries, plus epoch
-/// markers.
+/// The maximum number of log items in one message. This is enough for a 1 MiB fetch response that consists of empty
+/// entries and epoch markers.
 pub const LOG_ITEMS_MAX: usize = 1 << 16;
 /// The maximum number of rows in a [`Pack`]. Further heartbeats and fetches are sent as individual items.
 pub const PACK_ROWS_MAX: usize = 1 << 10;
@@ -48,12 +51,14 @@ pub const ANTI_ENTROPY_ROWS_MAX: usize = 1 << 10;
 /// The maximum number of replicas in a [`Replicas`] list.
 pub const REPLICAS_MAX: usize = 255;
 
-// Protobuf tags of the body's other fields. They share the tag space with `FrameHead`.
+// The protobuf tags of the items and packs in the body. `FrameHead` must not use these tags, because its fields are in
+// the same protobuf message.
 const ITEM: u32 = 14;
 const HEARTBEATS: u32 = 15;
 const FETCHES: u32 = 16;
 
-/// The addressing and flow control fields of a frame, and the feedback for the receiver's [`Pack`] encoder.
+/// The addressing and flow control fields of a frame. The `*_cached` and `*_missed` fields are feedback for the
+/// [`Pack`] encoder of the receiving node.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct FrameHead {
     /// The upper 64 bits of the cluster ID.
@@ -77,47 +82,55 @@ pub struct FrameHead {
     /// The sender's shard. The receiver's shard is in the three-byte header.
     #[prost(uint32, tag = "7")]
     pub from_shard: u32,
-    /// The sender's session number, which increases with each new link to this peer. The counters below restart in each
-    /// session.
+    /// The sender's session number, which increases each time that the sender connects to this peer again. The counters
+    /// below restart in each session.
     #[prost(uint64, tag = "8")]
     pub session: u64,
-    /// The receiver's session that the `received_*`, `*_cached` and `*_missed` fields refer to, or 0 if the sender has
-    /// not received a frame yet.
+    /// The receiver's session number. The `received_*`, `*_cached` and `*_missed` fields refer to this session. 0 if
+    /// the sender has not received a frame yet.
     #[prost(uint64, tag = "9")]
     pub peer_session: u64,
-    /// The sequence number of the frame, starting at 1 for each session, pair of shards and class.
+    /// The sequence number of the frame. Each combination of session, shard pair and class has its own sequence, which
+    /// starts at 1.
     #[prost(uint64, tag = "10")]
     pub seq: u64,
-    /// The number of flow-controlled bytes sent before this frame in the same session, pair of shards and class.
+    /// The number of flow-controlled bytes that were sent before this frame with the same session, shard pair and
+    /// class.
     #[prost(uint64, tag = "11")]
     pub offset: u64,
-    /// The total bytes of the control class that the sender has received. This returns flow control credit to the peer.
+    /// The total number of bytes that the sender has received in the control class. Reporting it returns flow control
+    /// credit to the peer.
     #[prost(uint64, tag = "12")]
     pub received_control: u64,
-    /// The total bytes of the data class that the sender has received.
+    /// The total number of bytes that the sender has received in the data class.
     #[prost(uint64, tag = "13")]
     pub received_data: u64,
-    /// The total bytes of the bulk class that the sender has received.
+    /// The total number of bytes that the sender has received in the bulk class.
     #[prost(uint64, tag = "17")]
     pub received_bulk: u64,
-    /// The digest of a heartbeat list that the sender has cached, or 0 if there is nothing to acknowledge.
+    /// The digest of a list of heartbeat rows that the sender has cached (see [`Pack`]), or 0 if there is nothing to
+    /// acknowledge.
     #[prost(fixed64, tag = "18")]
     pub heartbeats_cached: u64,
-    /// The digest of a fetch list that the sender has cached, or 0 if there is nothing to acknowledge.
+    /// The digest of a list of fetch rows that the sender has cached, or 0 if there is nothing to acknowledge.
     #[prost(fixed64, tag = "19")]
     pub fetches_cached: u64,
-    /// The digest of a heartbeat list that is missing from the sender's cache, or 0. The peer must send a full list.
+    /// The digest of a list of heartbeat rows that is missing from the sender's cache, or 0 if none is missing. If a
+    /// list is missing, the peer must send a full list again.
     #[prost(fixed64, tag = "20")]
     pub heartbeats_missed: u64,
-    /// The digest of a fetch list that is missing from the sender's cache, or 0. The peer must send a full list.
+    /// The digest of a list of fetch rows that is missing from the sender's cache, or 0 if none is missing. If a list
+    /// is missing, the peer must send a full list again.
     #[prost(fixed64, tag = "21")]
     pub fetches_missed: u64,
 }
 
-/// The delta-compressed heartbeats or fetches of many slot groups. Each heartbeat or fetch is one [`Row`].
+/// The delta-compressed heartbeats or fetches of the Raft groups of many slots. A fetch is a follower's request for log
+/// entries. Each heartbeat or fetch is one [`Row`].
 ///
 /// A pack contains plain rows, a list of rows for the receiver to cache, or a delta against a cached list. A delta
-/// gives the amount by which the counters of the list's rows have advanced.
+/// identifies the list by its digest (a hash), and gives the amount by which the counters in the list's rows have
+/// advanced.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Pack {
     /// The digest of the cached list that this delta refers to, or 0 if the pack is not a delta.
@@ -129,8 +142,8 @@ pub struct Pack {
     /// The amount to add to the `heartbeat_seq` of each row in the cached list.
     #[prost(uint64, tag = "3")]
     pub heartbeat_advance: u64,
-    /// A bitmap of the list's rows that this pack delivers, lowest bit first. Empty means all rows. The list is `rows`
-    /// if `cache` is set, and the cached list otherwise.
+    /// A bitmap that selects the rows of the list that this pack delivers, lowest bit first. An empty bitmap selects
+    /// all rows. If `cache` is set, the list is `rows`. Otherwise it is the cached list that `base` identifies.
     #[prost(bytes = "bytes", tag = "4")]
     pub present: Bytes,
     /// Whether the receiver must cache `rows` under their digest.
@@ -150,7 +163,7 @@ pub struct Row {
     /// The sender's current epoch.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
-    /// The high watermark, which is the sender's commit index.
+    /// The sender's high watermark (commit index).
     #[prost(uint64, tag = "3")]
     pub hw: u64,
     /// The sequence number of the heartbeat or fetch.
@@ -174,7 +187,7 @@ pub struct Row {
     /// Whether the leader must respond even if it has no items.
     #[prost(bool, tag = "10")]
     pub respond_now: bool,
-    /// Whether the follower has lost acknowledged entries.
+    /// Whether the follower has lost entries that it had acknowledged.
     #[prost(bool, tag = "11")]
     pub corrupt: bool,
 }
@@ -184,13 +197,14 @@ impl Element for Row {}
 /// A decoded frame from one node to another.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Frame {
-    /// The numeric value of the link class, which selects the stream.
+    /// The numeric value of the traffic class, which selects the stream of the link.
     pub class: u8,
     /// The receiver's shard.
     pub shard: u8,
     /// The addressing and flow control fields.
     pub head: FrameHead,
-    /// The items in the order in which they were sent. They logically precede the packs.
+    /// The items in the order in which they were sent. They count as sent before the heartbeats and fetches in the
+    /// packs.
     pub items: Vec<Item>,
     /// The heartbeats of slot groups, if any.
     pub heartbeats: Option<Pack>,
@@ -203,7 +217,7 @@ pub struct Frame {
 pub enum FrameError {
     /// The frame has a format or a message kind that this build does not support.
     Version,
-    /// The frame is invalid in every version.
+    /// The frame is invalid, and no other version of the server would accept it either.
     Malformed,
     /// The frame exceeds a limit, such as [`FRAME_MAX`] or [`FRAME_ITEMS_MAX`].
     TooLarge,
@@ -221,15 +235,15 @@ impl fmt::Display for FrameError {
 
 impl core::error::Error for FrameError {}
 
-/// Returns the link class of a frame without decoding the body, or `None` if the header is incomplete or has another
-/// format.
+/// Returns the traffic class of a frame without decoding the body. Returns `None` if the header is incomplete or its
+/// format is not [`FRAME_FORMAT`].
 #[must_use]
 pub fn frame_class(frame: &[u8]) -> Option<u8> {
     header(frame).map(|(class, _)| class)
 }
 
-/// Returns the destination shard of a frame without decoding the body, or `None` if the header is incomplete or has
-/// another format.
+/// Returns the destination shard of a frame without decoding the body. Returns `None` if the header is incomplete or
+/// its format is not [`FRAME_FORMAT`].
 #[must_use]
 pub fn frame_shard(frame: &[u8]) -> Option<u8> {
     header(frame).map(|(_, shard)| shard)
@@ -244,7 +258,7 @@ fn header(frame: &[u8]) -> Option<(u8, u8)> {
 
 /// Appends the start of a frame to `out`.
 ///
-/// Items and packs can then be appended in any order. The frame needs no trailer, so it is complete after each of them.
+/// Items and packs can then be appended in any order. A frame has no trailer, so no call is needed to finish it.
 pub fn start_frame(out: &mut BytesMut, class: u8, shard: u8, head: &FrameHead) {
     out.extend_from_slice(&[FRAME_FORMAT, class, shard]);
     head.encode_raw(out);

@@ -1,5 +1,8 @@
 //! Tests of the JSON-RPC codec: the exact bytes of the spec's examples, the input that clients may send, and round
 //! trips.
+//!
+//! A *document* is one top-level JSON value, such as a request or a response. A *message* is a WebSocket message, which
+//! can contain several documents.
 
 use bytes::{Bytes, BytesMut};
 use proptest::collection::vec;
@@ -15,7 +18,7 @@ use wukong_proto::{
 type DecodeResults = Vec<Result<Document, RequestError>>;
 
 const HELLO: &[u8] = br#"{"type":1,"content":"hello"}"#;
-const ID: i64 = 1_783_445_566_778_899_456;
+const MESSAGE_ID: i64 = 1_783_445_566_778_899_456;
 
 fn drain(decoder: &mut Decoder) -> DecodeResults {
     let mut read = Vec::new();
@@ -28,6 +31,7 @@ fn drain(decoder: &mut Decoder) -> DecodeResults {
     }
 }
 
+/// Decodes each of `parts` as one WebSocket message.
 fn decode_messages(parts: &[&str]) -> DecodeResults {
     let mut decoder = Decoder::new(true);
     parts.iter().for_each(|part| decoder.feed(Bytes::copy_from_slice(part.as_bytes())));
@@ -42,24 +46,26 @@ fn decode_one(text: &str) -> Result<Document, RequestError> {
     read.remove(0)
 }
 
+/// Decodes an invalid document. Returns the request ID as JSON text (empty if there is none) and the error kind.
 fn decode_error(text: &str) -> (String, ErrorKind) {
     let Err(refusal) = decode_one(text) else { panic!("expected an error for {text}") };
     (refusal.id.to_string(), refusal.kind)
 }
 
-fn frame(text: &str) -> Frame {
+fn decode_frame(text: &str) -> Frame {
     match decode_one(text) {
         Ok(Document::Frame(frame, _)) => frame,
         other => panic!("{text}: {other:?}"),
     }
 }
 
-fn written(write: impl FnOnce(&mut BytesMut)) -> String {
+fn write_to_string(write: impl FnOnce(&mut BytesMut)) -> String {
     let mut out = BytesMut::new();
     write(&mut out);
     String::from_utf8(out.to_vec()).unwrap()
 }
 
+/// Returns a string request ID as JSON text, including the quotes.
 fn id(name: &str) -> Text {
     Text::from(format!("\"{name}\""))
 }
@@ -84,14 +90,14 @@ fn client_documents_match_spec_examples() {
         payload: HELLO.into(),
         ..Send::default()
     };
-    let ack = RecvAck { flags: Flags::RED_DOT, message_id: ID, message_seq: 42 };
+    let ack = RecvAck { flags: Flags::RED_DOT, message_id: MESSAGE_ID, message_seq: 42 };
     let examples = [
         (
             concat!(
                 r#"{"method":"connect","params":{"uid":"u1","token":"tok","deviceId":"d1","deviceFlag":1,"#,
                 r#""clientTimestamp":1700000000123},"id":"req-1"}"#
             ),
-            written(|out| jsonrpc::put_connect(&id("req-1"), &connect, out)),
+            write_to_string(|out| jsonrpc::put_connect(&id("req-1"), &connect, out)),
             Document::Frame(Frame::Connect(connect.clone()), id("req-1")),
         ),
         (
@@ -99,7 +105,7 @@ fn client_documents_match_spec_examples() {
                 r#"{"method":"send","params":{"clientMsgNo":"c0ffee","channelId":"u2","channelType":1,"#,
                 r#""payload":"eyJ0eXBlIjoxLCJjb250ZW50IjoiaGVsbG8ifQ==","header":{"redDot":true}},"id":"req-2"}"#
             ),
-            written(|out| jsonrpc::put_send(&id("req-2"), &send, out)),
+            write_to_string(|out| jsonrpc::put_send(&id("req-2"), &send, out)),
             Document::Frame(Frame::Send(send.clone()), id("req-2")),
         ),
         (
@@ -107,12 +113,12 @@ fn client_documents_match_spec_examples() {
                 r#"{"method":"recvack","params":{"header":{"redDot":true},"#,
                 r#""messageId":"1783445566778899456","messageSeq":42}}"#
             ),
-            written(|out| jsonrpc::put_recv_ack(&ack, out)),
+            write_to_string(|out| jsonrpc::put_recv_ack(&ack, out)),
             Document::Frame(Frame::RecvAck(ack.clone()), Text::EMPTY),
         ),
         (
             r#"{"method":"ping","params":{},"id":"req-3"}"#,
-            written(|out| jsonrpc::put_ping(&id("req-3"), out)),
+            write_to_string(|out| jsonrpc::put_ping(&id("req-3"), out)),
             Document::Frame(Frame::Ping, id("req-3")),
         ),
     ];
@@ -128,7 +134,7 @@ fn server_documents_match_spec_examples() {
         ConnAck { server_version: Some(5), time_diff: 0, reason: ReasonCode(1), node_id: 1001, ..ConnAck::default() };
     let sent = SendAck {
         flags: Flags::RED_DOT,
-        message_id: ID,
+        message_id: MESSAGE_ID,
         message_seq: 42,
         reason: ReasonCode::SUCCESS,
         ..SendAck::default()
@@ -139,7 +145,7 @@ fn server_documents_match_spec_examples() {
         channel_id: "u1".into(),
         channel_type: 1,
         client_msg_no: "c0ffee".into(),
-        message_id: ID,
+        message_id: MESSAGE_ID,
         message_seq: 42,
         timestamp: 1_700_000_001,
         payload: HELLO.into(),
@@ -163,12 +169,12 @@ fn server_documents_match_spec_examples() {
                 r#""server_version":5,"time_diff":0,"reason_code":1,"node_id":1001,"server_key":"","#,
                 r#""salt":"","header":{}}}"#
             ),
-            written(|out| jsonrpc::put_conn_ack(&id("req-1"), &connected, out)),
+            write_to_string(|out| jsonrpc::put_conn_ack(&id("req-1"), &connected, out)),
             Reply { id: id("req-1"), body: ReplyBody::ConnAck(connected) },
         ),
         (
             r#"{"jsonrpc":"2.0","id":"req-1","error":{"code":2,"message":"ReasonAuthFail"}}"#,
-            written(|out| jsonrpc::put_error(&id("req-1"), 2, &reason_message(ReasonCode::AUTH_FAIL), out)),
+            write_to_string(|out| jsonrpc::put_error(&id("req-1"), 2, &reason_message(ReasonCode::AUTH_FAIL), out)),
             Reply { id: id("req-1"), body: refusal },
         ),
         (
@@ -177,7 +183,7 @@ fn server_documents_match_spec_examples() {
                 r#""messageId":"1783445566778899456","messageSeq":42,"reasonCode":1,"#,
                 r#""message_id":"1783445566778899456","message_seq":42,"reason_code":1}}"#
             ),
-            written(|out| jsonrpc::put_send_ack(&id("req-2"), &sent, out)),
+            write_to_string(|out| jsonrpc::put_send_ack(&id("req-2"), &sent, out)),
             Reply { id: id("req-2"), body: ReplyBody::SendAck(sent) },
         ),
         (
@@ -186,12 +192,12 @@ fn server_documents_match_spec_examples() {
                 r#""messageId":"1783445566778899456","messageSeq":42,"clientMsgNo":"c0ffee","timestamp":1700000001,"#,
                 r#""channelId":"u1","channelType":1,"fromUid":"u1","payload":{"type":1,"content":"hello"}}}"#
             ),
-            written(|out| jsonrpc::put_recv(&recv, PayloadFormat::Objects, out)),
+            write_to_string(|out| jsonrpc::put_recv(&recv, PayloadFormat::Objects, out)),
             Reply { id: Text::EMPTY, body: ReplyBody::Recv(recv) },
         ),
         (
             r#"{"jsonrpc":"2.0","id":"req-3","result":null}"#,
-            written(|out| jsonrpc::put_pong(&id("req-3"), out)),
+            write_to_string(|out| jsonrpc::put_pong(&id("req-3"), out)),
             Reply { id: id("req-3"), body: ReplyBody::Pong },
         ),
         (
@@ -199,12 +205,12 @@ fn server_documents_match_spec_examples() {
                 r#"{"jsonrpc":"2.0","method":"event","params":{"id":"evt-1","type":"stream.delta","#,
                 r#""timestamp":1700000004000,"data":"{\"client_msg_no\":\"c0ffee\"}"}}"#
             ),
-            written(|out| jsonrpc::put_event(&event, out)),
+            write_to_string(|out| jsonrpc::put_event(&event, out)),
             Reply { id: Text::EMPTY, body: ReplyBody::Event(event) },
         ),
         (
             r#"{"jsonrpc":"2.0","method":"disconnect","params":{"reasonCode":12,"reason":"login in other device"}}"#,
-            written(|out| jsonrpc::put_disconnect(&kicked, out)),
+            write_to_string(|out| jsonrpc::put_disconnect(&kicked, out)),
             Reply { id: Text::EMPTY, body: ReplyBody::Disconnect(kicked) },
         ),
     ];
@@ -220,9 +226,9 @@ fn server_documents_match_spec_examples() {
 fn names_ignore_case_last_duplicate_wins_unknown_are_skipped() {
     let text = r#" { "METHOD" : "nope", "Method":"ping", "extra":[{"x":[1e400,"\ud800"]}],"JsonRpc":"2.0","ID":"a" } "#;
     assert_eq!(decode_one(text), Ok(Document::Frame(Frame::Ping, id("a"))));
-    let Frame::Send(send) =
-        frame(r#"{"id":"1","method":"send","params":{"channelid":"g","CHANNELTYPE":2,"Header":{"REDDOT":true}}}"#)
-    else {
+    let Frame::Send(send) = decode_frame(
+        r#"{"id":"1","method":"send","params":{"channelid":"g","CHANNELTYPE":2,"Header":{"REDDOT":true}}}"#,
+    ) else {
         panic!("expected a SEND")
     };
     assert_eq!((&*send.channel_id, send.channel_type, send.flags), ("g", 2, Flags::RED_DOT));
@@ -236,7 +242,7 @@ fn id_is_echoed_verbatim() {
         };
         assert_eq!(id, input);
         assert_eq!(
-            written(|out| jsonrpc::put_pong(&id, out)),
+            write_to_string(|out| jsonrpc::put_pong(&id, out)),
             format!(r#"{{"jsonrpc":"2.0","id":{input},"result":null}}"#)
         );
     }
@@ -248,11 +254,11 @@ fn id_is_echoed_verbatim() {
 
 #[test]
 fn connect_version_is_optional_and_clamped() {
-    let version = |input: &str| match frame(&format!(r#"{{"method":"connect","id":1,"params":{{"uid":"u"{input}}}}}"#))
-    {
-        Frame::Connect(connect) => connect.version,
-        other => panic!("{other:?}"),
-    };
+    let version =
+        |input: &str| match decode_frame(&format!(r#"{{"method":"connect","id":1,"params":{{"uid":"u"{input}}}}}"#)) {
+            Frame::Connect(connect) => connect.version,
+            other => panic!("{other:?}"),
+        };
     for none in ["", r#","version":0"#, r#","version":null"#] {
         assert_eq!(version(none), 0, "an unspecified version must decode as 0");
     }
@@ -267,11 +273,11 @@ fn setting_and_header_bits_are_parsed() {
         "channelId":"u2","channelType":1,"expire":9,"topic":"t","streamNo":"s","msgKey":"m",
         "header":{"noPersist":true,"redDot":true,"syncOnce":true,"dup":true,"end":true},
         "setting":{"receipt":true,"signal":true,"stream":true,"topic":true,"noEncrypt":true}}}"#;
-    let Frame::Send(send) = frame(text) else { panic!("expected a SEND") };
+    let Frame::Send(send) = decode_frame(text) else { panic!("expected a SEND") };
     assert_eq!((send.flags, send.setting, send.expire), (Flags(0x0F), Setting(0xAA), 9));
     assert_eq!((&*send.topic, &*send.stream_no, &*send.msg_key, send.client_seq), ("t", "s", "", 0));
     let none = r#"{"id":"1","method":"send","params":{"header":{"redDot":false},"setting":{},"payload":null}}"#;
-    assert_eq!(frame(none), Frame::Send(Send::default()));
+    assert_eq!(decode_frame(none), Frame::Send(Send::default()));
 }
 
 #[test]
@@ -331,8 +337,8 @@ fn parameters_out_of_range_are_named() {
         assert_eq!(decode_error(&format!(r#"{{"method":"{method}","id":"x"}}"#)).1, ErrorKind::Param("params"));
     }
     assert_eq!(
-        frame(r#"{"method":"connect","id":"x","params":null}"#),
-        frame(r#"{"method":"connect","id":"x","params":{}}"#)
+        decode_frame(r#"{"method":"connect","id":"x","params":null}"#),
+        decode_frame(r#"{"method":"connect","id":"x","params":{}}"#)
     );
 }
 
@@ -373,17 +379,17 @@ fn invalid_documents_are_ignored_or_rejected() {
 fn snake_case_is_accepted_and_camel_case_wins() {
     let params = r#"{"client_msg_no":"n","channel_id":"g","channel_type":2,"payload":"e30=","stream_no":"s",
         "header":{"red_dot":true,"no_persist":true,"SYNC_ONCE":true}}"#;
-    let Frame::Send(send) = frame(&format!(r#"{{"id":"1","method":"send","params":{params}}}"#)) else {
+    let Frame::Send(send) = decode_frame(&format!(r#"{{"id":"1","method":"send","params":{params}}}"#)) else {
         panic!("expected a SEND")
     };
     assert_eq!((&*send.client_msg_no, &*send.channel_id, send.channel_type), ("n", "g", 2));
     assert_eq!((&*send.stream_no, send.flags), ("s", Flags(0x07)));
     let login = r#"{"uid":"u","device_id":"d","device_flag":1,"client_timestamp":7}"#;
-    let Frame::Connect(connect) = frame(&format!(r#"{{"id":"1","method":"connect","params":{login}}}"#)) else {
+    let Frame::Connect(connect) = decode_frame(&format!(r#"{{"id":"1","method":"connect","params":{login}}}"#)) else {
         panic!("expected a CONNECT")
     };
     assert_eq!((&*connect.device_id, connect.device_flag, connect.client_timestamp), ("d", 1, 7));
-    let ack = frame(r#"{"method":"recvack","params":{"message_id":"5","message_seq":6}}"#);
+    let ack = decode_frame(r#"{"method":"recvack","params":{"message_id":"5","message_seq":6}}"#);
     assert_eq!(ack, Frame::RecvAck(RecvAck { message_id: 5, message_seq: 6, ..RecvAck::default() }));
     for (input, read) in [
         (r#""channelId":"camel","channel_id":"snake""#, "camel"),
@@ -393,7 +399,7 @@ fn snake_case_is_accepted_and_camel_case_wins() {
         (r#""channel_id":"a","channel_id":"b""#, "b"),
         (r#""channel__id":"x","_channelid":"x","channel_i_d":"x""#, ""),
     ] {
-        let Frame::Send(send) = frame(&format!(r#"{{"id":"1","method":"send","params":{{{input}}}}}"#)) else {
+        let Frame::Send(send) = decode_frame(&format!(r#"{{"id":"1","method":"send","params":{{{input}}}}}"#)) else {
             panic!("expected a SEND")
         };
         assert_eq!(send.channel_id, read, "{input}");
@@ -405,7 +411,7 @@ fn snake_case_is_accepted_and_camel_case_wins() {
 /// Encodes and parses a RECV. Returns the JSON value of its `payload` field and the decoded payload.
 fn round_trip_payload(payload: &[u8], payloads: PayloadFormat) -> (serde_json::Value, Bytes) {
     let recv = Recv { payload: Bytes::copy_from_slice(payload), ..Recv::default() };
-    let text = written(|out| jsonrpc::put_recv(&recv, payloads, out));
+    let text = write_to_string(|out| jsonrpc::put_recv(&recv, payloads, out));
     let value: serde_json::Value = serde_json::from_str(&text).unwrap_or_else(|e| panic!("{e}: {text}"));
     assert_eq!(value["params"]["header"], serde_json::json!({}), "the header must always be present");
     match jsonrpc::parse_reply(&Bytes::from(text)) {
@@ -417,6 +423,7 @@ fn round_trip_payload(payload: &[u8], payloads: PayloadFormat) -> (serde_json::V
 #[test]
 fn object_payload_is_sent_as_json_object() {
     let deep = |levels: usize| format!("{}1{}", r#"{"a":"#.repeat(levels), "}".repeat(levels));
+    // The payload is nested in two objects, the document and its `params`.
     let at_limit = deep(DEPTH_MAX - 2);
     for object in ["{}", r#"{"type":1,"content":"你好 <&>\u2028"}"#, r#" {"a" : [1.5e3, null, true, -7]}"#, &at_limit]
     {
@@ -452,7 +459,7 @@ fn object_payload_is_sent_as_json_object() {
 #[test]
 fn rejected_send_is_error_with_result_as_data() {
     let refused = SendAck { message_id: 5, reason: ReasonCode::IN_BLACKLIST, ..SendAck::default() };
-    let text = written(|out| jsonrpc::put_send_ack(&id("s"), &refused, out));
+    let text = write_to_string(|out| jsonrpc::put_send_ack(&id("s"), &refused, out));
     let value: serde_json::Value = serde_json::from_str(&text).unwrap();
     let data = serde_json::json!({
         "messageId": "5", "message_id": "5", "messageSeq": 0, "message_seq": 0, "reasonCode": 4, "reason_code": 4
@@ -496,14 +503,14 @@ fn documents_do_not_span_messages() {
         [ping_document("a"), ping_document("b"), ping_document("c")]
     );
     assert_eq!(decode_messages(&[" ", &a, "\n", &b]), [ping_document("a"), ping_document("b")]);
-    // A syntax error drops the rest of its message, but does not affect the next message.
+    // After a syntax error, the decoder drops the rest of that message. The next message is not affected.
     assert_eq!(
         decode_messages(&[&format!("{a}xyz{b}"), &c]),
         [ping_document("a"), refused(ErrorKind::Syntax), ping_document("c")]
     );
     assert_eq!(decode_messages(&[&format!("{{a}}{b}"), &c]), [refused(ErrorKind::Syntax), ping_document("c")]);
     assert_eq!(decode_messages(&[&a[..9], &b]), [refused(ErrorKind::Truncated), ping_document("b")]);
-    // A well-formed but invalid document does not affect the rest of its message.
+    // A document that is valid JSON but not a valid request does not affect the rest of its message.
     assert_eq!(decode_messages(&[&format!("{{}}{b}")]), [refused(ErrorKind::InvalidEnvelope), ping_document("b")]);
 }
 
@@ -542,7 +549,7 @@ fn nesting_is_bounded() {
 #[test]
 fn strings_are_escaped_like_upstream() {
     let recv = Recv { from_uid: "<\"\\\u{1}\n群\u{2028}&>".into(), ..Recv::default() };
-    let json = written(|out| jsonrpc::put_recv(&recv, PayloadFormat::Objects, out));
+    let json = write_to_string(|out| jsonrpc::put_recv(&recv, PayloadFormat::Objects, out));
     assert!(json.contains(r#""fromUid":"\u003c\"\\\u0001\n群\u2028\u0026\u003e""#), "{json}");
     assert_eq!(jsonrpc::parse_reply(&Bytes::from(json)), Ok(Reply { id: Text::EMPTY, body: ReplyBody::Recv(recv) }));
 }
@@ -643,13 +650,21 @@ proptest! {
             data: message.clone().into_bytes(),
         };
         let replies = [
-            (written(|out| jsonrpc::put_recv(&recv, PayloadFormat::Objects, out)), Text::EMPTY, ReplyBody::Recv(recv)),
-            (written(|out| jsonrpc::put_event(&event, out)), Text::EMPTY, ReplyBody::Event(event)),
-            (written(|out| jsonrpc::put_disconnect(&kicked, out)), Text::EMPTY, ReplyBody::Disconnect(kicked)),
-            (written(|out| jsonrpc::put_send_ack(&id, &sent, out)), id.clone(), ReplyBody::SendAck(sent)),
-            (written(|out| jsonrpc::put_conn_ack(&id, &connected, out)), id.clone(), ReplyBody::ConnAck(connected)),
             (
-                written(|out| jsonrpc::put_error(&id, code.into(), &message, out)),
+                write_to_string(|out| jsonrpc::put_recv(&recv, PayloadFormat::Objects, out)),
+                Text::EMPTY,
+                ReplyBody::Recv(recv),
+            ),
+            (write_to_string(|out| jsonrpc::put_event(&event, out)), Text::EMPTY, ReplyBody::Event(event)),
+            (write_to_string(|out| jsonrpc::put_disconnect(&kicked, out)), Text::EMPTY, ReplyBody::Disconnect(kicked)),
+            (write_to_string(|out| jsonrpc::put_send_ack(&id, &sent, out)), id.clone(), ReplyBody::SendAck(sent)),
+            (
+                write_to_string(|out| jsonrpc::put_conn_ack(&id, &connected, out)),
+                id.clone(),
+                ReplyBody::ConnAck(connected),
+            ),
+            (
+                write_to_string(|out| jsonrpc::put_error(&id, code.into(), &message, out)),
                 id,
                 ReplyBody::Error { code: code.into(), message },
             ),

@@ -162,16 +162,17 @@ fn entry_bodies_share_frame_memory() {
 #[test]
 fn unknown_fields_are_skipped_and_unknown_kind_is_none() {
     let mut bytes = BytesMut::from(&encode_frame(&Frame::default())[..]);
-    // Append a varint with the unknown tag 100, then an item whose kind has the unknown tag 99.
+    // Append two protobuf fields: a varint with the unknown tag 100, then an item (tag 14) whose kind has the unknown
+    // tag 99.
     bytes.put_slice(&[0xA0, 0x06, 0x05]);
     bytes.put_slice(&[14 << 3 | 2, 3, 0x9A, 0x06, 0]);
     let decoded = decode_frame(&bytes.freeze()).expect("unknown fields must be skipped");
     assert_eq!(decoded, Frame { items: vec![Item { kind: None }], ..Frame::default() });
 }
 
-/// Builds a frame with `count` empty messages in a repeated field. `path` lists the tags from the outermost message to
-/// that field.
-fn nested(path: &[u8], count: usize) -> Bytes {
+/// Builds a frame with `count` empty protobuf messages in a repeated field. `path` lists the protobuf tags that lead
+/// from the outermost message to that field.
+fn frame_with_list(path: &[u8], count: usize) -> Bytes {
     let mut inner = [path[path.len() - 1] << 3 | 2, 0].repeat(count);
     for tag in path.iter().rev().skip(1) {
         let mut outer = BytesMut::new();
@@ -189,11 +190,16 @@ fn nested(path: &[u8], count: usize) -> Bytes {
 
 #[test]
 fn lists_and_frames_are_bounded() {
-    assert!(decode_frame(&nested(&[15, 6, 1], PACK_ROWS_MAX)).is_ok());
-    assert_eq!(decode_frame(&nested(&[15, 6, 1], PACK_ROWS_MAX + 1)), Err(FrameError::Malformed));
+    // The tags are: heartbeats (15), `Pack::rows` (6), list element (1).
+    assert!(decode_frame(&frame_with_list(&[15, 6, 1], PACK_ROWS_MAX)).is_ok());
+    assert_eq!(decode_frame(&frame_with_list(&[15, 6, 1], PACK_ROWS_MAX + 1)), Err(FrameError::Malformed));
     // The tags are: item (14), `ItemKind::Group` (1), `GroupMessage::Items` (5), `Items::items` (2), list element (1).
-    assert!(decode_frame(&nested(&[14, 1, 5, 2, 1], LOG_ITEMS_MAX)).is_ok());
-    assert_eq!(decode_frame(&nested(&[14, 1, 5, 2, 1], LOG_ITEMS_MAX + 1)), Err(FrameError::Malformed));
-    assert_eq!(decode_frame(&nested(&[14], 200_000)), Err(FrameError::TooLarge), "too many items in one frame");
+    assert!(decode_frame(&frame_with_list(&[14, 1, 5, 2, 1], LOG_ITEMS_MAX)).is_ok());
+    assert_eq!(decode_frame(&frame_with_list(&[14, 1, 5, 2, 1], LOG_ITEMS_MAX + 1)), Err(FrameError::Malformed));
+    assert_eq!(
+        decode_frame(&frame_with_list(&[14], 200_000)),
+        Err(FrameError::TooLarge),
+        "too many items in one frame"
+    );
     assert_eq!(decode_frame(&vec![FRAME_FORMAT; FRAME_MAX + 1].into()), Err(FrameError::TooLarge));
 }

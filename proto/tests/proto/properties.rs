@@ -182,19 +182,20 @@ fn any_frame() -> impl Strategy<Value = Frame> {
     ]
 }
 
-/// Returns `frame` as it should be after a round trip in `version`. Fields that the version lacks are reset, and values
-/// that it cannot encode are adjusted.
+/// Returns `frame` as it should be after a round trip in protocol `version`. Fields that the version lacks are reset,
+/// and values that the version cannot encode are adjusted.
 ///
-/// This follows the table in wire-protocol 3 and is independent of the codec.
+/// This function follows the table in wire-protocol 3. It is independent of the codec, so it uses literal setting bits:
+/// 0x02 is `STREAM`, 0x04 is `LEGACY_STREAM` and 0x08 is `TOPIC`.
 fn normalize_for_version(frame: Frame, version: u8) -> Frame {
-    let streams = matches!(version, 2..=4);
-    let fit = |seq: u64| {
+    let has_stream_fields = matches!(version, 2..=4);
+    let truncate_seq = |seq: u64| {
         if version >= 6 { seq } else { seq & u64::from(u32::MAX) }
     };
     match frame {
         Frame::ConnAck(ack) => Frame::ConnAck(ConnAck { node_id: if version >= 4 { ack.node_id } else { 0 }, ..ack }),
         Frame::Send(mut send) => {
-            if !streams || send.setting.0 & 0x06 == 0 {
+            if !has_stream_fields || send.setting.0 & 0x06 == 0 {
                 send.stream_no = Text::EMPTY;
             }
             if version < 3 {
@@ -206,15 +207,15 @@ fn normalize_for_version(frame: Frame, version: u8) -> Frame {
             Frame::Send(send)
         }
         Frame::SendAck(mut ack) => {
-            ack.message_seq = fit(ack.message_seq);
+            ack.message_seq = truncate_seq(ack.message_seq);
             if version < 6 {
                 ack.client_msg_no = Text::EMPTY;
             }
             Frame::SendAck(ack)
         }
         Frame::Recv(mut recv) => {
-            recv.message_seq = fit(recv.message_seq);
-            if !streams || recv.setting.0 & 0x02 == 0 {
+            recv.message_seq = truncate_seq(recv.message_seq);
+            if !has_stream_fields || recv.setting.0 & 0x02 == 0 {
                 recv.stream = None;
             } else {
                 recv.stream.get_or_insert_default();
@@ -227,21 +228,22 @@ fn normalize_for_version(frame: Frame, version: u8) -> Frame {
             }
             Frame::Recv(recv)
         }
-        Frame::RecvAck(ack) => Frame::RecvAck(RecvAck { message_seq: fit(ack.message_seq), ..ack }),
+        Frame::RecvAck(ack) => Frame::RecvAck(RecvAck { message_seq: truncate_seq(ack.message_seq), ..ack }),
         other => other,
     }
 }
 
-/// Adjusts the values that would fail to encode in `version`. Fields that the encoder merely omits are kept.
+/// Adjusts the values that would fail to encode in `version`. Unlike `normalize_for_version`, this function keeps the
+/// fields that the encoder simply omits in that version.
 fn make_encodable(frame: Frame, version: u8) -> Frame {
-    let fit = |seq: u64| {
+    let truncate_seq = |seq: u64| {
         if version >= 6 { seq } else { seq & u64::from(u32::MAX) }
     };
     match frame {
-        Frame::SendAck(ack) => Frame::SendAck(SendAck { message_seq: fit(ack.message_seq), ..ack }),
-        Frame::RecvAck(ack) => Frame::RecvAck(RecvAck { message_seq: fit(ack.message_seq), ..ack }),
+        Frame::SendAck(ack) => Frame::SendAck(SendAck { message_seq: truncate_seq(ack.message_seq), ..ack }),
+        Frame::RecvAck(ack) => Frame::RecvAck(RecvAck { message_seq: truncate_seq(ack.message_seq), ..ack }),
         Frame::Recv(mut recv) => {
-            recv.message_seq = fit(recv.message_seq);
+            recv.message_seq = truncate_seq(recv.message_seq);
             recv.stream.get_or_insert_default();
             Frame::Recv(recv)
         }
@@ -276,20 +278,21 @@ fn encoded_directly(frame: &Frame, version: u8) -> Bytes {
 }
 
 /// Splits `bytes` at the given positions, which may be unsorted or repeated.
-fn pieces(bytes: &Bytes, cuts: &[prop::sample::Index]) -> Vec<Bytes> {
+fn split_into_chunks(bytes: &Bytes, cuts: &[prop::sample::Index]) -> Vec<Bytes> {
     let mut ends: Vec<usize> = cuts.iter().map(|cut| cut.index(bytes.len() + 1)).collect();
     ends.extend([0, bytes.len()]);
     ends.sort_unstable();
     ends.windows(2).map(|pair| bytes.slice(pair[0]..pair[1])).collect()
 }
 
-fn decoded(pieces: &[Bytes], version: u8) -> (Vec<Frame>, Option<Violation>) {
+fn decode_chunks(pieces: &[Bytes], version: u8) -> (Vec<Frame>, Option<Violation>) {
     let mut decoder = Decoder::new(version);
     let mut frames = Vec::new();
     for piece in pieces {
         let before = decoder.buffered();
         decoder.feed(piece.clone());
-        assert!(before <= FRAME_BODY_MAX + 5, "the decoder must not buffer a complete frame");
+        // A frame header has at most 5 bytes.
+        assert!(before <= FRAME_BODY_MAX + 5, "the decoder must not buffer more than one frame");
         loop {
             match decoder.next() {
                 Ok(Some(frame)) => frames.push(frame),
@@ -361,14 +364,14 @@ proptest! {
         }
         bytes.extend_from_slice(&tail);
         let bytes = Bytes::from(bytes);
-        let whole = decoded(std::slice::from_ref(&bytes), version);
+        let whole = decode_chunks(std::slice::from_ref(&bytes), version);
         prop_assert_eq!(&whole.0[..frames.len()], &frames[..]);
-        prop_assert_eq!(&decoded(&pieces(&bytes, &cuts), version), &whole);
+        prop_assert_eq!(&decode_chunks(&split_into_chunks(&bytes, &cuts), version), &whole);
 
         // The result is the same if chunks are fed faster than frames are read.
         let mut decoder = Decoder::new(version);
         let mut slow_frames = Vec::new();
-        for piece in pieces(&bytes, &cuts) {
+        for piece in split_into_chunks(&bytes, &cuts) {
             decoder.feed(piece);
             for _ in 0..reads_per_chunk {
                 slow_frames.extend(decoder.next().ok().flatten());
@@ -386,8 +389,8 @@ proptest! {
         cuts in vec(any::<prop::sample::Index>(), 0..10),
         version in any::<u8>(),
     ) {
-        let whole = decoded(std::slice::from_ref(&bytes), version);
-        prop_assert_eq!(&decoded(&pieces(&bytes, &cuts), version), &whole);
+        let whole = decode_chunks(std::slice::from_ref(&bytes), version);
+        prop_assert_eq!(&decode_chunks(&split_into_chunks(&bytes, &cuts), version), &whole);
         // Every accepted frame must survive a round trip.
         for frame in whole.0 {
             let written = encoded(&frame, version);
@@ -404,6 +407,7 @@ proptest! {
         chunk in 1..300_000_usize,
         version in 1..=6_u8,
     ) {
+        // Build the header of a SEND (0x30) that declares a body of `len` bytes, as a varint of four bytes.
         let mut head = vec![0x30_u8];
         head.extend((0..4).map(|group| (len >> (7 * group)) as u8 & 0x7F | if group < 3 { 0x80 } else { 0 }));
         let zeros = Bytes::from(vec![0; chunk]);

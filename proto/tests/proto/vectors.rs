@@ -1,4 +1,4 @@
-//! Checks the codec against every test vector in `wire-vectors.json` (wire-protocol 14).
+//! Checks the codec against the frame and JSON-RPC test vectors in `wire-vectors.json` (wire-protocol 14).
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -16,7 +16,7 @@ fn codec_matches_all_wire_vectors() {
     let file: Value =
         serde_json::from_str(include_str!("../vectors/wire-vectors.json")).expect("the vector file must be valid JSON");
     let frames: BTreeMap<&str, (&Value, Frame)> =
-        list(&file, "frames").iter().map(|entry| (text(entry, "name"), (entry, listed_frame(entry)))).collect();
+        list(&file, "frames").iter().map(|entry| (text(entry, "name"), (entry, frame_from_fields(entry)))).collect();
     assert_eq!(frames.len(), list(&file, "frames").len(), "vector names must be unique");
 
     let mut summary = Summary::default();
@@ -31,7 +31,7 @@ fn codec_matches_all_wire_vectors() {
 /// The result of checking one vector, with a description of the mismatch on failure.
 type Outcome = Result<(), String>;
 
-fn equal<T: PartialEq + std::fmt::Debug>(label: &str, actual: &T, expected: &T) -> Outcome {
+fn check_equal<T: PartialEq + std::fmt::Debug>(label: &str, actual: &T, expected: &T) -> Outcome {
     if actual == expected { Ok(()) } else { Err(format!("{label}: got {actual:?}, expected {expected:?}")) }
 }
 
@@ -73,51 +73,53 @@ fn report(line: &str) {
 
 // Checks for each section of the file
 
-fn check_frame(entry: &Value, listed: &Frame) -> Outcome {
+/// Checks a vector of the `frames` section. `expected_frame` is the frame that the vector's `fields` describe.
+fn check_frame(entry: &Value, expected_frame: &Frame) -> Outcome {
     let (version, bytes) = (version(entry), hex(text(entry, "hex")));
-    equal("kind", &listed.kind().name(), &text(entry, "frame"))?;
+    check_equal("kind", &expected_frame.kind().name(), &text(entry, "frame"))?;
     if text(entry, "name") == "sendack-v5-msgno-v3server" {
-        return check_surplus_msg_no(&bytes, version, listed);
+        return check_extra_msg_no(&bytes, version, expected_frame);
     }
     let mut out = BytesMut::new();
-    encode(listed, version, &mut out).map_err(|error| error.to_string())?;
-    equal("encoded", &out.freeze(), &bytes)?;
-    equal("decoded", &decode_one(&bytes, version), &Ok(Some((listed.clone(), bytes.len()))))?;
-    check_splits(&bytes, version, std::slice::from_ref(listed), None)
+    encode(expected_frame, version, &mut out).map_err(|error| error.to_string())?;
+    check_equal("encoded", &out.freeze(), &bytes)?;
+    check_equal("decoded", &decode_one(&bytes, version), &Ok(Some((expected_frame.clone(), bytes.len()))))?;
+    check_splits(&bytes, version, std::slice::from_ref(expected_frame), None)
 }
 
-/// Checks a SENDACK from upstream v3, which appends ClientMsgNo even below version 6. The encoder never does that
-/// (wire-protocol 4.4), and the decoder ignores the extra field, like the clients of those versions.
-fn check_surplus_msg_no(bytes: &Bytes, version: u8, listed: &Frame) -> Outcome {
-    let Frame::SendAck(ack) = listed else {
+/// Checks a SENDACK from upstream v3, which appends the `ClientMsgNo` field even below protocol version 6. Our encoder
+/// never does that (wire-protocol 4.4). Our decoder ignores the extra field, as the clients of those versions do.
+fn check_extra_msg_no(bytes: &Bytes, version: u8, expected_frame: &Frame) -> Outcome {
+    let Frame::SendAck(ack) = expected_frame else {
         return Err("not a SENDACK".into());
     };
-    equal("listed", &ack.client_msg_no.is_empty(), &false)?;
+    check_equal("listed", &ack.client_msg_no.is_empty(), &false)?;
     let known = Frame::SendAck(SendAck { client_msg_no: Text::EMPTY, ..ack.clone() });
     check_splits(bytes, version, std::slice::from_ref(&known), None)?;
     let mut out = BytesMut::new();
-    encode(listed, version, &mut out).map_err(|error| error.to_string())?;
+    encode(expected_frame, version, &mut out).map_err(|error| error.to_string())?;
     let surplus = 2 + ack.client_msg_no.len();
-    equal("body", &out.freeze().slice(2..), &bytes.slice(2..bytes.len() - surplus))?;
-    // Version 6, which has the 64-bit seq, does encode and decode the field.
+    check_equal("body", &out.freeze().slice(2..), &bytes.slice(2..bytes.len() - surplus))?;
+    // In version 6, the field is part of the format, so it survives a round trip.
     let mut out = BytesMut::new();
-    encode(listed, 6, &mut out).map_err(|error| error.to_string())?;
-    equal("version 6", &decode_one(&out.clone().freeze(), 6), &Ok(Some((listed.clone(), out.len()))))
+    encode(expected_frame, 6, &mut out).map_err(|error| error.to_string())?;
+    check_equal("version 6", &decode_one(&out.clone().freeze(), 6), &Ok(Some((expected_frame.clone(), out.len()))))
 }
 
 fn check_stream(entry: &Value, frames: &BTreeMap<&str, (&Value, Frame)>) -> Outcome {
     let bytes = hex(text(entry, "hex"));
     let names = list(entry, "frames").iter().map(|name| name.as_str().expect("a frame name must be a string"));
-    let listed: Vec<Frame> = names.map(|name| frames[name].1.clone()).collect();
+    let expected_frames: Vec<Frame> = names.map(|name| frames[name].1.clone()).collect();
     let mut out = BytesMut::new();
-    for frame in &listed {
+    for frame in &expected_frames {
         encode(frame, version(entry), &mut out).map_err(|error| error.to_string())?;
     }
-    equal("encoded", &out.freeze(), &bytes)?;
-    check_splits(&bytes, version(entry), &listed, None)
+    check_equal("encoded", &out.freeze(), &bytes)?;
+    check_splits(&bytes, version(entry), &expected_frames, None)
 }
 
-/// Checks a vector that the encoder never produces. The expected decoding is hard-coded for each vector.
+/// Checks a vector of the `legacy` section. Old implementations produce these bytes, but our encoder never does. The
+/// expected result of decoding is hard-coded for each vector.
 fn check_legacy(entry: &Value, frames: &BTreeMap<&str, (&Value, Frame)>) -> Outcome {
     let (version, bytes) = (version(entry), hex(text(entry, "hex")));
     match text(entry, "name") {
@@ -136,29 +138,30 @@ fn check_legacy(entry: &Value, frames: &BTreeMap<&str, (&Value, Frame)>) -> Outc
             check_splits(&bytes, version, &[expected], None)
         }
         "recv-v2-legacy-stream" => {
-            // The legacy bit does not indicate stream fields in a RECV, so the decoder misreads the later fields but
-            // does not fail. This is harmless, because a server never receives RECV. The RECV that the server sends has
-            // neither the bit nor the fields.
+            // In a RECV, the decoder does not take the `LEGACY_STREAM` bit as a sign of stream fields. It therefore
+            // misreads the later fields, but does not fail. This is harmless, because a server never receives a RECV.
+            // The RECVs that the server sends have neither the bit nor the stream fields.
             let Ok(Some((Frame::Recv(shifted), consumed))) = decode_one(&bytes, version) else {
                 return Err("not a RECV".into());
             };
-            equal("consumed", &consumed, &bytes.len())?;
-            equal("stream", &shifted.stream, &None)?;
-            equal("client_msg_no", &shifted.client_msg_no.as_str(), &"no-8")?;
+            check_equal("consumed", &consumed, &bytes.len())?;
+            check_equal("stream", &shifted.stream, &None)?;
+            check_equal("client_msg_no", &shifted.client_msg_no.as_str(), &"no-8")?;
             let stream = Some(StreamFields { flag: 1, no: "s1".into(), id: 7 });
             let masked = Recv { setting: shifted.setting.for_recv(version), stream, ..shifted };
             let mut out = BytesMut::new();
             encode(&Frame::Recv(masked.clone()), version, &mut out).map_err(|error| error.to_string())?;
             let sent = Recv { stream: None, ..masked };
-            equal("sent", &decode_one(&out.clone().freeze(), version), &Ok(Some((Frame::Recv(sent), out.len()))))
+            check_equal("sent", &decode_one(&out.clone().freeze(), version), &Ok(Some((Frame::Recv(sent), out.len()))))
         }
         "send-v5-stream-bit-miscounted" => {
-            // The declared length is two bytes too large, so the frame consumes two bytes of the following input.
-            equal("decoded", &decode_one(&bytes, version), &Ok(None))?;
+            // The declared length is two bytes too large, so the frame consumes two bytes of the following input. Here
+            // these are two of three PINGs (0x70).
+            check_equal("decoded", &decode_one(&bytes, version), &Ok(None))?;
             let (correct, Frame::Send(send)) = &frames["send-v5-stream-bit"] else {
                 return Err("the vector send-v5-stream-bit is not a SEND".into());
             };
-            equal("body", &bytes.slice(2..), &hex(text(correct, "hex")).slice(2..))?;
+            check_equal("body", &bytes.slice(2..), &hex(text(correct, "hex")).slice(2..))?;
             let swallowed = Bytes::from([&bytes[..], &[0x70, 0x70, 0x70]].concat());
             let expected = Send { payload: Bytes::from([&send.payload[..], &[0x70, 0x70]].concat()), ..send.clone() };
             check_splits(&swallowed, version, &[Frame::Send(expected), Frame::Ping], None)
@@ -167,8 +170,8 @@ fn check_legacy(entry: &Value, frames: &BTreeMap<&str, (&Value, Frame)>) -> Outc
     }
 }
 
-/// Checks that the codec agrees with the result of a strict parser (`layout_check`). The server's reaction is tested
-/// elsewhere.
+/// Checks that the codec agrees with the vector's `layout_check` field, which holds the result of a strict parser. How
+/// the server reacts to the vector is tested elsewhere.
 fn check_malformed(entry: &Value) -> Outcome {
     let (version, bytes) = (version(entry), hex(text(entry, "hex")));
     let decoded = decode_one(&bytes, version);
@@ -177,24 +180,24 @@ fn check_malformed(entry: &Value) -> Outcome {
         Ok(Some((frame, consumed))) => format!("frame:{},consumed:{consumed}", frame.kind()),
         Err(_) => "malformed".to_owned(),
     };
-    equal("verdict", &verdict.as_str(), &text(entry, "layout_check"))?;
+    check_equal("verdict", &verdict.as_str(), &text(entry, "layout_check"))?;
     let mut decoder = Decoder::new(version);
     decoder.feed(bytes.clone());
     let (frames, violation) = drain(&mut decoder);
     if verdict == "malformed" {
-        equal("consequence", &text(entry, "expected"), &"close")?;
-        equal("violation", &violation, &decoded.err())?;
+        check_equal("consequence", &text(entry, "expected"), &"close")?;
+        check_equal("violation", &violation, &decoded.err())?;
     }
     if text(entry, "name") == "ping-then-zero-byte" {
-        equal("after the ping", &violation, &Some(Violation::ReservedType { nibble: 0 }))?;
+        check_equal("after the ping", &violation, &Some(Violation::ReservedType { nibble: 0 }))?;
     }
     if text(entry, "state") == "unauthenticated" {
         let first_is_connect = bytes[0] >> 4 == 1;
         let expected_detection =
             if first_is_connect { Detection::Detected(Protocol::Binary, 0) } else { Detection::Violation };
-        equal("detected", &detect(&bytes), &expected_detection)?;
+        check_equal("detected", &detect(&bytes), &expected_detection)?;
         if !first_is_connect {
-            equal("consequence", &text(entry, "expected"), &"close")?;
+            check_equal("consequence", &text(entry, "expected"), &"close")?;
         }
     }
     check_splits(&bytes, version, &frames, violation)
@@ -202,14 +205,14 @@ fn check_malformed(entry: &Value) -> Outcome {
 
 fn check_jsonrpc(entry: &Value) -> Outcome {
     let document = text(entry, "text");
-    // Batches are not supported, so a leading `[` matches neither protocol.
+    // JSON-RPC batches are not supported, so a leading `[` is detected as neither JSON-RPC nor the binary protocol.
     let is_batch = document.starts_with('[');
     let expected = |skip| {
         if is_batch { Detection::Violation } else { Detection::Detected(Protocol::JsonRpc, skip) }
     };
-    equal("detected", &detect(document.as_bytes()), &expected(0))?;
-    equal("first byte", &detect(&document.as_bytes()[..1]), &expected(0))?;
-    equal("after white space", &detect(format!(" \t\r\n{document}").as_bytes()), &expected(4))?;
+    check_equal("detected", &detect(document.as_bytes()), &expected(0))?;
+    check_equal("first byte", &detect(&document.as_bytes()[..1]), &expected(0))?;
+    check_equal("after white space", &detect(format!(" \t\r\n{document}").as_bytes()), &expected(4))?;
     if text(entry, "direction") == "s2c" { check_reply(entry) } else { check_request(entry) }
 }
 
@@ -219,7 +222,7 @@ fn check_reply(entry: &Value) -> Outcome {
     let reply = jsonrpc::parse_reply(&Bytes::from(document.to_owned())).map_err(|fault| fault.to_string())?;
     let mut out = BytesMut::new();
     jsonrpc::put_reply(&reply, &mut out);
-    equal("written", &&*out, &document.as_bytes())
+    check_equal("written", &&*out, &document.as_bytes())
 }
 
 /// Checks that a client document decodes to the expected frames or errors.
@@ -258,25 +261,30 @@ fn check_request(entry: &Value) -> Outcome {
         (_, expected) if expected.starts_with("SEND") => frame("SEND"),
         (_, "CONNECT" | "RECVACK") => frame(text(entry, "expected")),
         (_, expected) if expected.starts_with("ignore") => vec!["ignore".into()],
-        // Documents captured from the Easy SDK have no `expected` value. Each must decode to exactly one frame.
+        // Documents captured from upstream's Easy SDK (a JSON-RPC client) have no `expected` value. Each must decode to
+        // exactly one frame.
         (_, "") => {
-            return equal("frames", &meanings.iter().filter(|m| !m.starts_with("error") && *m != "ignore").count(), &1);
+            return check_equal(
+                "frames",
+                &meanings.iter().filter(|m| !m.starts_with("error") && *m != "ignore").count(),
+                &1,
+            );
         }
         (_, _) => error(),
     };
-    equal("meaning", &meanings, &expected_meanings)
+    check_equal("meaning", &meanings, &expected_meanings)
 }
 
-/// Checks that `bytes` decodes to `frames` and then `violation` when fed whole, byte by byte, and split in two at every
-/// position.
+/// Checks that `bytes` decodes to `frames`, followed by `violation` if given. The bytes are fed in three ways: all at
+/// once, one by one, and split in two at every position.
 fn check_splits(bytes: &Bytes, version: u8, frames: &[Frame], violation: Option<Violation>) -> Outcome {
     let expected = (frames.to_vec(), violation);
-    equal("whole", &decode_chunks(std::slice::from_ref(bytes), version), &expected)?;
+    check_equal("whole", &decode_chunks(std::slice::from_ref(bytes), version), &expected)?;
     let single: Vec<Bytes> = (0..bytes.len()).map(|at| bytes.slice(at..=at)).collect();
-    equal("byte by byte", &decode_chunks(&single, version), &expected)?;
+    check_equal("byte by byte", &decode_chunks(&single, version), &expected)?;
     for at in 1..bytes.len() {
         let halves = [bytes.slice(..at), bytes.slice(at..)];
-        equal(&format!("split at {at}"), &decode_chunks(&halves, version), &expected)?;
+        check_equal(&format!("split at {at}"), &decode_chunks(&halves, version), &expected)?;
     }
     Ok(())
 }
@@ -308,7 +316,7 @@ fn drain(decoder: &mut Decoder) -> (Vec<Frame>, Option<Violation>) {
 
 // Conversion of a vector's `fields` into a frame
 
-fn listed_frame(entry: &Value) -> Frame {
+fn frame_from_fields(entry: &Value) -> Frame {
     let mut fields = Fields(entry["fields"].as_object().expect("fields").clone());
     let kind = fields.text("frame");
     let flags = fields.flags();
@@ -418,20 +426,21 @@ fn listed_frame(entry: &Value) -> Frame {
     frame
 }
 
-/// The fields of a vector. Each accessor removes the field that it reads, so any unchecked fields remain at the end.
+/// The fields of a vector. Each accessor removes the field that it reads, so that the caller can detect fields that
+/// were never read.
 struct Fields(Map<String, Value>);
 
 impl Fields {
     fn flags(&mut self) -> Flags {
         let mut flags = Flags::default();
-        let listed = self.0.remove("flags").unwrap_or(Value::Null);
+        let flag_values = self.0.remove("flags").unwrap_or(Value::Null);
         for (name, bit) in [
             ("noPersist", Flags::NO_PERSIST),
             ("redDot", Flags::RED_DOT),
             ("syncOnce", Flags::SYNC_ONCE),
             ("dup", Flags::DUP),
         ] {
-            if listed[name] == true {
+            if flag_values[name] == true {
                 flags = flags.with(bit);
             }
         }

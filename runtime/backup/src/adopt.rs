@@ -1,7 +1,8 @@
-//! Adapts a restored data directory to its node when the server first starts on it.
+//! *Adopts* a restored data directory: adapts its contents to the node when the server first starts on it.
 //!
-//! A backup contains no node or store ids, and the new ids are only known at the first start. All nodes restore the
-//! same rows and update them deterministically, so their replicas start out identical.
+//! A backup contains no node ids or store ids (the ids of data directories), and the new ids are not known before the
+//! first start. All nodes restore the same rows and update them deterministically, so their replicas start out
+//! identical.
 
 use crate::Result;
 use crate::restore::{SstIngester, is_slot_restored};
@@ -27,12 +28,13 @@ pub fn restored_from(dir: &Path) -> Result<Option<String>> {
     Ok(file::read_checksummed(&dir.join(RESTORED_FILE))?.map(|backup| backup.trim().to_owned()))
 }
 
-/// Assigns a restored directory to this node. Does nothing if the directory was not just restored.
+/// Assigns a restored directory to this node. Does nothing if the directory was not restored or is already adopted.
 ///
-/// Deletes the slots that this node does not host, and writes the new voters into every channel assignment. If the
-/// process is interrupted, the next start repeats the adoption. `cluster_identity` is `None` for a standalone node.
+/// Deletes the slots that this node does not host, and writes the new voters into the [`Assignment`] of every channel.
+/// If the process is interrupted, the next start repeats the adoption. `cluster_identity` is `None` for a standalone
+/// node.
 ///
-/// `adopt_plugins` updates the plugin records in the directory. Its second argument is true for a standalone node.
+/// `adopt_plugins` must update the plugin records in the directory. Its second argument is true for a standalone node.
 ///
 /// # Errors
 /// Fails if a slot that this node hosts is missing or corrupt, if the directory cannot be written, or if
@@ -70,7 +72,8 @@ pub fn adopt(
 
 /// Sets the voters of every channel in `slot` to `voters`.
 fn reassign_channels(db: &BulkDb, slot: SlotId, voters: &[Replica]) -> Result<()> {
-    // No process has incarnation 0, so each channel elects a leader on first use, as it does after a restart.
+    // No process has incarnation 0, so the assigned leader looks like a process that has since restarted. Each channel
+    // therefore elects a new leader on first use.
     let leader = voters.first().map(|first| (*first, Incarnation(0)));
     let (mut ingester, mut result) = (SstIngester::new(db, slot), Ok(()));
     let (from, to) = (keys::singleton(slot, table::ASSIGNMENT), keys::table_end(slot, table::ASSIGNMENT));

@@ -1,8 +1,8 @@
 //! Takes a consistent snapshot across all reachable nodes at the start of a backup.
 //!
-//! Each node pauses writes from the time it opens its RocksDB snapshot until all nodes have opened theirs. Together,
-//! the snapshots equal the state after a simultaneous power loss on all nodes, and the core can recover from that
-//! state.
+//! Each node opens a RocksDB snapshot and pauses writes until all other nodes have opened theirs. Together, the
+//! snapshots equal the state after a simultaneous power loss on all nodes, which is a state that the cluster can
+//! recover from.
 
 use crate::snapshots::{BackupRpc, BackupSnapshots, SnapshotRequest};
 use crate::{Result, now_ms, random_name};
@@ -28,7 +28,7 @@ pub struct SnapshotInfo {
     pub snapshot: String,
     /// The server's version.
     pub version: String,
-    /// The cluster id in hex. A standalone node also has one.
+    /// The cluster id in hex. A standalone node also has a cluster id.
     pub cluster: String,
     /// The time of the snapshot, in milliseconds since the Unix epoch.
     pub taken_ms: u64,
@@ -36,8 +36,8 @@ pub struct SnapshotInfo {
     pub node_id: NodeId,
     /// All nodes that opened the snapshot.
     pub nodes: Vec<NodeId>,
-    /// The members of `nodes` that have a replica of each slot, indexed by slot id. Each list is a majority of the
-    /// slot's voters.
+    /// For each slot, the nodes in `nodes` that have a replica of the slot. Indexed by slot id. Each inner list is a
+    /// majority of the slot's voters.
     pub replicas: Vec<Vec<NodeId>>,
     /// The contents of the `PLUGINS` file, or `None` if the file does not exist.
     pub plugins: Option<String>,
@@ -52,7 +52,8 @@ pub async fn begin_snapshot(snapshots: &BackupSnapshots, cluster: Option<&Arc<Cl
     let (snapshot, dir) = (random_name()?, snapshots.storage.dir());
     let node_id = dir.identity().node;
     let plugins = file::read_checksummed(&dir.path().join(PLUGINS_FILE)).map_err(|e| e.to_string())?;
-    // Closing a snapshot that does not exist has no effect. It finds the reachable nodes before any node pauses writes.
+    // Find the reachable nodes before any node pauses writes. `Close` serves as the probe, because it has no effect on
+    // a snapshot that does not exist yet.
     let peers = end_snapshot(snapshots, cluster, &snapshot).await;
     let nodes = [&[node_id], &peers[..]].concat();
     let replicas = available_replicas(&cluster.map_or_else(|| vec![node_id], |cluster| cluster.nodes()), &nodes)?;

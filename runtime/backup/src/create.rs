@@ -1,7 +1,8 @@
 //! Implements `wukongim backup`: copies the rows of each slot from a running server into a repository.
 //!
-//! Node ids, store ids and node-local channel numbers are removed, so a backup can be restored into a cluster of any
-//! size.
+//! The rows are stored in *objects* (compressed files), and a [`Catalog`] lists the objects of one slot. Node ids,
+//! store ids and node-local channel numbers are removed from the rows, so a backup can be restored into a cluster of
+//! any size.
 
 use crate::packs::Packer;
 use crate::replicas::{ChannelReplica, ChannelReplicas, SlotReplica};
@@ -21,9 +22,10 @@ const _: () = assert!(
     "`build_catalog` must scan a channel's assignment before its deletions"
 );
 
-/// Creates a backup, and returns its manifest and the number of object bytes written.
+/// Creates a backup. Returns its manifest and the total size in bytes of the objects that were written.
 ///
-/// If `full` is true, no object that is already in the repository is reused. Lowers the priority of the calling thread.
+/// If `full` is true, all objects are written again, even those that the repository already has. This function lowers
+/// the priority of the calling thread.
 ///
 /// # Errors
 /// Fails if the server is unreachable or has a different version, if a row is corrupt, if the repository cannot be
@@ -55,14 +57,14 @@ pub fn create_backup(server: &ServerClient<'_>, repository: &Repository, full: b
 /// Returns the highest timestamp up to which any node in the snapshot has reserved message ids, in milliseconds since
 /// the Unix epoch.
 fn read_reserved_ms(source: &Source<'_>) -> Result<u64> {
-    let mut end = 0;
+    let mut reserved_ms = 0;
     for &node in &source.info.nodes {
         let mut blocks = source.read([(node, KeyRange::table(Family::Raft, NODE_SLOT, table::ID_BLOCK))]);
         while let Some(row) = blocks.next_row()? {
-            end = end.max(row.decode::<Counter>()?.value);
+            reserved_ms = reserved_ms.max(row.decode::<Counter>()?.value);
         }
     }
-    Ok(end)
+    Ok(reserved_ms)
 }
 
 /// Writes the rows and messages of `slot` to the repository and returns the catalog that lists them.
@@ -74,10 +76,11 @@ fn build_catalog(source: &Source<'_>, writer: &BackupWriter<'_>, slot: SlotId) -
     replica.scan_tables(source, |mut row| {
         let known_table =
             Table::for_key(row.family, &row.key).filter(|table| (table.reencode)(&row.key, &row.value).is_some());
-        let table_id = known_table.ok_or_else(|| row.corruption_error())?.byte;
+        let table_id = known_table.ok_or_else(|| row.corruption_error())?.table_id;
         if table_id == Some(table::ASSIGNMENT) {
             let assignment: Assignment = row.decode()?;
-            // Candidates without an assignment are skipped: these logs belong to deleted channels and await removal.
+            // Back up a channel log only if it has an assignment that is not deleted. The other logs in `candidates`
+            // belong to deleted channels and are waiting to be removed.
             channels.extend(candidates.remove_entry(&assignment.generation).filter(|_| !assignment.deleted));
             let (voters, voters_out, learners) = Default::default();
             row.value = Assignment { leader: None, voters, voters_out, learners, ..assignment }.to_bytes();
@@ -86,7 +89,7 @@ fn build_catalog(source: &Source<'_>, writer: &BackupWriter<'_>, slot: SlotId) -
         {
             channel.exclude_deleted(&row.decode()?);
         }
-        if is_for_search(&row) { Ok(()) } else { chunker.add(row.family, &row.key, &row.value) }
+        if is_search_index_row(&row) { Ok(()) } else { chunker.add(row.family, &row.key, &row.value) }
     })?;
     chunker.add_channels(source, slot, &channels)?;
     chunker.flush()?;
@@ -99,18 +102,21 @@ fn build_catalog(source: &Source<'_>, writer: &BackupWriter<'_>, slot: SlotId) -
     })
 }
 
-/// Returns whether `row` is a hook task or feed cursor of the search index.
+/// Returns whether `row` is a hook task or feed cursor of the search index. Such rows track which messages still have
+/// to be indexed.
 ///
-/// These rows are not backed up. The index is rebuilt after a restore, and the node that such a row refers to may not
-/// exist then.
-fn is_for_search(row: &Row) -> bool {
+/// They are not backed up, because the index is rebuilt after a restore. They also refer to the index of a specific
+/// node, which may not exist in the restored cluster.
+fn is_search_index_row(row: &Row) -> bool {
+    // The key starts with the slot (2 bytes), the table (1 byte) and the id of the hook receiver (2 bytes).
     let [_, _, table::HOOK_TASK | table::FEED_CURSOR, high, low, ..] = row.key[..] else { return false };
     (Receiver::SEARCH..Receiver::FIRST_PLUGIN).contains(&Receiver(u16::from_be_bytes([high, low])))
 }
 
 /// Splits a stream of rows into objects (content-defined chunking).
 ///
-/// Boundaries are chosen by key hash, so inserting or deleting a row changes only the object that contains it.
+/// Boundaries are chosen by key hash, so inserting or deleting a row usually changes only the object that contains it.
+/// The other objects can be shared with the previous backup.
 struct TableChunker<'a> {
     writer: &'a BackupWriter<'a>,
     /// The encoded rows of the current object.
@@ -120,8 +126,8 @@ struct TableChunker<'a> {
 }
 
 impl TableChunker<'_> {
-    /// Adds each channel's head, dirty flag, epoch markers and sender rows. The channel's generation replaces its
-    /// node-local channel number.
+    /// Adds each channel's head row, dirty flag, epoch markers and sender rows (the last seq of each sender). In these
+    /// rows, the channel's generation replaces its node-local channel number.
     fn add_channels(&mut self, source: &Source<'_>, slot: SlotId, channels: &ChannelReplicas) -> Result<()> {
         let mut reader = source.read(
             channels.values().flat_map(|channel| [channel.epoch_markers_range(slot), channel.senders_range(slot)]),
@@ -133,6 +139,7 @@ impl TableChunker<'_> {
                 self.add(Family::Raft, &keys::dirty(slot, key), &[])?;
             }
             while let Some(row) = reader.next_row()? {
+                // The rows are decoded only to detect corruption.
                 row.decode::<EpochMarkerRow>()?;
                 self.add(
                     Family::EpochMarkers,

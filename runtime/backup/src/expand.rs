@@ -1,7 +1,7 @@
-//! Expands the backup of one slot into all the rows of a replica. Used by both restore and verify.
+//! Expands the backup of one slot into all the rows that a replica stores. Used by both restore and verify.
 //!
-//! The message indexes are rebuilt from the messages. The slot's Raft log starts empty at the position where the old
-//! log ended, as it does after installing a Raft snapshot.
+//! A backup omits the rows that can be derived: the message indexes are rebuilt from the messages. The slot's Raft log
+//! starts empty at the position where the old log ended, as it does after installing a Raft snapshot.
 
 use crate::Result;
 use crate::packs::MessageRun;
@@ -16,11 +16,12 @@ use wukong_storage::BulkDb;
 
 /// A callback that receives rows (column family, key, value) in no particular order.
 ///
-/// Two messages may produce the same key in the `index` column family, for example imported messages. The greater value
-/// then wins, because it belongs to the later message.
+/// Two messages may produce the same key in the `index` column family, for example if they were imported. The greater
+/// value then takes precedence, because it belongs to the later message.
 pub type RowSink<'a> = &'a mut dyn FnMut(Family, &[u8], &[u8]) -> Result<()>;
 
-/// The table in the `raft` column family whose single row is written last. The row marks a slot as completely restored.
+/// The table in the `raft` column family whose single row a restore writes last. If this row exists, the slot is
+/// completely restored.
 pub const COMPLETION_TABLE: u8 = table::NEXT_CHANNEL_NO;
 
 /// Reads and validates every object and row of `slot`, and passes the stored and derived rows to `sink`.
@@ -61,7 +62,8 @@ pub fn expand_slot(repository: &Repository, manifest: &Manifest, slot: SlotId, s
         (Family::Meta, table::APPLIED, AppliedIndex { index: base.index }.to_bytes()),
         (Family::Raft, table::HARD_STATE, HardState { epoch: base.epoch, ..HardState::default() }.to_bytes()),
         (Family::Raft, table::COMMIT_HINT, CommitHint { hw: base.index, base }.to_bytes()),
-        // Generations now serve as channel numbers, so the next channel number must be above all of them.
+        // In a backup, each channel's generation serves as its channel number. A generation is an index in the slot's
+        // log, so the next unused channel number is above the last index.
         (Family::Raft, COMPLETION_TABLE, Counter { value: base.index.saturating_add(1) }.to_bytes()),
     ];
     slot_rows.into_iter().try_for_each(|(family, table, value)| sink(family, &keys::singleton(slot, table), &value))

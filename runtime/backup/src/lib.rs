@@ -1,8 +1,10 @@
 //! Creates, verifies and restores backups (docs/operations/backup.md).
 //!
-//! A server only opens a snapshot of its database and serves key ranges from it (`snapshots`). Writes pause until all
-//! nodes have opened their snapshots (`cluster_snapshot`). The commands do the remaining work in their own process,
-//! except for `adopt`, which runs when a server first starts on a restored directory. Data flows through the modules in
+//! During a backup, the server does little work: each node opens a snapshot of its database and serves key ranges from
+//! it (`snapshots`). Writes pause until all nodes have opened their snapshots (`cluster_snapshot`).
+//!
+//! The `wukongim backup`, `restore` and `verify` commands do the remaining work in their own process. The exception is
+//! `adopt`, which runs in the server when it first starts on a restored directory. Data flows through the modules in
 //! this order:
 //!
 //! ```text
@@ -48,7 +50,8 @@ fn random_name() -> Result<String> {
     Ok(format!("{number:016x}"))
 }
 
-/// Lowers the CPU priority of this thread and of the threads that it spawns, so that message traffic runs first.
+/// Lowers the CPU priority of this thread and of the threads that it spawns, so that a backup does not take CPU time
+/// from message processing.
 fn lower_thread_priority() {
     // The priority only affects performance, so a failure is ignored.
     let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), limits::NICE);

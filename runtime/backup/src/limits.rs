@@ -1,4 +1,7 @@
 //! Size limits, counts and timeouts for backup and restore.
+//!
+//! An *object* is a compressed file in the backup repository. A *pack* is a batch of messages that is stored as an
+//! object.
 
 use std::time::Duration;
 
@@ -6,8 +9,8 @@ const MIB: usize = 1 << 20;
 
 /// Maximum time that a node pauses writes while the other nodes open their snapshots.
 pub const WRITE_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Maximum number of open snapshots per node. Opening another one closes the least recently used snapshot, whose backup
-/// command may have been killed.
+/// Maximum number of open snapshots per node. Opening another one closes the least recently used snapshot, because a
+/// backup command that is killed leaves its snapshot open.
 pub const SNAPSHOTS_MAX: usize = 4;
 /// Time without reads after which a snapshot is closed.
 pub const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -15,14 +18,16 @@ pub const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 pub const QUEUED_READS_MAX: usize = 4 * WORKERS;
 /// Maximum number of key ranges in one read request.
 pub const RANGES_MAX: usize = 1_024;
-/// Target size of a read response. The response ends with the row that reaches this size.
+/// Target size of a read response. The response ends after the row that makes it reach this size.
 pub const PAGE_BYTES: usize = MIB;
-/// Nice value of backup threads. Gives them about a tenth of a CPU that is shared with a busy reactor.
+/// Nice value of backup threads. With this value, they get about a tenth of a CPU that they share with a busy shard
+/// thread.
 pub const NICE: i32 = 10;
 
 /// Number of slots that a command processes in parallel.
 pub const WORKERS: usize = 4;
-/// Number of slot log entries whose input rows are fetched together during replay.
+/// Number of slot log entries that a backup replays as one batch. The rows that these entries read are fetched
+/// together.
 pub const REPLAY_BATCH_ENTRIES: usize = 256;
 /// Maximum number of attempts for a request to the server or to S3.
 pub const ATTEMPTS_MAX: u32 = 5;
@@ -39,9 +44,10 @@ pub const S3_SIGNATURE_TTL: Duration = Duration::from_secs(900);
 /// Interval between progress lines when stderr is not a terminal.
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Target uncompressed size of an object. The object ends with the row that reaches this size.
+/// Target uncompressed size of an object. The object ends after the row that makes it reach this size.
 pub const OBJECT_BYTES: usize = 4 * MIB;
-/// Maximum number of bytes hashed for the digest of one range. A longer range cannot match a pack.
+/// Maximum number of bytes that the server hashes for the digest of one key range. The digest is compared with the
+/// messages in a pack, and no pack is this large.
 pub const DIGEST_BYTES_MAX: usize = 2 * OBJECT_BYTES;
 /// Maximum size of a file that is read from a repository.
 pub const FILE_BYTES_MAX: usize = 64 * MIB;
@@ -51,8 +57,8 @@ pub const DIR_ENTRIES_MAX: usize = 1 << 24;
 pub const OBJECT_ROWS_AVG: u32 = 2_048;
 /// Compressed size below which a pack counts as small.
 pub const SMALL_PACK_BYTES: u64 = MIB as u64;
-/// Maximum number of small packs that are reused per slot. Above it, they are rewritten together. Otherwise the number
-/// of files would grow with every backup.
+/// Maximum number of small packs that a backup reuses per slot. If a slot has more, their messages are written again
+/// into larger packs. Without this limit, the number of files would grow with every backup.
 pub const SMALL_PACKS_MAX: usize = 8;
 /// Maximum size of the rows that a restore worker sorts in memory, per column family.
 pub const SORT_BUFFER_BYTES: usize = 64 * MIB;

@@ -1,7 +1,8 @@
-//! Groups the messages of a slot into packs, the repository objects that hold messages.
+//! Groups the messages of a slot into *packs*. A pack is a batch of messages that is stored in the backup repository.
 //!
 //! A pack from the previous backup is reused only if the server still has all of its messages unchanged. As a result, a
-//! backup never references data that was erased before it started, and pruning never has to rewrite a file.
+//! backup never references data that was erased before the backup started. Pruning old backups therefore removes such
+//! data by deleting whole files, and never has to rewrite a file.
 
 use crate::replicas::ChannelReplicas;
 use crate::repository::{BackupWriter, Pack};
@@ -25,15 +26,15 @@ pub struct MessageRun {
     digest: [u8; 32],
 }
 
-/// A channel generation and a range of its seqs that is not in any pack yet.
+/// The generation that identifies a channel, and a range of the channel's seqs that is not in any pack yet.
 type Gap = (u64, RangeInclusive<u64>);
 
 /// The messages of one channel that the previous backup contains.
 #[derive(Default)]
 struct PreviousCoverage {
-    /// The first and last seq of each reused run.
+    /// The first and last seq of each [`MessageRun`] whose pack is reused.
     reused: Vec<(u64, u64)>,
-    /// The highest seq in the previous backup, whether or not its pack is reused. 0 if there is none.
+    /// The channel's highest seq in the previous backup, whether or not its pack is reused. 0 if there is none.
     last_seq: u64,
 }
 
@@ -50,6 +51,7 @@ impl Packer<'_> {
     pub fn build_packs(&self, mut previous_packs: Vec<Pack>) -> Result<Vec<Pack>> {
         let is_small = |pack: &Pack| pack.messages.bytes < limits::SMALL_PACK_BYTES;
         if previous_packs.iter().filter(|pack| is_small(pack)).count() > limits::SMALL_PACKS_MAX {
+            // Do not reuse the small packs, so that their messages are merged into new packs.
             previous_packs.retain(|pack| !is_small(pack));
         }
         let (mut packs, mut coverage) = (Vec::new(), BTreeMap::<u64, PreviousCoverage>::new());
@@ -86,11 +88,12 @@ impl Packer<'_> {
         Ok(true)
     }
 
-    /// Returns the ranges that reused packs do not cover, as `[old, new]`. New ranges follow the channel's last seq in
-    /// the previous backup.
+    /// Returns the seq ranges that the reused packs do not cover, as `[old, new]`. Deleted messages are left out. A
+    /// range is new if it is above the channel's last seq in the previous backup, and old otherwise.
     ///
-    /// Old and new messages go into separate packs. Otherwise retention, which deletes the oldest messages, would
-    /// invalidate all packs before each backup.
+    /// Old and new messages go into separate packs. Retention deletes the oldest messages, and a pack cannot be reused
+    /// once one of its messages is deleted. If old and new messages were mixed, each backup would have to rewrite all
+    /// packs.
     fn find_gaps(&self, mut coverage: BTreeMap<u64, PreviousCoverage>) -> [Vec<Gap>; 2] {
         let (mut old, mut new) = (Vec::new(), Vec::new());
         for (&generation, channel) in self.channels {
@@ -98,6 +101,7 @@ impl Packer<'_> {
             covered.extend(channel.holes.iter().cloned().map(RangeInclusive::into_inner));
             covered.sort_unstable();
             let mut next = 1;
+            // The empty range at the end makes the loop also produce the gap after the last covered range.
             for (from, to) in covered.into_iter().chain([(channel.last_seq + 1, channel.last_seq)]) {
                 old.push((generation, next..=last_seq.min(from - 1)));
                 new.push((generation, next.max(last_seq + 1)..=from - 1));

@@ -1,6 +1,7 @@
 //! Selects the replica to back up, separately for each slot and for each channel.
 //!
-//! As in a Raft election, the replica with the most up-to-date log among a majority has all committed entries.
+//! The snapshot of a backup includes a majority of each slot's nodes. As in a Raft election, the replica with the most
+//! up-to-date log in this majority has all committed entries.
 
 use crate::rows::{KeyRange, ReadMode, Row};
 use crate::source::{RangeReader, Source};
@@ -37,11 +38,13 @@ pub struct SlotReplica {
 }
 
 impl SlotReplica {
-    /// Returns the most up-to-date replica of slot `id`. On a tie, prefers the node that serves the backup.
+    /// Returns the most up-to-date replica of slot `id`. On a tie, prefers the node that the backup command is
+    /// connected to.
     pub fn select_best(source: &Source<'_>, id: SlotId) -> Result<Self> {
         let replicas =
             replica_nodes(source, id).map(|node| Self::load(source, id, node)).collect::<Result<Vec<_>>>()?;
         let best = replicas.into_iter().max_by_key(|slot| (slot.end, slot.applied, slot.node == source.info.node_id));
+        // If `applied` is below `base`, the replica is still installing a Raft snapshot.
         best.filter(|slot| slot.applied >= slot.base).ok_or_else(|| {
             format!("slot {id} was being copied between nodes when the backup started. Run the command again")
         })
@@ -60,7 +63,7 @@ impl SlotReplica {
         Ok(Self { id, node, end, base: base.index, applied })
     }
 
-    /// Visits the slot's table rows in key order, in the state after applying the entire log.
+    /// Visits the rows of the slot's tables in key order, as they are after the entire log has been applied.
     pub fn scan_tables(&self, source: &Source<'_>, mut visit: impl FnMut(Row) -> Result<()>) -> Result<()> {
         let mut replayed = self.replay(source)?.into_iter().peekable();
         let mut visit = |(key, value): (Bytes, Option<Bytes>)| {
@@ -77,10 +80,10 @@ impl SlotReplica {
         replayed.try_for_each(visit)
     }
 
-    /// Applies the unapplied log entries in memory and returns the rows that they read or write. `None` is a row that
-    /// does not exist.
+    /// Applies the unapplied log entries in memory. Returns the resulting value of each row that the entries read or
+    /// write, or `None` if the row does not exist.
     ///
-    /// Tables are written lazily, so an acknowledged change may exist only in the log.
+    /// The server writes the tables to disk with a delay, so an acknowledged change may exist only in the log.
     fn replay(&self, source: &Source<'_>) -> Result<BTreeMap<Bytes, Option<Bytes>>> {
         let Self { id, node, .. } = *self;
         let corruption_error = |index| {
@@ -132,13 +135,15 @@ pub struct ChannelReplica {
 
 /// The channels of a slot, keyed by generation.
 ///
-/// A generation is the index of an entry in the slot's log, so it is the same on all nodes and unique within the slot.
+/// A channel's generation is the index of the slot log entry that created the channel, so it is the same on all nodes
+/// and unique within the slot.
 pub type ChannelReplicas = BTreeMap<u64, ChannelReplica>;
 
 impl ChannelReplica {
     /// Returns the most up-to-date replica of each channel in `slot`.
     pub fn select_best(source: &Source<'_>, slot: SlotId) -> Result<ChannelReplicas> {
-        // The head is written together with each epoch marker, so its epoch is current even if the channel is dirty.
+        // The head row is rewritten whenever an epoch marker is written, so its epoch is current even if the channel is
+        // dirty.
         let rank = |c: &Self| (c.head.end.epoch, c.last_seq, c.head.distributed, c.node == source.info.node_id);
         let mut best = ChannelReplicas::new();
         for node in replica_nodes(source, slot) {
@@ -164,6 +169,7 @@ impl ChannelReplica {
             let dirty = dirty.binary_search(&keys::dirty(slot, &key)).is_ok();
             channels.push(Self { key, node, last_seq: head.end.index, head, dirty, holes: Vec::new() });
         }
+        // The log of a dirty channel may extend past the end in its head row, so read the last row of the log.
         let tails =
             channels.iter().filter(|c| c.dirty).map(|c| c.log_range(slot, c.last_seq..=u64::MAX, ReadMode::LastRow));
         let mut tails = source.read(tails);
@@ -175,7 +181,8 @@ impl ChannelReplica {
 
     /// Excludes deleted messages from the backup, whether or not their rows have been pruned yet.
     ///
-    /// Only messages up to `distributed` are excluded, because a log must not have holes above that seq.
+    /// Only messages up to `head.distributed`, the last seq that was pushed to the recipients, are excluded. A log must
+    /// not have holes above that seq.
     pub fn exclude_deleted(&mut self, deleted: &Deletions) {
         let excluded = deleted.seqs.difference(&SeqSet::default(), self.head.distributed.min(self.last_seq));
         self.holes = excluded.runs().iter().map(|run| run.start..=run.end - 1).collect();
@@ -194,7 +201,7 @@ impl ChannelReplica {
 
     /// Returns the node and key range of the rows that hold each sender's last seq.
     ///
-    /// These rows outlive the messages, so a restore cannot rebuild them.
+    /// These rows remain after the messages are deleted, so a restore cannot rebuild them from the messages.
     pub fn senders_range(&self, slot: SlotId) -> (NodeId, KeyRange) {
         let (from, to) = keys::index_range(slot, table::SENDER, self.head.channel_no);
         (self.node, KeyRange::new(Family::Index, &from, &to))

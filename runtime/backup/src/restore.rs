@@ -1,6 +1,6 @@
 //! Implements `wukongim restore`: writes a backup into a new data directory.
 //!
-//! The directory has no node identity until a server starts on it (see `adopt`).
+//! The directory has no node identity until a server starts on it (see `adopt.rs`).
 
 use crate::expand::{COMPLETION_TABLE, expand_slot, is_superseded};
 use crate::repository::{Manifest, Repository};
@@ -17,12 +17,12 @@ use wukong_storage::{BulkDb, PLUGINS_FILE, RESTORED_FILE, RESTORING_FILE, file};
 use wukong_util::limits::{SHARDS_MAX, SLOTS};
 
 /// Restores a backup into an empty directory, or resumes an interrupted restore of the same backup. Returns the number
-/// of slots that were already restored.
+/// of slots that were skipped because the interrupted restore had completed them.
 ///
 /// # Errors
 /// Fails if `dir` is locked or contains other data, if the backup is corrupt or incomplete, or if I/O fails.
 pub fn restore(repository: &Repository, manifest: &Manifest, dir: &Path) -> Result<usize> {
-    // Check before locking too, so that no `LOCK` file is left in an unrelated directory.
+    // Check before taking the lock as well as after, so that no `LOCK` file is created in an unrelated directory.
     check_target(manifest, dir)?;
     let _lock = BulkDb::lock(dir)?;
     check_target(manifest, dir)?;
@@ -52,7 +52,7 @@ pub fn restore(repository: &Repository, manifest: &Manifest, dir: &Path) -> Resu
 
 /// Fails unless `dir` is empty or contains an interrupted restore of the same backup.
 fn check_target(manifest: &Manifest, dir: &Path) -> Result<()> {
-    let is_harmless = |name: &str| ["LOCK", "lost+found"].contains(&name) || name.starts_with(RESTORING_FILE);
+    let is_ignorable = |name: &str| ["LOCK", "lost+found"].contains(&name) || name.starts_with(RESTORING_FILE);
     let mut files = fs::read_dir(dir).into_iter().flatten().flatten();
     match file::read_checksummed(&dir.join(RESTORING_FILE))? {
         Some(in_progress) if in_progress.trim() == manifest.identity() => Ok(()),
@@ -61,7 +61,7 @@ fn check_target(manifest: &Manifest, dir: &Path) -> Result<()> {
             dir.display(),
             in_progress.trim()
         )),
-        None if files.all(|file| is_harmless(&file.file_name().to_string_lossy())) => Ok(()),
+        None if files.all(|file| is_ignorable(&file.file_name().to_string_lossy())) => Ok(()),
         None => {
             Err(format!("{} is not empty, and restore never overwrites data. Specify a new directory", dir.display()))
         }
@@ -82,14 +82,17 @@ pub fn is_slot_restored(db: &BulkDb, slot: SlotId) -> Result<bool> {
     Ok(last_key(db, Family::Raft, slot, COMPLETION_TABLE)?.is_some())
 }
 
-/// Writes the message id reservations so that ids are not reused after the restore.
+/// Writes the message id reservations so that ids are not reused after the restore. A message id contains a timestamp,
+/// and a reservation is a time in milliseconds. New ids have later timestamps.
 ///
 /// New ids are always above all ids in the backup. If the system clock is correct, they are also above the ids that the
 /// old server assigned after the backup.
 fn reserve_ids(db: &BulkDb, manifest: &Manifest) -> Result<()> {
-    // The old server's `SteadyClock` advances at half speed while it is ahead of the system clock.
+    // The old server may have assigned more ids after the backup. If its `SteadyClock` was ahead of the system clock,
+    // it advanced at half speed, so add half of the time since the backup.
     let mut value = manifest.reserved_ms.saturating_add(now_ms().saturating_sub(manifest.taken_ms) / 2);
-    // A node that was down during the backup did not report its reservation, so also check the stored ids.
+    // A node that was down during the backup did not report its reservation, so also check the stored ids. The
+    // timestamp of an id is above its lowest 22 bits.
     for slot in (0..SLOTS).map(SlotId) {
         let newest = last_key(db, Family::Index, slot, table::MESSAGE_ID)?.and_then(|key| keys::parse_message_id(&key));
         value = value.max((newest.unwrap_or(0).max(0) as u64 >> 22) + ID_EPOCH_MS + ID_BLOCK_MS);

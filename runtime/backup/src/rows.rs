@@ -1,4 +1,5 @@
-//! The row encoding and key range types shared by snapshot reads and repository objects.
+//! The encoding of database rows, and the key ranges that a backup reads. The server's read responses and the files in
+//! a backup repository use the same row encoding.
 //!
 //! Each row is encoded as `u8 family | u32 key length | u32 value length | key | value`, with big-endian lengths.
 
@@ -10,7 +11,7 @@ use wukong_api::ids::SlotId;
 use wukong_api::store::rows::RowFormat;
 use wukong_api::store::{Family, keys};
 
-/// Marks the end of a range in a read response. It takes the position of the next row's column family byte.
+/// Marks the end of a range in a read response. It appears where the column family byte of the next row would be.
 pub const END_OF_RANGE: u8 = 0xff;
 
 /// A key-value pair and its column family.
@@ -75,7 +76,8 @@ pub enum ReadMode {
     Rows,
     /// Only the last row, if there is one.
     LastRow,
-    /// A single row whose value is the SHA-256 digest of all values in the range.
+    /// A single row whose value is the SHA-256 digest of the values in the range. Hashing stops after
+    /// `DIGEST_BYTES_MAX` bytes.
     Digest,
 }
 

@@ -37,7 +37,8 @@ impl Rpc for BackupRpc {
 pub enum SnapshotRequest {
     /// Opens the snapshot and pauses writes until `ResumeWrites` arrives, for at most one second.
     Open(String),
-    /// Resumes writes. Fails if the pause has already timed out, because the snapshots may then be inconsistent.
+    /// Resumes writes. Fails if the pause has already timed out, because the snapshots of the different nodes may then
+    /// be inconsistent with each other.
     ResumeWrites(String),
     /// Reads one page of rows from the snapshot.
     Read(ReadRequest),
@@ -56,7 +57,8 @@ pub struct ReadRequest {
     pub ranges: Base64Bytes,
 }
 
-/// The ranges to read and the sender for the response. The first job of a snapshot only resumes writes.
+/// A request to a snapshot thread: the ranges to read and the sender for the response. The thread treats its first job
+/// as `ResumeWrites` and reads nothing for it.
 type ReadJob = (Vec<KeyRange>, oneshot::Sender<Result<Vec<u8>>>);
 
 /// The backup snapshots that are open on this node.
@@ -104,6 +106,7 @@ impl BackupSnapshots {
     fn open(&self, snapshot: String) -> Result<oneshot::Receiver<()>> {
         let (mut active, mut threads) = (lock(&self.active), lock(&self.threads));
         threads.retain(|thread| !thread.is_finished());
+        // The limit is above `SNAPSHOTS_MAX`, because the thread of a closed snapshot may not have exited yet.
         if threads.len() >= 2 * limits::SNAPSHOTS_MAX {
             return Err("too many backups are starting at the same time".to_owned());
         }
@@ -128,6 +131,7 @@ impl BackupSnapshots {
                 TrySendError::Full(_) => "too many reads are queued for this snapshot",
                 TrySendError::Disconnected(_) => SNAPSHOT_CLOSED,
             })?;
+            // Move the snapshot to the end of the list, as the most recently used.
             active[index..].rotate_left(1);
         }
         response.await.map_err(|_| SNAPSHOT_CLOSED)?
@@ -143,7 +147,7 @@ impl Drop for BackupSnapshots {
 }
 
 /// Runs a snapshot thread: opens the snapshot, waits for `ResumeWrites`, and serves reads until the snapshot is closed
-/// or idle.
+/// or its idle timeout expires.
 fn serve(storage: &Storage, opened_tx: oneshot::Sender<()>, jobs: &Receiver<ReadJob>) {
     let (snapshot, write_guard) = storage.pause_writes_and_snapshot();
     let Some((_, resume_reply)) =
@@ -162,7 +166,8 @@ fn serve(storage: &Storage, opened_tx: oneshot::Sender<()>, jobs: &Receiver<Read
     }
 }
 
-/// Reads `ranges` in order until the response is full. Each completed range is followed by `END_OF_RANGE`.
+/// Reads `ranges` in order until the response is full. Each completed range is followed by `END_OF_RANGE`. Bytes that
+/// are hashed for a digest count toward the size limit too.
 fn read_page(snapshot: &DbSnapshot<'_>, ranges: &[KeyRange]) -> Result<Vec<u8>> {
     let (mut out, mut digested_bytes) = (Vec::new(), 0);
     if let Some(first) = ranges.first().filter(|range| range.family == Family::Log as u8) {

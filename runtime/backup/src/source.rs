@@ -30,7 +30,7 @@ impl ServerClient<'_> {
     }
 }
 
-/// The open snapshots of one backup on all nodes. Dropping this value closes them.
+/// The data source of one backup: the snapshots that are open on all reachable nodes. Dropping this value closes them.
 pub struct Source<'a> {
     server: &'a ServerClient<'a>,
     pub info: SnapshotInfo,
@@ -47,12 +47,12 @@ impl<'a> Source<'a> {
         })
     }
 
-    /// Returns a reader that yields `ranges` in order, each from its given node. Multiple ranges are batched into one
-    /// request.
+    /// Returns a reader that yields the rows of `ranges` in order. Each range is read from the node that it is paired
+    /// with. Several ranges of one node are batched into one request.
     pub fn read(&self, ranges: impl IntoIterator<Item = (NodeId, KeyRange)>) -> RangeReader<'_> {
-        let mut reader = RangeReader { source: self, order: VecDeque::new(), nodes: BTreeMap::new() };
+        let mut reader = RangeReader { source: self, node_order: VecDeque::new(), nodes: BTreeMap::new() };
         for (node, range) in ranges {
-            reader.order.push_back(node);
+            reader.node_order.push_back(node);
             reader.nodes.entry(node).or_default().0.push_back(range);
         }
         reader
@@ -70,7 +70,7 @@ impl Drop for Source<'_> {
 pub struct RangeReader<'a> {
     source: &'a Source<'a>,
     /// The node of each unfinished range, in read order.
-    order: VecDeque<NodeId>,
+    node_order: VecDeque<NodeId>,
     /// Each node's unfinished ranges, and the unread part of its last response.
     nodes: BTreeMap<NodeId, (VecDeque<KeyRange>, Bytes)>,
 }
@@ -78,7 +78,7 @@ pub struct RangeReader<'a> {
 impl RangeReader<'_> {
     /// Returns the next row, or `None` at the end of the current range. The call after `None` starts the next range.
     pub fn next_row(&mut self) -> Result<Option<Row>> {
-        let Some(&node_id) = self.order.front() else { return Ok(None) };
+        let Some(&node_id) = self.node_order.front() else { return Ok(None) };
         let (ranges, page) = self.nodes.entry(node_id).or_default();
         if page.is_empty() {
             let batch = Vec::from_iter(ranges.iter().take(limits::RANGES_MAX));
@@ -89,7 +89,7 @@ impl RangeReader<'_> {
         if page.first() == Some(&END_OF_RANGE) {
             page.advance(1);
             ranges.pop_front();
-            self.order.pop_front();
+            self.node_order.pop_front();
             return Ok(None);
         }
         let row = Row::split_from(page)?;

@@ -32,7 +32,8 @@ pub fn verify(repository: &Repository, manifest: &Manifest, dir: Option<&Path>) 
     let db = dir.map(BulkDb::open_read_only).transpose()?;
     let problems = for_each_slot("verify", |slot| {
         let result = match &db {
-            // Few slots have superseded rows, and detecting them costs one read per row, so try without that first.
+            // A restore keeps only one of several index rows with the same key. Few slots have such superseded rows,
+            // and detecting them costs one read per row. So detect them only if the first comparison fails.
             Some(db) => compare_slot(repository, manifest, slot, db, false)
                 .or_else(|_| compare_slot(repository, manifest, slot, db, true)),
             None => expand_slot(repository, manifest, slot, &mut |_, _, _| Ok(())),
@@ -42,10 +43,10 @@ pub fn verify(repository: &Repository, manifest: &Manifest, dir: Option<&Path>) 
     Ok(problems.into_iter().flatten().chain(verify_plugins(repository, manifest, dir).err()).collect())
 }
 
-/// Checks that it is safe to delete the `old` backups and keep `newest`.
+/// Checks that it is safe to delete the backups that `old` names and to keep `newest`.
 ///
-/// A server that has lost its disk starts empty. Its scheduled backups must not cause the backups that still have the
-/// data to be pruned.
+/// A server that has lost its disk starts empty, and its scheduled backups are empty too. These backups must not cause
+/// the older backups, which still have the data, to be pruned.
 ///
 /// # Errors
 /// Fails if `newest` does not pass [`verify`], belongs to a different cluster than an old backup, or has no messages
@@ -54,8 +55,8 @@ pub fn check_safe_to_prune(repository: &Repository, newest: &Manifest, old: &[St
     let differs = |old: &Manifest| old.cluster != newest.cluster || (newest.messages == 0 && old.messages > 0);
     if let Some(other) = old.iter().filter_map(|name| repository.read_manifest(name).ok()).find(differs) {
         return Err(format!(
-            "backup {} ({} messages) appears to be from another server than backup {} ({} messages). If the older \
-             backup is no longer needed, for example after a restore, run `wukongim backup prune` with --force",
+            "backup {} ({} messages) appears to be from a different server than backup {} ({} messages). If the \
+             older backup is no longer needed, for example after a restore, run `wukongim backup prune` with --force",
             newest.name, newest.messages, other.name, other.messages
         ));
     }
@@ -81,7 +82,8 @@ struct RowChecksum {
     hash_sum: u64,
 }
 
-/// Compares the rows of `slot` in `db` with the rows in the backup, one column family at a time.
+/// Compares the rows of `slot` in `db` with the rows in the backup, one column family at a time. If `skip_superseded`
+/// is true, ignores the backup's index rows for which `db` has a greater value.
 fn compare_slot(
     repository: &Repository,
     manifest: &Manifest,

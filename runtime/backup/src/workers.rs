@@ -19,6 +19,7 @@ pub fn for_each_slot<T: Send>(operation: &'static str, work: impl Fn(SlotId) -> 
     bar.tick();
     let (next, results, last_report) = (AtomicU16::new(0), Mutex::new(Vec::new()), Mutex::new(Instant::now()));
     let worker = || {
+        // After an error, `next` is set to `SLOTS`, which stops all workers.
         while let slot @ ..SLOTS = next.fetch_add(1, Ordering::Relaxed) {
             let result = work(SlotId(slot)).inspect_err(|_| next.store(SLOTS, Ordering::Relaxed));
             lock(&results).push((slot, result));
@@ -43,8 +44,8 @@ pub fn for_each_slot<T: Send>(operation: &'static str, work: impl Fn(SlotId) -> 
     results.into_iter().map(|(_, result)| result).collect()
 }
 
-/// Calls `attempt` with exponential backoff until `is_final` accepts the outcome, at most `ATTEMPTS_MAX` times. Returns
-/// the last outcome.
+/// Calls `attempt` until `is_final` accepts the outcome, at most `ATTEMPTS_MAX` times, with exponential backoff between
+/// the calls. Returns the last outcome.
 pub fn with_retry<T>(attempt: impl Fn() -> T, is_final: impl Fn(&T) -> bool) -> T {
     for retries in 0..limits::ATTEMPTS_MAX - 1 {
         let outcome = attempt();

@@ -1,4 +1,5 @@
-//! The most recent calls to each hook receiver, shown to operators. Request and response bodies are not stored.
+//! Keeps the most recent calls to each hook receiver (such as a webhook or a plugin), so that operators can inspect
+//! them. Request and response bodies are not stored.
 
 use crate::event_names::{BEFORE_SEND, CHECK_TOKEN};
 use crate::limits::CALL_HISTORY_MAX;
@@ -18,7 +19,7 @@ pub struct CallRecord {
     pub receiver: Receiver,
     /// The event name, such as `msg.notify`.
     pub event: &'static str,
-    /// The number of items in the call: 1 for an interceptor call, 0 for a test event.
+    /// The number of items, such as messages, in the call. An interceptor call has 1, and a test event has 0.
     pub item_count: usize,
     /// The completion time in Unix milliseconds.
     pub at_ms: u64,

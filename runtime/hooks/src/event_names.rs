@@ -1,4 +1,5 @@
-//! The event names of interceptor calls, as webhooks receive them and operators see them.
+//! The event names of interceptor calls, which ask the backend to allow or deny a message or a login. The names appear
+//! in webhook requests and in the call history.
 
 /// The event that checks whether a message may be sent.
 pub const BEFORE_SEND: &str = "msg.before_send";

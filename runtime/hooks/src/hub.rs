@@ -1,4 +1,5 @@
-//! Routes hook calls from the shards to the [`HookCaller`] of each receiver, and returns the results.
+//! Routes hook calls from the shards to the [`HookCaller`] of each receiver, and returns the results. A *receiver* is a
+//! webhook, a plugin or the search index.
 //!
 //! Calls run on two threads. The `webhooks` thread delivers webhook notifications. It has a lower scheduling priority,
 //! so that encoding bodies and making system calls does not take CPU time from message processing. The `hooks` thread
@@ -39,16 +40,19 @@ pub trait HookCaller: Send + Sync {
     }
 }
 
-/// A component that contributes to the shards' [`HookConfig`]. Interceptors run in the order of these variants.
+/// A component that contributes to the shards' [`HookConfig`].
+///
+/// A component can add *feeds* (one kind of event for one receiver) and *interceptors* (receivers that can reject a
+/// message). Interceptors run in the order of these variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConfigSource {
     /// The plugin host: interceptors and feeds of the installed plugins.
     Plugins,
     /// The webhook settings: feeds, the `beforeSend` interceptor and the token check.
     Webhooks,
-    /// The backend's data source: the list of system uids.
+    /// The backend's data source, which provides the list of system uids.
     DataSource,
-    /// The built-in search: the feeds of the indexes.
+    /// The built-in search: the feeds that send messages to the search indexes.
     Search,
 }
 
@@ -74,7 +78,11 @@ pub struct Hub {
 }
 
 impl Hub {
-    /// Returns an error if a thread or its event loop cannot be created.
+    /// Creates the hub and starts its two threads. `inboxes` is indexed by shard id. `recovery_delay` is the time
+    /// without a failed call after which the log reports a receiver as recovered.
+    ///
+    /// # Errors
+    /// Fails if a thread or its event loop cannot be created.
     pub fn start(inboxes: Vec<Arc<Inbox>>, recovery_delay: Duration) -> io::Result<(Arc<Self>, HubThreads)> {
         let stop = watch::Sender::new(false);
         let (runtime, hooks_thread) = spawn_event_loop("hooks", 0, stop.subscribe())?;
@@ -92,7 +100,7 @@ impl Hub {
         self.stop.send_replace(true);
     }
 
-    /// Returns the runtime of the `hooks` thread, on which callers can spawn background tasks.
+    /// Returns the runtime of the `hooks` thread, on which other components can spawn background tasks.
     #[must_use]
     pub const fn runtime(&self) -> &Handle {
         &self.runtime
@@ -186,6 +194,7 @@ impl HookSink for Hub {
             Observation::DeadLetter { feed, cause, .. } => {
                 self.log.on_dead_letter(&self.receiver_name(feed.to), *feed, *cause)
             }
+            // The other observations are not about hook receivers.
             _ => {}
         }
     }
@@ -212,8 +221,8 @@ fn spawn_event_loop(
     Ok((handle, thread))
 }
 
-/// Returns the display name of a receiver without looking at the registered callers. A built-in receiver is named after
-/// its configuration section.
+/// Returns the display name for a receiver that is not registered. A built-in receiver is named after its configuration
+/// section.
 ///
 /// Dead letters need such a name, because they remain after their receiver is disabled.
 pub(crate) fn default_name(receiver: Receiver) -> String {

@@ -1,8 +1,8 @@
 //! Delivers hook calls from the shards to their receivers: webhooks, plugins and the search index
 //! (docs/guide/hooks.md).
 //!
-//! The shards decide which calls are pending and when to retry them. This crate makes the calls. [`message`] is the
-//! JSON form of a message, which webhooks and the HTTP API share.
+//! The shards decide which calls are pending and when to retry them. This crate makes the calls. The [`message`] module
+//! defines the JSON form of a message, which both webhooks and the HTTP API use.
 
 mod call_history;
 mod event_names;

@@ -1,16 +1,16 @@
-//! Limits that apply to all kinds of hook receivers.
+//! Limits and timeouts for calls to hook receivers (webhooks, plugins and the search index).
 
 use std::time::Duration;
 
 /// The nice value of the thread that calls webhooks.
 ///
-/// With this value, the thread gets about 1/10 of a CPU that it shares with a busy reactor. It needs about 1/15 to
-/// deliver the events for the messages that the reactor accepts.
+/// With this value, the thread gets about 1/10 of a CPU that it shares with a busy shard thread. That is enough: it
+/// needs about 1/15 of the CPU to deliver the events for all messages that the shard accepts.
 pub const WEBHOOK_THREAD_NICE: i32 = 10;
 /// Number of recent calls per receiver that are kept for operators.
 pub const CALL_HISTORY_MAX: usize = 20;
-/// The default time without a failed call after which the log reports a receiver as recovered. It keeps a receiver that
-/// fails intermittently from filling the log.
+/// The default time without a failed call after which the log reports a receiver as recovered. Without this delay, a
+/// receiver that fails intermittently would fill the log.
 pub const RECOVERY_DELAY: Duration = Duration::from_secs(3);
 /// Timeout for the response to a webhook test event.
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(5);

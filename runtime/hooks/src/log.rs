@@ -1,5 +1,7 @@
-//! Logs outages of hook receivers: one line when a receiver starts failing and one when it recovers, regardless of how
-//! many shards call it.
+//! Logs outages of hook receivers (webhooks, plugins and the search index).
+//!
+//! One line is logged when an outage starts and one when it ends, regardless of how many shards call the receiver.
+//! Outages are tracked separately for each *feed*, which is one kind of event for one receiver.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -10,7 +12,8 @@ use wukong_api::store::hooks::DeadLetterCause;
 use wukong_util::log_limiter::LogLimiter;
 use wukong_util::sync::lock;
 
-/// The receiver's name and the kind of the failing feed. The kind is `None` for an interceptor.
+/// The receiver's name and the kind of the failing feed. The kind is `None` for an interceptor (a receiver that allows
+/// or denies requests), because its calls belong to no feed.
 type OutageKey = (String, Option<FeedKind>);
 
 /// A period in which calls to a receiver fail on at least one shard.
@@ -18,7 +21,7 @@ struct Outage {
     failing_shards: BTreeSet<ShardId>,
     /// The time at which the outage started or a shard last recovered.
     changed_at: Instant,
-    /// A task is waiting for the recovery delay to expire.
+    /// Whether a task is waiting for the recovery delay to expire.
     recovery_timer_running: bool,
 }
 
@@ -35,10 +38,11 @@ impl ReceiverLog {
         Self { recovery_delay, outages: Mutex::default(), dead_letter_limiter: Mutex::default() }
     }
 
-    /// Records that a shard's calls started to fail or, if `error` is empty, to succeed again.
+    /// Records that a shard's calls to a receiver have started to fail. An empty `error` means that they succeed again.
     pub fn on_health_changed(self: &Arc<Self>, runtime: &Handle, shard: ShardId, key: OutageKey, error: &str) {
         let (mut outages, now) = (lock(&self.outages), Instant::now());
         match outages.get_mut(&key) {
+            // There is no outage to end.
             None if error.is_empty() => {}
             None => {
                 match &key {
@@ -89,8 +93,8 @@ impl ReceiverLog {
         remaining
     }
 
-    /// Logs a new dead letter, at most once per minute for each feed. Thousands of items can reach the max retry age at
-    /// the same time.
+    /// Logs a new dead letter (hook events that are no longer retried). Logs at most once per minute for each feed,
+    /// because thousands of events can reach the max retry age at the same time.
     pub fn on_dead_letter(&self, name: &str, feed: Feed, cause: DeadLetterCause) {
         if lock(&self.dead_letter_limiter).should_log(feed, Instant::now()) {
             let reason = match cause {

@@ -1,10 +1,10 @@
 //! The HTTP services of a node: the API for backends, the console and the chat page.
 //!
-//! - [`api`]: the HTTP server, its routes, and the handlers of node RPCs.
-//! - [`console`] and [`demo`]: the ports of the console and of the chat page. [`web`] embeds their files.
-//! - [`metrics`]: the Prometheus format.
+//! - [`api`]: the HTTP server, its routes, and the handlers of node RPCs (requests from other nodes).
+//! - [`console`] and [`demo`]: the HTTP servers of the console and of the chat page. [`web`] embeds their files.
+//! - [`metrics`]: the node's metrics in the Prometheus format.
 //! - [`monitor`]: metric history, health checks, message timelines and traces.
-//! - [`inspect`]: store reads for the console.
+//! - [`inspect`]: read-only database queries for operators, such as listing channels and users.
 //! - [`retention`]: message retention and data erasure.
 
 pub mod api;

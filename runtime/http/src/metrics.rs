@@ -11,6 +11,7 @@ use wukong_proto::ReasonCode;
 pub struct Metric {
     name: String,
     help: &'static str,
+    /// The Prometheus type: `counter`, `gauge` or `histogram`.
     kind: &'static str,
     /// The suffix and value of each series. The suffix follows the metric name, for example `{shard="0"}` or `_sum`.
     values: Vec<(String, f64)>,
@@ -51,11 +52,11 @@ impl Metric {
 
 macro_rules! metric_names {
     ($($variant:ident = $name:literal,)*) => {
-        /// A metric that the server itself reads, for a health check, the history or `/varz`.
+        /// The name of a metric that the server itself reads, for a health check, the metric history or `/varz`.
         ///
-        /// A lookup of a metric that does not exist returns `None`, which would silently disable its reader. Lookups
-        /// therefore take this type instead of a string, and an end-to-end test checks that a real node serves all of
-        /// [`MetricName::ALL`].
+        /// Looking up a misspelled or renamed metric returns `None`, which could silently disable a health check.
+        /// Lookups therefore take this type instead of a string, and an end-to-end test checks that a real node serves
+        /// all of [`MetricName::ALL`].
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum MetricName { $(#[doc = $name] $variant,)* }
 
@@ -96,8 +97,8 @@ metric_names! {
     UsersOnline = "wukongim_users_online",
 }
 
-/// A snapshot of all metrics of a node. `/metrics` renders it; `/varz`, `/stats` and the history look up individual
-/// metrics in it.
+/// A snapshot of all metrics of a node. `/metrics` renders the whole snapshot. `/varz`, `/stats` and the metric history
+/// look up individual metrics in it.
 #[derive(Clone, Debug, Default)]
 pub struct NodeMetrics {
     /// All metric families.
@@ -185,7 +186,8 @@ pub fn shard_metrics(shards: &[(usize, ShardMetrics)]) -> Vec<Metric> {
     metrics
 }
 
-/// Returns the spec's name for a reason code. A custom code from a backend has no name and is returned as a number.
+/// Returns the name that the protocol specification gives to a reason code. A custom code from a backend has no name
+/// and is returned as a number.
 #[must_use]
 pub fn reason_name(code: u8) -> String {
     ReasonCode(code).name().map_or_else(|| code.to_string(), str::to_owned)
@@ -205,8 +207,8 @@ fn latency_histogram(name: &str, help: &'static str, histogram: &Histogram, unit
 pub fn histogram_metrics(histograms: &Histograms) -> [Metric; 5] {
     let with_reason =
         |metric: Metric, reason: &str, count: u64| metric.with_value(&format!("reason=\"{reason}\""), count as f64);
-    // Prometheus does not count the first value of a series as an increase. The series that indicate server problems
-    // must therefore exist from the start, with the value 0.
+    // Prometheus does not count the first value of a series as an increase, so an alert would miss the first
+    // rejections. The series that indicate server problems must therefore exist from the start, with the value 0.
     let mut refused = histograms.sends_refused.clone();
     for reason in [ReasonCode::SYSTEM_ERROR, ReasonCode::RATE_LIMIT] {
         refused.entry(reason.0).or_default();
@@ -221,6 +223,7 @@ pub fn histogram_metrics(histograms: &Histograms) -> [Metric; 5] {
             &histograms.recv,
             1e6,
         ),
+        // The same histogram under upstream's name and unit.
         latency_histogram(
             "app_message_latency_milliseconds",
             "Latency from a SEND to each RECV, excluding retries.",
@@ -232,8 +235,9 @@ pub fn histogram_metrics(histograms: &Histograms) -> [Metric; 5] {
     ]
 }
 
-/// Upstream WuKongIM's metric names, each with the `wukongim_` metrics whose sum gives its value (webhooks-and-config
-/// 9.1). Upstream exports all of them as counters, even those that are gauges.
+/// Upstream WuKongIM's metric names (webhooks-and-config 9.1). The value of each is the sum of the listed metrics,
+/// whose names omit the `wukongim_` prefix. Upstream exports all of its metrics in this table as counters, even those
+/// that are really gauges.
 const UPSTREAM_METRICS: &[(&str, &[&str])] = &[
     ("app_conn_count", &["sockets"]),
     ("app_online_user_count", &["users_online"]),
@@ -339,9 +343,10 @@ pub fn process_metrics() -> Vec<Metric> {
     metrics
 }
 
-/// Returns the number of open file descriptors, or `None` if `/proc` cannot be read.
+/// Returns the `process_open_fds` gauge, or `None` if `/proc` cannot be read.
 ///
-/// The cost grows with the number of connections, so only `/metrics` calls this function.
+/// Counting the file descriptors takes time proportional to the number of connections, so only `/metrics` calls this
+/// function.
 #[must_use]
 pub fn open_fds_metric() -> Option<Metric> {
     let files = std::fs::read_dir("/proc/self/fd").ok()?;

@@ -11,8 +11,8 @@ use flate2::read::GzDecoder;
 use std::io::Read;
 use std::sync::{Arc, OnceLock};
 
-/// The pages display untrusted user content. This policy therefore allows only their own scripts and resources, and
-/// forbids embedding them in frames.
+/// The Content Security Policy of all pages. The pages display untrusted user content, so the policy allows only their
+/// own scripts and resources, and forbids embedding the pages in frames.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
     base-uri 'none'; \
     form-action 'self'; frame-ancestors 'none'";
@@ -28,8 +28,8 @@ macro_rules! page {
             $crate::page!($name, "/licenses.txt", "licenses.txt", "text/plain"),
         ])
     };
-    // The path is relative to the calling file, which must be in a direct subdirectory of `src`. An absolute path would
-    // make the build output depend on the location of the checkout.
+    // The path in `include_bytes!` is relative to the file that calls the macro, so that file must be in a direct
+    // subdirectory of `src`. An absolute path would make the build output depend on the location of the checkout.
     ($name:literal, $path:literal, $file:literal, $media_type:literal) => {
         $crate::web::File::new(
             $path,
@@ -64,7 +64,7 @@ pub struct File {
     path: &'static str,
     content_type: &'static str,
     gzip: &'static [u8],
-    /// The uncompressed content, created when the first client that does not accept gzip requests it. `None` if
+    /// The uncompressed content, for clients that do not accept gzip. It is created on first use. `None` if
     /// decompression failed.
     decompressed: OnceLock<Option<Vec<u8>>>,
 }

@@ -1,7 +1,8 @@
-//! The other nodes of the cluster: their link state and addresses, and node RPC to them.
+//! The other nodes of the cluster: their addresses, the state of the links to them, and node RPC.
 //!
-//! API calls reach other nodes through the shards. Node RPC is for data that only a process has, such as its addresses,
-//! connections and metrics.
+//! A *link* is the long-lived connection that carries the shards' traffic between two nodes, including API calls. A
+//! *node RPC* is a single request to another node's process. It bypasses the shards, and is used for data that only the
+//! process has, such as its addresses, connections and metrics.
 
 use crate::inbox::{Control, Inbox};
 use crate::peers::{IncomingRpcs, Peers, RPC_TIMEOUT, RpcTransport};
@@ -35,9 +36,9 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 /// Node RPCs about cluster membership.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum ClusterRpc {
-    /// Carries the sender's [`NodeInfo`]. The response is the receiver's [`NodeInfo`].
+    /// Carries the sender's [`NodeInfo`]. The other node responds with its own [`NodeInfo`].
     NodeInfo(Box<NodeInfo>),
-    /// Requests the receiver's [`ProcessInfo`].
+    /// Requests the other node's [`ProcessInfo`].
     ProcessInfo,
 }
 
@@ -99,13 +100,14 @@ pub struct Cluster {
     pub peers: Peers,
     remote_nodes: BTreeMap<NodeId, RemoteNode>,
     rpc_transport: Arc<RpcTransport>,
-    /// Inbox of the shard that hosts the cluster slot. Like every shard, it knows the leaders of all slots.
+    /// Inbox of the shard that hosts the cluster slot, the Raft group that stores cluster-wide state. Like every shard,
+    /// this shard also knows the leaders of all slots.
     inbox: Arc<Inbox>,
 }
 
 impl Cluster {
     /// Creates the view of cluster `id`. `info` and `api_addr` describe this node. `inbox` belongs to the shard that
-    /// hosts the cluster slot.
+    /// hosts the cluster slot (the Raft group that stores cluster-wide state).
     #[must_use]
     pub fn new(
         id: u128,
@@ -173,7 +175,8 @@ impl Cluster {
         timeout(QUERY_TIMEOUT, routes).await.ok()?.ok()
     }
 
-    /// Returns the state of the cluster slot, or `None` if the shard has no report or does not respond in time.
+    /// Returns the state of the cluster slot, or `None` if the shard does not host that slot or does not respond in
+    /// time.
     pub async fn cluster_report(&self) -> Option<ClusterReport> {
         let (reply_to, report) = oneshot::channel();
         self.inbox.push_control(Control::ClusterReport(reply_to));
@@ -188,8 +191,11 @@ impl Cluster {
     /// Sends a request to one node and waits for its response.
     ///
     /// # Errors
-    /// Fails if `node` is not another node of the cluster, if too many requests to it stay in flight, or if the node
-    /// does not respond in time or rejects the request.
+    /// Fails in these cases:
+    ///
+    /// - `node` is not another node of the cluster.
+    /// - The request waited too long, because too many other requests to the node are in flight.
+    /// - The node does not respond in time, or rejects the request.
     pub async fn call<T: DeserializeOwned>(&self, node: NodeId, request: &impl Rpc) -> Result<T, RpcError> {
         let remote = self.remote_nodes.get(&node).ok_or_else(|| RpcError::new(format!("unknown node {node}")))?;
         let _permit = timeout(RPC_TIMEOUT, remote.permits[request.class() as usize].acquire())
@@ -239,16 +245,18 @@ impl Cluster {
 
     /// Returns the [`NodeInfo`] to send to other nodes.
     ///
-    /// `running` makes a starting node with different settings exit. It is set only while this node is linked to a
-    /// majority, because an isolated node may have missed a revision of the settings.
+    /// If its `running` flag is set, a starting node whose settings differ from this node's settings exits. The flag is
+    /// set only while this node is linked to a majority, because an isolated node may have missed a change of the
+    /// settings.
     pub fn current_info(&self) -> NodeInfo {
         NodeInfo { running: self.no_majority_error().is_none(), ..self.info.clone() }
     }
 
-    /// Periodically sends this node's info, which includes the cluster identity, to `node` while its link is down.
+    /// Periodically sends this node's info, which includes the cluster identity, to `node` while the link to `node` is
+    /// down.
     ///
-    /// The node may have missed the cluster identity, or it may be a bootstrap node that has lost its disk and knows no
-    /// other nodes.
+    /// The other node may need the identity in order to start. It may have missed the identity during bootstrap. It may
+    /// also be a bootstrap node that has lost its disk and no longer knows any other node.
     async fn announce_while_unlinked(self: Arc<Self>, node: NodeId) {
         loop {
             sleep(ANNOUNCE_INTERVAL).await;

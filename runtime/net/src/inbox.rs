@@ -1,7 +1,8 @@
 //! The queue through which other threads send input to a shard.
 //!
-//! It carries shard messages, storage completions, API calls, frames from other nodes and control commands. Pushing a
-//! batch takes the queue's lock once and wakes the shard at most once.
+//! The queue carries shard messages, storage completions, API calls, frames from other nodes and control commands. The
+//! shard's *reactor* (its event loop) takes them and passes most of them to the shard's sans-IO *state machine*.
+//! Pushing a batch takes the queue's lock once and wakes the shard at most once.
 
 use crate::ready::Notifier;
 use crate::stats::ReactorStats;
@@ -37,7 +38,7 @@ pub const CALLS_WAITING_MAX: usize = 1_024;
 pub struct PendingCall {
     /// The request to execute.
     pub request: ApiRequest,
-    /// Receives the response. If the receiver is dropped while the call is still queued, the call is skipped.
+    /// The channel for the response. If the caller drops its end while the call is still queued, the call is skipped.
     pub reply_to: oneshot::Sender<ApiResponse>,
 }
 
@@ -73,13 +74,15 @@ pub enum Control {
     HookCompleted(HookId, HookResult),
     /// Requests a snapshot of the shard's metrics.
     Metrics(oneshot::Sender<ShardMetrics>),
-    /// Requests the shard's timeline, starting at the given position.
+    /// Requests a snapshot of the shard's timeline, starting at the given byte position. The response is `None` if the
+    /// timeline is disabled.
     Timeline(u64, oneshot::Sender<Option<TimelineSnapshot>>),
     /// Requests a status report for each slot that the shard leads.
     SlotReports(oneshot::Sender<Vec<SlotReport>>),
     /// Requests the route to each slot's leader, indexed by slot.
     Routes(oneshot::Sender<Vec<Route>>),
-    /// Requests the state of the cluster slot.
+    /// Requests the state of the cluster slot (the Raft group that stores cluster-wide state). The response is `None`
+    /// if the shard does not host that slot.
     ClusterReport(oneshot::Sender<Option<ClusterReport>>),
     /// Requests one page of authenticated connections, starting at the given index of the connection table.
     Connections(usize, oneshot::Sender<ConnPage>),
@@ -148,7 +151,8 @@ pub(crate) struct InboxBatch {
 /// - Completions are limited by the number of storage operations that the shard has started.
 /// - API calls are limited by [`CALLS_WAITING_MAX`].
 /// - Frames from other nodes are limited by the credits that the shard has granted. As a safeguard against a peer that
-///   ignores its credits, streams are not read while more than `PeerLimits::inbox_bytes` are queued.
+///   ignores its credits, the node stops reading all link streams except the control streams while more than
+///   `PeerLimits::inbox_bytes` are queued.
 #[derive(Default)]
 pub struct Inbox {
     pending: Mutex<InboxBatch>,
@@ -163,7 +167,7 @@ pub struct Inbox {
 
 impl Inbox {
     /// Registers the thread to unpark when input arrives. Waking the shard's task is not enough, because the task may
-    /// have parked its thread to batch reads.
+    /// have parked its thread to collect several socket reads into one batch.
     pub(crate) fn set_shard_thread(&self, thread: Thread) {
         // Cannot fail: a reactor has one inbox and calls this function once.
         let _ = self.shard_thread.set(thread);
@@ -192,7 +196,7 @@ impl Inbox {
         }
     }
 
-    /// Queues storage completions in order. The storage threads call this once per shard and batch.
+    /// Queues storage completions in order. For each batch of operations, the storage threads call this once per shard.
     pub fn push_completions(&self, completions: impl IntoIterator<Item = (OpId, Completion)>) {
         lock(&self.pending).completions.extend(completions);
         self.notify();

@@ -1,10 +1,11 @@
 //! The networking of a node: client sockets, links between nodes, TLS, and node RPC.
 //!
-//! - [`reactor`]: one thread per shard. It owns the shard's client sockets and drives its state machine.
+//! - [`reactor`]: the event loop of one shard. It runs on its own thread, owns the shard's client sockets and drives
+//!   the shard's sans-IO state machine.
 //! - [`peers`]: links to the other nodes of the cluster.
 //! - [`tls`]: TLS for all ports, and certificate reloading.
 //! - [`inbox`]: the queue through which other threads reach a shard. [`shards`] makes API calls through it.
-//! - [`rpc`] and [`cluster`]: requests to the processes of other nodes.
+//! - [`rpc`] and [`cluster`]: node RPC, which sends requests to the processes of other nodes.
 //!
 //! The simulator runs this crate under `--cfg madsim`, without TLS and node RPC.
 

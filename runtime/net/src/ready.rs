@@ -1,7 +1,7 @@
-//! Tracks which sockets of a reactor are ready for I/O.
+//! Tracks which sockets of a reactor (the event loop of a shard) are ready for I/O.
 //!
-//! A reactor is a single task. Each socket has a waker that adds the socket's key to a shared list and then wakes that
-//! task.
+//! A reactor is a single task, and identifies each of its sockets by a numeric *key*. Each socket has a waker that adds
+//! the socket's key to a shared list and then wakes that task.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -40,13 +40,14 @@ impl Notifier {
     #[inline]
     pub fn register_waker(&self, waker: &Waker) {
         let mut registered = lock(&self.waker);
-        if !registered.as_ref().is_some_and(|t| t.will_wake(waker)) {
+        if !registered.as_ref().is_some_and(|current| current.will_wake(waker)) {
             *registered = Some(waker.clone());
         }
     }
 }
 
-/// The keys whose wakers have fired since the reactor last took the list. Each key appears at most once.
+/// The keys whose wakers have fired since the reactor last took the list. A key is added at most once between two calls
+/// of [`KeyWaker::rearm`].
 #[derive(Debug, Default)]
 pub struct ReadyList {
     keys: Mutex<Vec<u32>>,

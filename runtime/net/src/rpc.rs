@@ -1,8 +1,9 @@
 //! The encoding of node RPCs: requests from one node's process to another, outside the shards.
 //!
-//! Each feature declares its requests as an enum that implements [`Rpc`]. A request is sent as its JSON, so
-//! the variant's name is the method name: it is part of the wire format and must be unique among all these enums. A
-//! response is the JSON of a `Result<T, String>`. `serve_node_rpc` in `wukong-http` dispatches each enum.
+//! Each feature declares its requests as an enum that implements [`Rpc`]. A request is sent as JSON, and the name of
+//! its variant serves as the method name. Variant names are therefore part of the wire format, and must be unique among
+//! all these enums. A response is the JSON of a `Result<T, String>`. `serve_node_rpc` in `wukong-http` dispatches each
+//! request to its handler.
 
 use crate::peers::{FRAME_MAX, RpcTransport, RpcTransportError};
 use base64::Engine;
@@ -12,15 +13,16 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The requests of one feature.
+/// An enum that lists the node RPC requests of one feature.
 pub trait Rpc: Serialize + Send + Sync + 'static {
-    /// The concurrency limit that this request counts against.
+    /// Returns the class whose concurrency limit applies to this request.
     fn class(&self) -> RpcClass {
         RpcClass::General
     }
 }
 
-/// Each class has its own limit of requests in flight, so that slow requests do not delay those of operators.
+/// The concurrency class of a node RPC. Each class has its own limit of requests in flight, so that slow requests do
+/// not delay the short requests of operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RpcClass {
     /// Short requests.
@@ -31,10 +33,10 @@ pub enum RpcClass {
     Slow,
 }
 
-/// A request that got no response, or that the other node rejected.
+/// The error for a request that got no response, or that the other node rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RpcError {
-    /// The node and the cause, for an operator.
+    /// A message for the operator that names the node and the cause.
     pub msg: String,
 }
 
@@ -69,7 +71,8 @@ impl Base64Bytes {
 /// Sends `request` to the node at `addr` and decodes the response.
 ///
 /// # Errors
-/// No response arrives within `timeout`, or the node rejects the request.
+/// Fails if the connection fails, no response arrives within `timeout`, the response cannot be decoded, or the node
+/// rejects the request.
 pub async fn call<T: DeserializeOwned>(
     request: &impl Rpc,
     transport: &RpcTransport,

@@ -11,7 +11,8 @@ use wukong_api::state_machine::LifecycleState;
 /// The interface through which the HTTP layer reaches the shards. It is a trait so that routes can be tested without a
 /// running node.
 pub trait ShardApi: Send + Sync {
-    /// Queues a call at the shard that owns its key, and returns the receiver for the response.
+    /// Queues a call at the local shard that is responsible for the request's channel, user or slot. Returns the
+    /// channel on which the response will arrive.
     ///
     /// # Errors
     /// Returns [`Refusal::Busy`] if the shard has too many queued calls.
@@ -20,17 +21,17 @@ pub trait ShardApi: Send + Sync {
     /// Returns the reason why the node is not ready, or `None` if it is ready.
     fn not_ready_reason(&self) -> Option<String>;
 
-    /// Requests the metrics of every shard. Returns one receiver per shard, in shard order.
+    /// Requests the metrics of every shard. Returns one response channel per shard, in shard order.
     fn request_metrics(&self) -> Vec<oneshot::Receiver<ShardMetrics>>;
 
-    /// Requests one page of a shard's connections, starting at table index `from`. Returns `None` if the shard does not
-    /// exist.
+    /// Requests one page of a shard's connections, starting at index `from` of its connection table. Returns `None` if
+    /// the shard does not exist.
     fn request_connections(&self, shard: usize, from: usize) -> Option<oneshot::Receiver<ConnPage>>;
 }
 
 /// The [`ShardApi`] implementation for the shards of a running node.
 pub struct Shards {
-    /// Number of slots that keys are hashed to.
+    /// Number of slots that channel ids and uids are hashed to.
     pub slots: u16,
     /// The inbox of each shard, indexed by shard id.
     pub inboxes: Vec<Arc<Inbox>>,

@@ -1,4 +1,4 @@
-//! Counters for a reactor's event loop and client sockets.
+//! Counters for a reactor (the event loop of a shard) and its client sockets.
 //!
 //! The doc comment of each counter is also its Prometheus help text, and must fit on one line.
 

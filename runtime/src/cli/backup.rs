@@ -1,5 +1,5 @@
-//! The `wukongim backup`, `restore` and `verify` commands. They parse options and print results; `wukong-backup` does
-//! the work.
+//! The `wukongim backup`, `restore` and `verify` commands. This module parses their options and prints their results.
+//! The `wukong-backup` crate does the work.
 
 use super::hooks::{format_api_error, format_table};
 use indicatif::HumanBytes;
@@ -121,7 +121,7 @@ pub struct VerifyArgs {
     #[command(flatten)]
     selector: BackupSelector,
 
-    /// Also compare the backup with this restored directory, which no server may have used yet
+    /// Also compare the backup with this restored directory, before any server is started on it
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
 }

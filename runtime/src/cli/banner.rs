@@ -1,6 +1,6 @@
 //! The startup banner of `wukongim run`: addresses, self-check results, warnings and next steps, on standard output.
 //!
-//! Each line has a label of 12 columns, followed by its text.
+//! Each entry starts with a label that is padded to 12 columns. Continuation lines are indented by the same width.
 
 use super::config::{HTTP_PORT, TCP_PORT};
 use crate::node::{FileBudget, ListenAddrs, Node, NodeConfig};
@@ -14,7 +14,8 @@ use wukong_util::access::Host;
 
 /// The banner shows a warning if the open file limit is below this value.
 const OPEN_FILES_RECOMMENDED: u64 = 65_536;
-/// The limit to request if the hard limit is infinite and the kernel rejects that as the soft limit.
+/// The soft limit to request if the kernel rejects the hard limit as the soft limit, for example because it is
+/// infinite. The banner also suggests this value to the operator.
 const OPEN_FILES_FALLBACK: u64 = 1 << 20;
 /// Interval at which a cluster node that is not ready yet checks which links are down.
 const PEER_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(2);
@@ -164,7 +165,7 @@ fn is_placeholder(address: &str) -> bool {
 }
 
 /// Prints the disk's sync latency, its free space and the open file limit, with a warning and a remedy for each
-/// problem.
+/// problem. A `files_limit` of `None` means unlimited.
 pub fn print_self_check(config: &NodeConfig, files_limit: Option<u64>, budget: FileBudget) {
     match SelfCheck::run(&config.data_dir) {
         Ok(check) => {
@@ -215,7 +216,8 @@ pub async fn report_missing_peers(node: &Node) {
 
 /// Prints the "Ready" line and commands to try.
 ///
-/// The suggested addresses do not use TLS: local connections do not need it, and certificates rarely cover 127.0.0.1.
+/// The suggested addresses do not use TLS, because local connections do not need it and certificates are rarely valid
+/// for 127.0.0.1.
 pub fn print_ready(node: &Node, elapsed: std::time::Duration, token_auth: bool) {
     let addrs = node.listen_addrs;
     let program = program_name();
@@ -245,8 +247,11 @@ pub fn print_ready(node: &Node, elapsed: std::time::Duration, token_auth: bool) 
     ));
 }
 
-/// Returns a short command that starts this binary: `wukongim` if `PATH` resolves to it, else `./wukongim` if that is
-/// the same file, else the name by which it was invoked.
+/// Returns a short command that starts this binary. The first match is used:
+///
+/// 1. `wukongim`, if `PATH` resolves that name to this binary.
+/// 2. `./wukongim`, if that file is this binary.
+/// 3. The name with which this process was started.
 fn program_name() -> String {
     let this_binary = env::current_exe().and_then(fs::canonicalize).ok();
     let is_this_binary = |path: &Path| fs::canonicalize(path).is_ok_and(|path| Some(path) == this_binary);

@@ -49,7 +49,7 @@ enum Action {
         /// Slot ID, as shown by `wukongim cluster slots`
         #[arg(value_parser = clap::value_parser!(u16).range(0..=i64::from(SLOTS) - 1))]
         slot: u16,
-        /// ID of the new leader; it must have a replica of the slot
+        /// Node ID of the new leader; that node must have a replica of the slot
         #[arg(long, value_name = "NODE")]
         to: u16,
     },
@@ -82,7 +82,8 @@ fn execute(api: &Api, action: Action) -> Result<(String, u8), ApiError> {
     }
 }
 
-/// Describes the cluster slot, which stores the members, the shared settings and the feature level.
+/// Describes the cluster slot: the additional Raft group that stores the cluster's members, shared settings and feature
+/// level.
 fn format_cluster_slot(slot: &Value) -> String {
     let (stored, leader) = (&slot["stored"], &slot["leader_id"]);
     let contents = stored["members"].as_array().map_or_else(
@@ -96,7 +97,7 @@ fn format_cluster_slot(slot: &Value) -> String {
     format!("Stored state: {contents}. Voters: {}. Leader: {leader}.\n", slot["voters"])
 }
 
-/// Formats the response of `GET /cluster/status` and returns it with the exit code.
+/// Formats the response of `GET /cluster/status`. Returns the text to print and the exit code.
 fn format_status(state: &Value) -> (String, u8) {
     let count_healthy = |name: &str, is_healthy: fn(&Value) -> bool| {
         let rows = state[name].as_array().map_or(&[][..], Vec::as_slice);

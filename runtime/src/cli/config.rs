@@ -68,8 +68,8 @@ pub struct RunArgs {
     #[arg(long, env = "WK_ROOTDIR", value_name = "DIR", hide = true)]
     root_dir: Option<PathBuf>,
 
-    /// Number of shards. Each shard is a thread that serves a part of the users and channels. [default: one per CPU;
-    /// one fewer with less than 4 CPUs]
+    /// Number of shards. Each shard is a thread that serves a subset of the users and channels. [default: one per CPU,
+    /// minus one if there are fewer than 4 CPUs]
     #[arg(long, env = "WK_SHARDS", value_name = "1..16",
           value_parser = clap::value_parser!(u8).range(1..=i64::from(SHARDS_MAX)), help_heading = GENERAL)]
     shards: Option<u8>,
@@ -79,7 +79,7 @@ pub struct RunArgs {
     #[arg(long, env = "WK_LOG", value_name = "FILTER", value_parser = parse_log_spec, help_heading = GENERAL)]
     log: Option<String>,
 
-    /// Log level in upstream's numbering: 0 and 2 info, 1 debug, 3 warn, 4 error.
+    /// Log level in upstream's numbering: 1 is debug, 0 and 2 are info, 3 is warn, and 4 is error.
     #[arg(long, env = "WK_LOGGER_LEVEL", value_name = "0..4", default_value_t = 0, hide = true,
           value_parser = clap::value_parser!(u8).range(0..=4))]
     log_level: u8,
@@ -131,8 +131,8 @@ pub struct RunArgs {
           value_parser = BoolishValueParser::new(), help_heading = ACCESS)]
     token_auth: bool,
 
-    /// Secret that HTTP API requests must send in the `token` header, except for health probes. It is also the login
-    /// token of --manager-uid.
+    /// Secret that all HTTP API requests except health probes must send in the `token` header. The user --manager-uid
+    /// also logs in with this secret.
     #[arg(long, env = "WK_MANAGERTOKEN", value_name = "SECRET", hide_env_values = true, help_heading = ACCESS)]
     manager_token: Option<String>,
 
@@ -162,8 +162,8 @@ pub struct RunArgs {
           value_parser = clap::value_parser!(u16).range(1..=1023), help_heading = CLUSTER)]
     node_id: u16,
 
-    /// ID and peer address of a cluster node. Repeat it for each node, and give all nodes the same list. The node with
-    /// the lowest ID bootstraps the cluster when all nodes are running.
+    /// ID and peer address of a cluster node. Repeat this option for each node, and give all nodes the same list. The
+    /// node with the lowest ID bootstraps the cluster when all nodes are running.
     #[arg(long = "peer", env = "WK_CLUSTER_INITNODES", value_name = "ID=HOST:PORT", value_delimiter = ' ',
           value_parser = parse_peer, help_heading = CLUSTER)]
     peers: Vec<PeerArg>,
@@ -174,7 +174,8 @@ pub struct RunArgs {
           help_heading = CLUSTER)]
     nodes: Option<u8>,
 
-    /// Join the cluster that the node at this address bootstraps with --nodes. This is an alternative to --peer.
+    /// Join a cluster. The value is the peer address of the node that was started with --nodes. This is an alternative
+    /// to --peer.
     #[arg(long = "join", alias = "seed", env = "WK_CLUSTER_SEED", value_name = "HOST:PORT", value_delimiter = ' ',
           value_parser = parse_seed, help_heading = CLUSTER)]
     seeds: Vec<SeedArg>,
@@ -200,8 +201,8 @@ pub struct RunArgs {
     #[arg(long, env = "WK_CLUSTER_ID", value_name = "HEX", value_parser = parse_cluster_id, help_heading = CLUSTER)]
     cluster_id: Option<ClusterId>,
 
-    /// Revision of the settings that the cluster stores, such as --token-auth. To change these settings, increase the
-    /// revision on all nodes.
+    /// Revision number of the settings that all nodes must share, such as --token-auth. The cluster stores these
+    /// settings. To change them, also increase the revision on all nodes.
     #[arg(long, env = "WK_CLUSTER_SETTINGSREVISION", value_name = "N", default_value_t = 0, help_heading = CLUSTER)]
     settings_revision: u64,
 
@@ -220,8 +221,8 @@ pub struct RunArgs {
           default_value_t = limits::ADDRESS_UNAUTHENTICATED_MAX, help_heading = LIMITS)]
     unauthenticated_per_address: u32,
 
-    /// Maximum sustained messages per second from one user. Above it, the server reads the user's connections more
-    /// slowly. 0 means unlimited.
+    /// Maximum sustained messages per second from one user. Above this rate, the server reads from the user's
+    /// connections more slowly. 0 means unlimited.
     #[arg(long, env = "WK_LIMITS_MESSAGESPERUSER", value_name = "NUMBER",
           default_value_t = limits::USER_MESSAGES_PER_SECOND, help_heading = LIMITS)]
     messages_per_user: u32,
@@ -231,7 +232,8 @@ pub struct RunArgs {
           value_parser = parse_bytes, help_heading = LIMITS)]
     bytes_per_user: u64,
 
-    /// Maximum sustained number of channels per second in which one user sends the first message. 0 means unlimited.
+    /// Maximum sustained new chats per second from one user. A new chat is a channel whose first message is from this
+    /// user. 0 means unlimited.
     #[arg(long, env = "WK_LIMITS_NEWCHATSPERUSER", value_name = "NUMBER",
           default_value_t = limits::USER_NEW_CHATS_PER_SECOND, help_heading = LIMITS)]
     new_chats_per_user: u32,
@@ -251,8 +253,8 @@ pub struct RunArgs {
           value_parser = super::duration::parse_duration, help_heading = STORAGE)]
     retention_interval: Duration,
 
-    /// Time for which a deleted message stays on disk, hidden from readers, so that a resend by its client is detected
-    /// as a duplicate.
+    /// Time for which a deleted message stays on disk, hidden from readers. During this time, the server still detects
+    /// a duplicate if the sender resends the message.
     #[arg(long, env = "WK_RETENTION_PRUNEDELAY", value_name = "TIME", default_value = "5m",
           value_parser = super::duration::parse_duration, help_heading = STORAGE)]
     retention_prune_delay: Duration,
@@ -312,7 +314,7 @@ pub struct RunArgs {
     #[arg(long, hide = true)]
     test_unsafe_no_sync: bool,
 
-    /// Do not start a sync while this file exists.
+    /// Stall disk syncs: no new sync starts while this file exists.
     #[arg(long, hide = true, value_name = "FILE")]
     test_stall_file: Option<PathBuf>,
 
@@ -324,7 +326,7 @@ pub struct RunArgs {
     #[arg(long, hide = true, value_name = "FILE")]
     test_fail_sync_file: Option<PathBuf>,
 
-    /// While this file exists, read the free disk space in bytes from it.
+    /// While this file exists, use the number in it as the free disk space in bytes.
     #[arg(long, hide = true, value_name = "FILE")]
     test_free_space_file: Option<PathBuf>,
 
@@ -365,7 +367,7 @@ impl RunArgs {
         let node_id = NodeId(self.node_id);
         let members = MembershipArgs { node: node_id, peers: &self.peers, seeds: &self.seeds, count: self.nodes };
         let peers = members.options(self.peer_listen, self.peer_addr.as_ref(), self.cluster_secret.as_deref())?;
-        // An empty token would match any request, so treat it as not set.
+        // An empty token would protect nothing, so treat it as not set.
         let manager_token = self.manager_token.clone().filter(|token| !token.is_empty());
         let http_ip = if manager_token.is_some() { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
         let shards = self.shards.unwrap_or_else(default_shards);
@@ -427,6 +429,7 @@ impl RunArgs {
         })
     }
 
+    /// Returns the default timeouts, shortened by any `--test-timeout` options.
     fn timeouts(&self) -> Result<Timeouts, String> {
         let mut timeouts = Timeouts::default();
         for (name, value) in &self.test_timeout {
@@ -445,8 +448,8 @@ fn default_shards() -> u8 {
     shards_for(std::thread::available_parallelism().map_or(1, usize::from))
 }
 
-/// Returns the default shard count. With fewer than four CPUs, one is left for the storage thread, the HTTP API and the
-/// kernel.
+/// Returns the default shard count: one shard per CPU. With fewer than four CPUs, one CPU is left free for the storage
+/// thread, the HTTP API and the kernel.
 fn shards_for(cpus: usize) -> u8 {
     let shards = if cpus < 4 { cpus.saturating_sub(1) } else { cpus };
     shards.clamp(1, usize::from(SHARDS_MAX)) as u8
@@ -475,12 +478,10 @@ fn parse_log_spec(text: &str) -> Result<String, String> {
     log_filter(text).map(|_| text.to_owned()).map_err(|e| format!("{e}; try info"))
 }
 
-/// Parses a log filter such as `info,wukong_http=debug` and adds the built-in directives.
-///
-/// # Errors
-/// Fails if a comma-separated part is neither a level nor `MODULE=LEVEL`.
+/// Parses a log filter such as `info,wukong_http=debug`. Adds default levels for the `h2` crate and for the results of
+/// configuration reloads.
 pub fn log_filter(text: &str) -> Result<Targets, String> {
-    // `Targets` would parse a misspelled level as a module name and then log nothing else.
+    // `Targets` would take a misspelled level for a module name, and would then disable logging for all real modules.
     if let Some(word) = text.split(',').find(|part| !part.contains('=') && part.parse::<LevelFilter>().is_err()) {
         return Err(format!("{word:?} is not a log level (error, warn, info, debug, trace, off) or MODULE=LEVEL"));
     }
@@ -489,7 +490,7 @@ pub fn log_filter(text: &str) -> Result<Targets, String> {
     format!("h2=error,{}=info,{text}", super::reload::LOG_TARGET).parse::<Targets>().map_err(|e| e.to_string())
 }
 
-/// Parses a uid that is valid for clients.
+/// Parses a uid, applying the same rules as for the uid of a client.
 fn parse_uid(text: &str) -> Result<String, String> {
     check_uid(text)
         .map(|()| text.to_owned())

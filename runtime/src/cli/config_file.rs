@@ -62,6 +62,7 @@ pub fn parse(path: &Path, text: &str) -> Result<Vec<Entry>, String> {
     Ok(entries)
 }
 
+/// Returns `true` if `line` has no YAML content: it is empty, a comment or a document separator.
 fn is_blank_line(line: &str) -> bool {
     line.trim().is_empty() || line.trim_start().starts_with('#') || line == "---"
 }

@@ -30,7 +30,8 @@ impl DemoArgs {
     }
 }
 
-/// Parses the API URL. Every visitor of the page receives this URL, so it must not contain a password.
+/// Parses the value of `--external-api-url`. Every visitor of the chat page receives this URL, so it must not contain a
+/// password.
 fn parse_api_url(text: &str) -> Result<String, String> {
     let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
     if !matches!(scheme, "http" | "https") || Host::from_address(rest).is_none() || rest.contains(['?', '#']) {

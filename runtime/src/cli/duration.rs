@@ -5,9 +5,9 @@ use std::time::Duration;
 /// Each unit suffix with its length in nanoseconds.
 const UNITS: [(&str, f64); 8] =
     [("ns", 1.0), ("us", 1e3), ("µs", 1e3), ("ms", 1e6), ("s", 1e9), ("m", 60e9), ("h", 3_600e9), ("d", 86_400e9)];
-/// The resolution of the timers.
+/// The shortest accepted duration, which is the resolution of the timers.
 const DURATION_MIN: Duration = Duration::from_millis(1);
-/// Ten years. The limit prevents overflow when deadlines are computed.
+/// The longest accepted duration, ten years. The limit prevents overflow when deadlines are computed.
 const DURATION_MAX: Duration = Duration::from_secs(3_650 * 86_400);
 
 /// Parses a duration in Go syntax, extended with `d` for days: `500ms`, `1.5s`, `2h45m`, `7d`. A number without a unit
@@ -30,7 +30,8 @@ pub fn parse_named_duration(text: &str) -> Result<(String, Duration), String> {
     Ok((name.to_owned(), parse_duration(time)?))
 }
 
-/// Sums a sequence of number and unit pairs, in nanoseconds. Returns `None` on invalid syntax.
+/// Parses a sequence of numbers with units, such as `2h45m`, and returns their sum in nanoseconds. Returns `None` on
+/// invalid syntax.
 fn parse_nanos(mut rest: &str) -> Option<u64> {
     let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
     let mut sum = 0.0;

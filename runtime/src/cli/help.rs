@@ -18,7 +18,8 @@ pub const MESSAGING: &str = "Messaging features";
 pub const WEB: &str = "Console and chat page";
 pub const DEBUGGING: &str = "Debugging and benchmarking";
 
-/// Maximum width of a description in `--help`. clap indents it by 10 columns, so lines have at most 100.
+/// Maximum width of a description in `--help`. clap indents descriptions by 10 columns, so a line has at most 100
+/// columns.
 const DESCRIPTION_WIDTH: usize = 90;
 
 /// The options that `-h` shows, as pairs of clap ID and one-line summary.
@@ -40,7 +41,7 @@ const SHORT_HELP: &[(&str, &str)] = &[
 
 /// Applies the layout to a command that has the options of `wukongim run`. Only the help text changes.
 pub fn apply_layout(command: Command) -> Command {
-    // Replace clap's built-in flag, which would be listed alone under a heading of its own.
+    // Replace clap's built-in help flag, which would be listed alone under a heading of its own.
     let help_flag = Arg::new("help")
         .short('h')
         .long("help")
@@ -63,9 +64,10 @@ fn layout_option(arg: Arg) -> Arg {
     }
     let long_help = long_help(&arg);
     let summary = SHORT_HELP.iter().find(|(id, _)| arg.get_id() == id);
-    // clap would append these details to `-h` too, so hide them. `long_help` contains them instead.
+    // clap would append the environment variable, the default and the possible values to `-h` too, so hide them.
+    // `long_help` already contains the variable and the default.
     let mut arg = arg.long_help(long_help).hide_env(true);
-    // In debug builds, clap panics if these are set on a flag that takes no value.
+    // In debug builds, clap panics if these two attributes are set on a flag that takes no value.
     if arg.get_num_args().map_or(arg.get_action().takes_values(), |range| range.takes_values()) {
         arg = arg.hide_default_value(true).hide_possible_values(true);
     }
@@ -77,7 +79,7 @@ fn layout_option(arg: Arg) -> Arg {
 
 /// Returns the wrapped doc comment of an option, followed by its default, environment variable and configuration key.
 ///
-/// A default that clap does not know is written at the end of the doc comment, as `[default: ...]`.
+/// If an option has no clap default, its doc comment may describe the default at the end, as `[default: ...]`.
 fn long_help(arg: &Arg) -> String {
     let doc = arg.get_long_help().or(arg.get_help()).map(ToString::to_string).unwrap_or_default();
     let (description, documented_default) = doc.split_at(doc.find("[default: ").unwrap_or(doc.len()));

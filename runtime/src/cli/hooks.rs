@@ -110,8 +110,11 @@ pub(super) fn get_json(api: &Api, path: &str) -> Result<Value, ApiError> {
     serde_json::from_str(&api.get(path)?).map_err(|_| ApiError::Malformed("the body is not JSON"))
 }
 
+/// Formats the state of all hook receivers as two tables. The first lists the feeds, each of which is one kind of event
+/// for one receiver. The second lists the interceptors, which are receivers that can reject a message.
 fn status(api: &Api) -> Result<String, ApiError> {
     let mut state = get_json(api, "/hooks")?;
+    // If `more` is set, `waiting` is only a lower bound, so show it as "N+".
     for feed in state.get_mut("feeds").and_then(Value::as_array_mut).into_iter().flatten().filter(|f| f["more"] == true)
     {
         feed["waiting"] = format!("{}+", feed["waiting"]).into();
@@ -127,7 +130,7 @@ fn status(api: &Api) -> Result<String, ApiError> {
     parts.extend(
         state["warnings"].as_array().into_iter().flatten().map(|text| format!("Warning: {}.", format_cell(text))),
     );
-    // The counters above reset on restart, but dead letters persist, so query them separately.
+    // The counters in the tables reset on restart, but dead letters persist. Query the dead letters separately.
     if !get_json(api, "/hooks/dead_letters?limit=1")?["items"][0].is_null() {
         parts.push("There are dead letters. Run `wukongim hooks list` to see them.".into());
     }
@@ -149,7 +152,8 @@ fn list(api: &Api, limit: u16, after: Option<DeadLetterId>) -> Result<String, Ap
     )
 }
 
-/// Posts to `path` page by page until all selected dead letters are processed. Returns their number.
+/// Applies the route `path` (retry or drop) to the selected dead letters, with one request per page. Returns the number
+/// of processed dead letters.
 fn update_dead_letters(api: &Api, path: &str, selector: &DeadLetterSelector) -> Result<u64, ApiError> {
     let (mut count, mut after) = (0, String::new());
     loop {
@@ -163,8 +167,10 @@ fn update_dead_letters(api: &Api, path: &str, selector: &DeadLetterSelector) -> 
     }
 }
 
-/// Formats a JSON value as a table cell. Control characters are replaced, because users choose IDs and could inject
-/// terminal escape sequences.
+/// Formats a JSON value as a table cell. An object is shown as its `channel_id` or `uid`.
+///
+/// Control characters are replaced with spaces, because users choose their IDs and could inject terminal escape
+/// sequences.
 pub(super) fn format_cell(value: &Value) -> String {
     match value {
         Value::Null => String::new(),

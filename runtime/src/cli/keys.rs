@@ -7,14 +7,15 @@ use wukong_hooks::webhook::mask_url;
 /// The effect of a key. `id` is the clap ID of the `wukongim run` option that the key sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyKind {
-    /// An option with one value. `default_text` describes the behavior if the option is not set and has no clap
-    /// default.
+    /// An option with one value. `default_text` describes the behavior when the option is not set. It is empty if clap
+    /// has a default value for the option.
     Option { id: &'static str, default_text: &'static str },
     /// A repeatable option. `default_text` describes the behavior if the list is empty.
     List { id: &'static str, default_text: &'static str },
     /// An option whose value is masked in all output.
     Secret { id: &'static str },
-    /// A repeatable option whose values are masked. Values may contain commas.
+    /// A repeatable option whose values are masked. The values may contain commas, so its environment variable is split
+    /// only at whitespace.
     SecretList { id: &'static str },
     /// A URL option whose password and query are masked.
     Url { id: &'static str },
@@ -95,7 +96,7 @@ const SUPPORTED_KEYS: &[Key] = &[
     list("allowedOrigins", "allowed_origins", "no cross-origin API requests"),
     list("allowedHosts", "allowed_hosts", "IP addresses, host names without a dot, and external.*"),
     list("trustedProxies", "trusted_proxies", "this host and private networks"),
-    option("shards", "shards", "one per CPU; one fewer with less than 4 CPUs"),
+    option("shards", "shards", "one per CPU, minus one if there are fewer than 4 CPUs"),
     option("eventPoolSize", "webhook_concurrency", "16 per shard"),
     option("log", "log", "derived from logger.level"),
     option("record", "record", "disabled"),
@@ -339,13 +340,15 @@ pub fn example_in_section(section: &str) -> Option<&'static str> {
     all().find(is_in_section).map(|key| key.name)
 }
 
-/// Returns the known key that is most similar to `name`, comparing both the full names and their last segments.
+/// Returns the known key that is most similar to `name`. Compares both the full names and their last segments, which
+/// are the parts after the last dot.
 pub fn nearest(name: &str) -> &'static str {
     let name = name.to_lowercase();
     let last_segment = |name: &str| name.rsplit('.').next().unwrap_or_default().to_owned();
     let similarity = |key: &Key| {
         let known = key.name.to_lowercase();
-        // Comparing last segments finds a key that is in the wrong section. The factor favors a full match.
+        // Comparing last segments finds a key that was written in the wrong section. The factor 0.9 gives preference to
+        // a match of the full name.
         normalized_damerau_levenshtein(&name, &known)
             .max(0.9 * normalized_damerau_levenshtein(&last_segment(&name), &last_segment(&known)))
     };

@@ -1,7 +1,10 @@
 //! Merges options from flags, environment variables and the configuration file.
 //!
-//! The precedence is: flag, environment variable, file, default. Values from the environment and the file are converted
-//! to flags and inserted before the user's arguments, so clap is the only parser of values.
+//! The precedence is, from highest to lowest: flag, environment variable, file, default. The environment and the file
+//! are called *layers*. Their values are converted to flags and inserted before the user's arguments, so clap is the
+//! only parser of values.
+//!
+//! In this module, `cli_matches` is the result of parsing only the command line, without the layers.
 
 use super::config_file::{self, Source, ValueShape};
 use super::keys::{self, Key, KeyKind};
@@ -15,7 +18,8 @@ use std::path::{Path, PathBuf};
 
 /// The file that is read from the working directory, if it exists and no other file is specified.
 pub const DEFAULT_FILE: &str = "wukongim.yaml";
-/// Environment variables, with their clap IDs, that have no key in the file because they apply to a single start.
+/// The options that have an environment variable but no key in the file, as pairs of variable name and clap ID. They
+/// apply to a single start of the server.
 const ENV_ONLY_OPTIONS: &[(&str, &str)] = &[("WK_CONFIG", "config"), ("WK_READY_FILE", "ready_file")];
 /// Substrings of the variables that Kubernetes and Docker generate for a service or container named `wk`. These
 /// variables are not reported as unknown.
@@ -55,7 +59,8 @@ pub fn read_environment() -> Environment {
     vars.filter(|(name, value)| name.starts_with("WK_") && !value.is_empty()).collect()
 }
 
-/// Returns the argument of `wukongim config --check`, which replaces the usual configuration file.
+/// Returns the file given to `wukongim config --check`, if any. That file is read instead of the usual configuration
+/// file.
 fn file_to_check(cli_matches: &ArgMatches) -> Option<PathBuf> {
     // Use `try_get_one`, because `run` does not define this option.
     cli_matches.try_get_one::<PathBuf>("check").ok().flatten().cloned()
@@ -70,21 +75,22 @@ impl ConfigLayers {
     /// Loads the settings from `environment` and from the configuration file. `command` is the definition of
     /// `wukongim run`.
     ///
-    /// The file is the first of `--check`, `--config`, `WK_CONFIG` and [`DEFAULT_FILE`].
+    /// The path of the file comes from `--check`, `--config` or `WK_CONFIG`, in this order of precedence. If none of
+    /// them is set, the path is [`DEFAULT_FILE`].
     ///
     /// # Errors
     /// Fails if the file cannot be read or parsed, or if values are invalid. All errors are returned together.
     pub fn read(command: &Command, cli_matches: &ArgMatches, environment: &Environment) -> Result<Self, ConfigErrors> {
         let flag_path = file_to_check(cli_matches).or_else(|| cli_matches.get_one::<PathBuf>("config").cloned());
         let explicit_path = flag_path.or_else(|| environment.get("WK_CONFIG").map(PathBuf::from));
-        let optional = explicit_path.is_none() || cli_matches.get_flag("ignore_missing_config");
+        let file_is_optional = explicit_path.is_none() || cli_matches.get_flag("ignore_missing_config");
         let path = explicit_path.unwrap_or_else(|| PathBuf::from(DEFAULT_FILE));
         let mut layers = Self::default();
         let mut errors = Vec::new();
         let from_environment = layers.load_environment(environment, &mut errors);
         let from_file = match fs::read_to_string(&path) {
             Ok(text) => layers.load_file(&path, &text, &mut errors),
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound && optional => Vec::new(),
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound && file_is_optional => Vec::new(),
             Err(e) => {
                 let hint = if e.kind() == std::io::ErrorKind::InvalidData { "; save it as UTF-8" } else { "" };
                 errors.push(format!("failed to read configuration file {}: {e}{hint}", path.display()));
@@ -176,7 +182,8 @@ impl ConfigLayers {
         settings
     }
 
-    /// Adds one warning per reason. Each element of `ignored` is a reason and the name of a setting.
+    /// Adds one warning for each distinct reason in `ignored`. Each element is the reason why a setting is ignored, and
+    /// the name of that setting.
     fn warn_ignored(&mut self, mut ignored: Vec<(&'static str, String)>) {
         ignored.sort();
         for group in ignored.chunk_by(|(a, _), (b, _)| a == b) {
@@ -186,8 +193,8 @@ impl ConfigLayers {
         }
     }
 
-    /// Returns `argv` with these settings inserted as flags after the subcommand. Options that are already on the
-    /// command line are not inserted, so they take precedence.
+    /// Returns `argv` with the settings of the layers inserted as flags after the subcommand. A setting is skipped if
+    /// its option is already on the command line, so the command line takes precedence.
     pub fn merge_into_args(
         &self,
         command: &Command,
@@ -204,6 +211,7 @@ impl ConfigLayers {
                 merged.extend(setting.values.iter().map(|value| format_flag(command, id, value.as_ref())));
             }
         }
+        // `--check` conflicts with `--config`, so `WK_CONFIG` must not become a flag if `--check` is present.
         let is_given = |id: &str| !is_unset(id) || id == "config" && file_to_check(cli_matches).is_some();
         for (name, id) in ENV_ONLY_OPTIONS.iter().filter(|(_, id)| !is_given(id)) {
             merged.extend(environment.get(*name).map(|value| format_flag(command, id, value)));
@@ -369,7 +377,8 @@ mod tests {
         assert!(resolve(&missing, &["--ignore-missing-config"], &env_vars(&[])).is_ok());
     }
 
-    /// In the sample file, a `#` that is not followed by a space marks a commented-out setting.
+    /// In the sample file, a `#` that is not followed by a space marks a commented-out setting. The test checks the
+    /// file both as it is and with all these settings enabled.
     #[test]
     fn sample_config_is_valid_and_lists_every_key() {
         let sample = include_str!("../../../docs/wukongim.yaml");

@@ -1,4 +1,5 @@
-//! The options of the web console: the keys `manager.*`, `auth.users` and `jwt.*` (docs/operations/console.md).
+//! The options of the web console, which upstream WuKongIM calls the manager: the keys `manager.*`, `auth.users` and
+//! `jwt.*` (docs/operations/console.md).
 
 use super::config::parse_address;
 use super::duration::parse_duration;
@@ -41,7 +42,8 @@ impl ManagerArgs {
     /// Returns the options of the console, or `None` if it is disabled.
     ///
     /// # Errors
-    /// Fails if an account is malformed. Accounts are parsed here because clap's error would print the password.
+    /// Fails if an account is malformed. Accounts are parsed here and not by clap, because clap's error message would
+    /// include the password.
     pub fn options(&self) -> Result<Option<ConsoleOptions>, String> {
         let parse_account =
             |(n, text): (u32, &String)| text.parse().map_err(|error| format!("entry {n} of auth.users: {error}."));

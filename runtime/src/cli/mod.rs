@@ -120,14 +120,15 @@ fn is_cpu_supported() -> bool {
 /// Parses `argv`, merged with the environment and the configuration file. Exits the process on a usage error, `--help`
 /// or `--version`.
 ///
-/// Returns the merged options, the layers, and the matches of the command line only. The last two are empty for
-/// commands that do not use layered configuration.
+/// Returns three values: the merged options, the settings from the environment and the file, and the matches of the
+/// command line alone. The last two are empty for all commands except `run` and `config`.
 fn parse(argv: &[OsString]) -> Result<(Cli, ConfigLayers, ArgMatches), layers::ConfigErrors> {
-    let from_environment = command_with_help().try_get_matches_from(argv);
-    if let Err(e) = &from_environment
+    let first_parse = command_with_help().try_get_matches_from(argv);
+    if let Err(e) = &first_parse
         && matches!(e.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion)
     {
-        // Print help from this command, because it still has the names of the environment variables.
+        // Print the help from this first parse. The definition that is used below lacks the help layout and the names
+        // of the environment variables.
         e.exit();
     }
     let without_env = Cli::command()
@@ -149,7 +150,8 @@ fn command_with_help() -> clap::Command {
     Cli::command().mut_subcommands(|sub| if is_layered(sub.get_name()) { help::apply_layout(sub) } else { sub })
 }
 
-/// Returns `true` if `subcommand` also reads its options from the environment and the configuration file.
+/// Returns `true` if `subcommand` takes the server's options, which [`ConfigLayers`] also reads from the environment
+/// and the configuration file.
 fn is_layered(subcommand: &str) -> bool {
     matches!(subcommand, "run" | "config")
 }

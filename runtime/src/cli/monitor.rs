@@ -23,7 +23,7 @@ pub struct MonitorArgs {
     #[arg(long, env = "WK_TRACE_FOLLOW", value_name = "PREFIX", value_delimiter = ',')]
     trace_follow: Vec<String>,
 
-    /// Trace one in N messages. 0 disables sampling.
+    /// Trace one of every N messages. 0 disables sampling.
     #[arg(long, env = "WK_TRACE_SAMPLE", value_name = "N", default_value = "0")]
     trace_sample: u32,
 
@@ -67,6 +67,7 @@ fn parse_timeline_size(text: &str) -> Result<usize, String> {
     })
 }
 
+/// Parses the value of `--history-interval` and returns it in seconds.
 fn parse_interval(text: &str) -> Result<NonZeroU64, String> {
     let time = parse_duration(text)?;
     let seconds = NonZeroU64::new(time.as_secs()).filter(|_| time.subsec_nanos() == 0 && time <= HISTORY_INTERVAL_MAX);

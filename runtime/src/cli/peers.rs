@@ -25,7 +25,7 @@ pub fn parse_peer(text: &str) -> Result<PeerArg, String> {
     Ok((NodeId(id), parse_peer_addr(addr)?))
 }
 
-/// Parses a peer address, optionally prefixed with a node ID as in upstream's configuration.
+/// Parses one value of `--join`: a peer address, optionally prefixed with a node ID as in upstream's configuration.
 pub fn parse_seed(text: &str) -> Result<SeedArg, String> {
     if text.contains(['=', '@']) {
         parse_peer(text).map(|(id, addr)| (Some(id), addr))
@@ -67,7 +67,8 @@ pub struct MembershipArgs<'a> {
 }
 
 impl MembershipArgs<'_> {
-    /// Returns the peer options, or `None` for a standalone node. `addr` is the value of `--peer-addr`.
+    /// Returns the peer options, or `None` for a standalone node. The parameters are the values of `--peer-listen`,
+    /// `--peer-addr` and `--cluster-secret`.
     ///
     /// # Errors
     /// Fails if options conflict, a node is listed twice, the cluster is too large, or the secret is missing or too
@@ -94,6 +95,7 @@ impl MembershipArgs<'_> {
             ));
         }
         let Some(secret) = secret.filter(|secret| secret.len() >= SECRET_LEN_MIN) else {
+            // If the list has only one entry, the operator may want a standalone node and have forgotten `--node-id`.
             let hint = match &nodes[..] {
                 [(id, _)] if own_entries.is_empty() => {
                     format!(" To run standalone as node {id}, set --node-id {id}.")
@@ -110,7 +112,8 @@ impl MembershipArgs<'_> {
         Ok(Some(PeerOptions { listen, secret: secret.to_owned(), addr, plan, nodes, join }))
     }
 
-    /// Selects the bootstrap plan, or `None` for a standalone node. `others` are the listed nodes without this one.
+    /// Selects the bootstrap plan, or returns `None` for a standalone node. `others` is the `--peer` list without this
+    /// node. `has_seeds` is `true` if `--join` names another node.
     fn plan(&self, others: &[PeerArg], has_seeds: bool) -> Result<Option<BootstrapPlan>, String> {
         match (others.is_empty(), self.count, has_seeds) {
             (true, None | Some(1), false) => Ok(None),

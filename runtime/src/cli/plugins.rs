@@ -21,14 +21,14 @@ pub struct PluginArgs {
     #[arg(long, env = "WK_PLUGIN_TIMEOUT", value_name = "TIME", default_value = "1s", value_parser = parse_duration)]
     plugin_timeout: Duration,
 
-    /// Reject client messages while this plugin is unavailable. The value is a plugin number, such as wk.plugin.filter.
-    /// Repeatable.
+    /// Reject client messages while this plugin is unavailable. The value is the plugin's ID (its "plugin number"),
+    /// such as wk.plugin.filter. Repeatable.
     #[arg(long, env = "WK_PLUGIN_FAILCLOSED", value_name = "NUMBER", value_delimiter = ',',
           value_parser = parse_plugin_no)]
     plugin_fail_closed: Vec<String>,
 
-    /// Accept messages when this plugin fails, including the message that it was checking. The value is a plugin
-    /// number. Repeatable.
+    /// Accept a message even if this plugin fails while checking it. The value is the plugin's ID (its "plugin
+    /// number"). Repeatable.
     #[arg(long, env = "WK_PLUGIN_FAILOPEN", value_name = "NUMBER", value_delimiter = ',',
           value_parser = parse_plugin_no)]
     plugin_fail_open: Vec<String>,
@@ -59,6 +59,8 @@ fn parse_socket_path(text: &str) -> Result<PathBuf, String> {
     check_socket_path(Path::new(text))
 }
 
+/// Parses a plugin number, which is the text ID of a plugin. Rejects booleans, because `failOpen: true` would otherwise
+/// silently refer to a plugin named `true`.
 fn parse_plugin_no(text: &str) -> Result<String, String> {
     if ["true", "false", "yes", "no", "on", "off"].iter().any(|word| text.eq_ignore_ascii_case(word)) {
         return Err("expected plugin numbers such as wk.plugin.filter, not a boolean".to_owned());

@@ -1,5 +1,5 @@
-//! Reloads the configuration on SIGHUP. Certificates, the log filter and limits take effect immediately. Other changed
-//! keys are logged as needing a restart.
+//! Reloads the configuration on SIGHUP. Certificates, the log filter and the `limits.*` keys take effect immediately.
+//! If any other key has changed, a warning says that it needs a restart.
 
 use super::config::{RunArgs, log_filter, run_command};
 use super::keys::{self, Key};
@@ -14,8 +14,8 @@ use tracing_subscriber::{Registry, reload};
 /// A handle that replaces the log filter at run time.
 pub type LogFilterHandle = reload::Handle<Targets, Registry>;
 
-/// The log target of this module. Its lines report the result of an operator's SIGHUP, so they are logged at every log
-/// level.
+/// The log target of this module. The module's log lines report the result of an operator's SIGHUP, so the log filter
+/// enables this target regardless of the configured log level.
 pub const LOG_TARGET: &str = module_path!();
 
 struct Reloader {
@@ -23,16 +23,16 @@ struct Reloader {
     log: LogFilterHandle,
     /// The options at startup. Keys that are not reloadable still have these values.
     startup_options: ArgMatches,
-    /// The options of the last successful reload, or of the startup.
+    /// The options of the last successful reload, or the startup options if there was no such reload.
     last_options: ArgMatches,
-    /// The layers that produced `last_options`.
+    /// The settings from the environment and the configuration file that produced `last_options`.
     layers: ConfigLayers,
 }
 
-/// Starts a thread that reloads the configuration for each message on `hangups`. `layers` are the layers read at
-/// startup.
+/// Starts a thread that reloads the configuration for each message on `hangups`. Each message stands for a SIGHUP.
+/// `layers` holds the settings that were read from the environment and the file at startup.
 ///
-/// The thread is separate so that a blocked file read cannot prevent shutdown.
+/// Reloads run on their own thread so that a blocked file read cannot prevent shutdown.
 pub fn spawn(hangups: Receiver<()>, layers: &ConfigLayers, node: ReloadHandle, log: LogFilterHandle) -> io::Result<()> {
     let (startup_options, layers) = load_options(Some(layers)).map_err(io::Error::other)?;
     let mut reloader = Reloader { node, log, last_options: startup_options.clone(), startup_options, layers };
@@ -48,8 +48,8 @@ pub fn spawn(hangups: Receiver<()>, layers: &ConfigLayers, node: ReloadHandle, l
     std::thread::Builder::new().name("reload".to_owned()).spawn(reload_loop).map(drop)
 }
 
-/// Parses the options of this process with `known_layers`, or with freshly read layers if that is `None`. Unlike at
-/// startup, an error does not exit the process.
+/// Parses the command line of this process, merged with `known_layers`. If `known_layers` is `None`, reads the
+/// environment and the configuration file again. Unlike at startup, an error does not exit the process.
 fn load_options(known_layers: Option<&ConfigLayers>) -> Result<(ArgMatches, ConfigLayers), String> {
     let (argv, environment) = (super::with_default_command(std::env::args_os().collect()), layers::read_environment());
     let command = layers::without_environment(run_command());
@@ -73,8 +73,10 @@ fn option_value(options: &ArgMatches, key: &Key) -> String {
 }
 
 impl Reloader {
-    /// Rejects a reload if the file is missing or empty, or has a new unknown key. A file that is being replaced, or a
-    /// misspelled key, would otherwise reset limits to their defaults.
+    /// Rejects a reload if the configuration file has become missing or empty, or if it has a new unknown key.
+    ///
+    /// Without this check, a misspelled key would reset a limit to its default. So would a reload while an editor is
+    /// replacing the file.
     fn check_likely_mistakes(&self, new_layers: &ConfigLayers) -> Result<(), String> {
         let has_text = |file| std::fs::read_to_string(file).is_ok_and(|text| !text.trim().is_empty());
         if let Some(file) = self.layers.file.as_ref().filter(|file| !has_text(*file)) {
@@ -83,13 +85,15 @@ impl Reloader {
                 file.display()
             ));
         }
-        // Compare only the first word, which is the name. The rest has a line number that may have changed.
+        // Compare only the first word of each warning, which is the unknown name. The rest contains a line number,
+        // which may have changed.
         let was_reported =
             |new: &str| self.layers.unknown.iter().any(|old| old.split(' ').next() == new.split(' ').next());
         new_layers.unknown.iter().find(|unknown| !was_reported(unknown)).cloned().map_or(Ok(()), Err)
     }
 
-    /// Applies all reloadable settings, or none of them on error. Returns a description of the changes.
+    /// Reads the configuration again and applies the log filter and the limits. On error, applies nothing. Returns a
+    /// description of the changes.
     fn reload(&mut self) -> Result<String, String> {
         let (new_options, layers) = load_options(None)?;
         self.check_likely_mistakes(&layers)?;

@@ -11,7 +11,6 @@ use serde_json::json;
 use std::fs;
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;
-use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Instant;
@@ -22,11 +21,29 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use wukong_api::bootstrap::ClusterJoinError;
 use wukong_api::error::StoreFault;
 
+const EXIT_SUCCESS: u8 = 0;
+const EXIT_FAILURE: u8 = 1;
 /// Exit code after a disk failure, when the node can no longer guarantee durability.
 const EXIT_HALTED: u8 = 70;
 
-/// Runs the server until it is stopped, and returns the exit code.
-pub fn run(args: RunArgs, layers: &ConfigLayers) -> ExitCode {
+/// Runs the server until it is stopped, and then exits the process.
+pub fn run(args: RunArgs, layers: &ConfigLayers) -> ! {
+    exit(run_until_stopped(args, layers))
+}
+
+/// Exits the process without running the destructors of C++ static objects.
+///
+/// RocksDB's threads can still be running, for example after a disk failure or when closing the database timed out.
+/// They use static mutexes, which [`std::process::exit`] destroys, so the process could abort and lose its exit code.
+fn exit(code: u8) -> ! {
+    // SAFETY: this is the POSIX signature of `_exit`, which has no preconditions.
+    unsafe extern "C" {
+        safe fn _exit(status: std::ffi::c_int) -> !;
+    }
+    _exit(code.into())
+}
+
+fn run_until_stopped(args: RunArgs, layers: &ConfigLayers) -> u8 {
     let log = match log_to_stderr(args.log_spec()) {
         Ok(log) => log,
         Err(e) => return fail(&format!("--log {}: {e}. Try --log info.", args.log_spec())),
@@ -40,13 +57,13 @@ pub fn run(args: RunArgs, layers: &ConfigLayers) -> ExitCode {
 }
 
 /// Prints `error` and returns exit code 1.
-fn fail(error: &str) -> ExitCode {
+fn fail(error: &str) -> u8 {
     // If standard error is not writable, the exit code still reports the failure.
     let _ = writeln!(io::stderr(), "wukongim: {error}");
-    ExitCode::FAILURE
+    EXIT_FAILURE
 }
 
-async fn serve(args: &RunArgs, layers: &ConfigLayers, log: LogFilterHandle) -> ExitCode {
+async fn serve(args: &RunArgs, layers: &ConfigLayers, log: LogFilterHandle) -> u8 {
     let started_at = Instant::now();
     let (reload_trigger, hangups) = sync_channel(1);
     let mut signals = match Signals::new(reload_trigger) {
@@ -57,7 +74,7 @@ async fn serve(args: &RunArgs, layers: &ConfigLayers, log: LogFilterHandle) -> E
         Ok(config) => config,
         Err(error) => {
             fail(&error);
-            return ExitCode::from(EXIT_INVALID_CONFIG);
+            return EXIT_INVALID_CONFIG;
         }
     };
     banner::print_line(&format!("wukongim    {}", env!("CARGO_PKG_VERSION")));
@@ -76,7 +93,7 @@ async fn serve(args: &RunArgs, layers: &ConfigLayers, log: LogFilterHandle) -> E
         start_result = Node::start(config.clone(), on_halt()) => start_result,
         () = signals.wait_for_shutdown() => {
             banner::print_line("stopped");
-            return ExitCode::SUCCESS;
+            return EXIT_SUCCESS;
         }
     };
     let node = match start_result {
@@ -94,6 +111,7 @@ async fn serve(args: &RunArgs, layers: &ConfigLayers, log: LogFilterHandle) -> E
         () = signals.wait_for_shutdown() => false,
         error = node.wait_for_cluster_mismatch() => return shutdown_on_mismatch(node, &error).await,
         () = node.wait_until_ready() => true,
+        // This future only prints progress while the node is not ready. It never completes.
         () = banner::report_missing_peers(&node) => false,
     };
     if ready {
@@ -103,7 +121,7 @@ async fn serve(args: &RunArgs, layers: &ConfigLayers, log: LogFilterHandle) -> E
             return fail(&format!("failed to write the ready file {}: {e}", path.display()));
         }
         banner::print_ready(&node, started_at.elapsed(), config.token_auth);
-        // Repeat these warnings at the end of the banner, where the operator will see them.
+        // These warnings were logged above. Repeat them at the end of the banner, where the operator will see them.
         layers.unknown.iter().for_each(|unknown| banner::warn(unknown));
         tokio::select! {
             () = signals.wait_for_shutdown() => {}
@@ -116,7 +134,7 @@ async fn serve(args: &RunArgs, layers: &ConfigLayers, log: LogFilterHandle) -> E
         () = signals.wait_for_shutdown() => {
             banner::print_line("exiting immediately");
             // Skip the destructors, which would wait for the work that the user just abandoned.
-            std::process::exit(1);
+            exit(EXIT_FAILURE);
         }
         outcome = node.shutdown() => match outcome {
             Ok(ShutdownOutcome::Clean) => banner::print_line("stopped"),
@@ -125,19 +143,19 @@ async fn serve(args: &RunArgs, layers: &ConfigLayers, log: LogFilterHandle) -> E
             }
             Ok(ShutdownOutcome::DiskTimeout) => {
                 banner::print_line("exiting because the disk is not responding; acknowledged data is durable");
-                std::process::exit(0);
+                exit(EXIT_SUCCESS);
             }
             Err(fault) => {
                 tracing::error!(error = %fault, remedy = remedy(fault), "storage failed during shutdown");
-                return ExitCode::from(EXIT_HALTED);
+                return EXIT_HALTED;
             }
         },
     }
-    ExitCode::SUCCESS
+    EXIT_SUCCESS
 }
 
 /// Shuts down a node whose configuration conflicts with the stored cluster state, and reports `error`.
-async fn shutdown_on_mismatch(node: Node, error: &ClusterJoinError) -> ExitCode {
+async fn shutdown_on_mismatch(node: Node, error: &ClusterJoinError) -> u8 {
     if let Err(fault) = node.shutdown().await {
         tracing::error!(error = %fault, remedy = remedy(fault), "storage failed during shutdown");
     }
@@ -150,7 +168,8 @@ struct Signals {
     int: Signal,
     hangup: Signal,
     reload_trigger: SyncSender<()>,
-    /// `true` if the process was started in a terminal and has not received SIGHUP yet.
+    /// `true` if the process was started in a terminal and has not received SIGHUP yet. The next SIGHUP then means that
+    /// the terminal was closed, and triggers a shutdown instead of a reload.
     in_terminal: bool,
 }
 
@@ -191,14 +210,16 @@ fn log_to_stderr(filter: &str) -> Result<LogFilterHandle, String> {
     let (filter, handle) = tracing_subscriber::reload::Layer::new(log_filter(filter)?);
     let fmt_layer = tracing_subscriber::fmt::layer()
         .with_ansi(io::stderr().is_terminal())
+        .fmt_fields(logging::escaped_fields())
         .with_writer(|| logging::LogWriter)
-        // Internal errors are printed with `eprintln!`, which panics if standard error is not writable.
+        // The layer would print its internal errors with `eprintln!`, which panics if standard error is not writable.
         .log_internal_errors(false);
     tracing_subscriber::registry().with(fmt_layer.with_filter(filter)).init();
     Ok(handle)
 }
 
-/// Makes a panic on any thread abort the process, even in builds that unwind, so that a node never runs partially.
+/// Makes a panic on any thread abort the process, even in builds that unwind. Otherwise, the node could keep running
+/// with one of its threads dead.
 fn abort_on_panic() {
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
@@ -211,7 +232,7 @@ fn abort_on_panic() {
 fn on_halt() -> OnHalt {
     Arc::new(|shard, fault| {
         tracing::error!(shard = shard.0, error = %fault, remedy = remedy(fault), "disk failed; exiting");
-        std::process::exit(i32::from(EXIT_HALTED));
+        exit(EXIT_HALTED);
     })
 }
 

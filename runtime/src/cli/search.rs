@@ -30,7 +30,7 @@ pub struct Args {
 enum Action {
     /// Show the number of indexed and pending messages
     Status,
-    /// Clear the index and rebuild it from stored messages; the server continues if you interrupt this
+    /// Clear the index and rebuild it from stored messages; Ctrl-C does not stop the rebuild
     Rebuild,
 }
 

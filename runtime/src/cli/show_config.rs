@@ -85,6 +85,7 @@ pub fn run(args: &Args, layers: &ConfigLayers, cli_matches: &ArgMatches) -> Exit
 }
 
 /// Renders all supported keys as YAML. `computed` maps option IDs to defaults that are computed at run time.
+/// `checks_tokens` is `true` if the backend verifies login tokens, which implies `tokenAuthOn`.
 fn render(layers: &ConfigLayers, cli_matches: &ArgMatches, computed: &[(&str, String)], checks_tokens: bool) -> String {
     let mut text = match &layers.file {
         Some(path) => format!("# Configuration file: {}\n", path.display()),
@@ -145,7 +146,8 @@ fn render_key(
     format!("{name}: {text} # {source}")
 }
 
-/// Formats `value` as a YAML scalar. Strings use JSON quoting, which is valid YAML.
+/// Formats `value` as a YAML scalar. Booleans and integers of up to nine digits are not quoted. All other values use
+/// JSON quoting, which is valid YAML.
 fn yaml_scalar(value: &str) -> String {
     let is_plain = matches!(value, "true" | "false")
         || value.len() < 10 && !value.starts_with('0') && value.bytes().all(|b| b.is_ascii_digit())

@@ -16,7 +16,8 @@ pub struct TlsArgs {
     #[arg(long, env = "WK_TLS_TCPADDR", value_name = "HOST:PORT", value_parser = parse_address)]
     tls_tcp_addr: Option<SocketAddr>,
 
-    /// HTTP ports that use HTTPS. These ports accept plain HTTP only from this host.
+    /// HTTP ports that use HTTPS: the HTTP API (api), the console (manager) or the chat page (demo). These ports accept
+    /// plain HTTP only from this host.
     #[arg(long, env = "WK_TLS_HTTPS", value_name = "api|manager|demo", value_delimiter = ',')]
     https: Vec<HttpPort>,
 
@@ -28,7 +29,7 @@ pub struct TlsArgs {
     #[arg(long, env = "WK_WSSCONFIG_KEYFILE", value_name = "FILE")]
     key_file: Option<PathBuf>,
 
-    /// PEM certificate that this node presents to other nodes. Set it on all nodes or on none.
+    /// PEM certificate that this node presents to other nodes. Set this option on all nodes or on none.
     #[arg(long, env = "WK_CLUSTER_CERTFILE", value_name = "FILE")]
     cluster_cert_file: Option<PathBuf>,
 
@@ -42,14 +43,14 @@ pub struct TlsArgs {
 }
 
 impl TlsArgs {
-    /// Returns `true` if at least one client or HTTP port uses TLS.
-    fn has_port(&self) -> bool {
+    /// Returns `true` if at least one client port or HTTP port uses TLS.
+    fn has_tls_port(&self) -> bool {
         self.wss_addr.is_some() || self.tls_tcp_addr.is_some() || !self.https.is_empty()
     }
 
     /// Returns a warning if a certificate or key is set but no port uses it.
     pub fn unused_setting_warning(&self) -> Option<String> {
-        let unused = (self.cert_file.is_some() || self.key_file.is_some()) && !self.has_port();
+        let unused = (self.cert_file.is_some() || self.key_file.is_some()) && !self.has_tls_port();
         unused.then(|| "wssConfig has no effect: set wssAddr, tls.tcpAddr or tls.https to enable TLS.".to_owned())
     }
 
@@ -59,7 +60,7 @@ impl TlsArgs {
     /// Fails if a required certificate, key or CA file is not specified.
     pub fn settings(&self) -> Result<TlsConfig, String> {
         let public = match (self.cert_file.clone(), self.key_file.clone()) {
-            _ if !self.has_port() => None,
+            _ if !self.has_tls_port() => None,
             (Some(cert), Some(key)) => Some(CertFiles { section: "wssConfig", cert, key, ca: None }),
             _ => return Err(MISSING_CERTIFICATE.to_owned()),
         };

@@ -55,7 +55,8 @@ pub struct WebhookArgs {
           value_parser = parse_duration)]
     webhook_max_backoff: Duration,
 
-    /// Events that still fail at this age become dead letters. See `wukongim hooks list`.
+    /// Maximum age up to which a failed event is retried. After that, the event is stored as a dead letter. See
+    /// `wukongim hooks list`.
     #[arg(long, env = "WK_WEBHOOK_MAXRETRYAGE", value_name = "TIME", default_value = "1d",
           value_parser = parse_duration)]
     webhook_max_retry_age: Duration,
@@ -67,12 +68,13 @@ pub struct WebhookArgs {
     webhook_skip_commands: bool,
 
     /// Commands that are sent despite --webhook-skip-commands, matched by the `cmd` field of the payload. The defaults
-    /// are call invitations. Repeatable.
+    /// are the invitations to audio and video calls. Repeatable.
     #[arg(long, env = "WK_WEBHOOK_KEEPCOMMANDS", value_name = "CMD", value_delimiter = ',',
           default_values = ["room.invoke", "rtc.p2p.invoke"])]
     webhook_keep_commands: Vec<String>,
 
-    /// Omit users with any connection from msg.offline. By default, only a master device counts as online.
+    /// Count a user as online for msg.offline if any of the user's devices is connected. By default, only a master
+    /// device (device_level 1) counts.
     #[arg(long, env = "WK_WEBHOOK_ANYCONNECTIONISONLINE", value_name = "BOOL", num_args = 0..=1, require_equals = true,
           default_value = "false", default_missing_value = "true", hide_default_value = true,
           hide_possible_values = true, value_parser = BoolishValueParser::new())]
@@ -90,7 +92,8 @@ pub struct WebhookArgs {
           hide_possible_values = true, value_parser = BoolishValueParser::new())]
     webhook_stream_event: bool,
 
-    /// Maximum number of concurrent calls per event type. msg.notify uses at most 4 per shard. [default: 16 per shard]
+    /// Maximum number of concurrent calls per event type. msg.notify uses at most 4 per shard, and user.onlinestatus
+    /// always uses 1 per shard. [default: 16 per shard]
     #[arg(long, env = "WK_EVENTPOOLSIZE", value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     webhook_concurrency: Option<u32>,
 
@@ -103,7 +106,8 @@ pub struct WebhookArgs {
           value_parser = Address::http)]
     agent_webhook_http_addr: Option<Address>,
 
-    /// URL that is called to allow or reject each client message before it is accepted.
+    /// URL for the before-send check. The server calls it for each client message, and the response allows or rejects
+    /// the message.
     #[arg(long, env = "WK_BEFORESEND_HTTPADDR", value_name = "URL", hide_env_values = true,
           value_parser = Address::http)]
     before_send_http_addr: Option<Address>,
@@ -127,11 +131,13 @@ pub struct WebhookArgs {
           hide_possible_values = true, value_parser = BoolishValueParser::new())]
     before_send_fail_open: bool,
 
-    /// Fail open only for these channel types, and fail closed for all others. Repeatable.
+    /// Like --before-send-fail-open, but only for these channel types. For all other types, the message is rejected.
+    /// Repeatable.
     #[arg(long, env = "WK_BEFORESEND_FAILOPENCHANNELTYPES", value_name = "TYPE", value_delimiter = ',')]
     before_send_fail_open_channel_types: Vec<u8>,
 
-    /// URL that is called to verify the token at each login. Enables --token-auth, and stored tokens are not used.
+    /// URL for the token check. The server calls it at each login to verify the token, instead of using stored tokens.
+    /// Implies --token-auth.
     #[arg(long, env = "WK_TOKENCHECK_HTTPADDR", value_name = "URL", hide_env_values = true,
           value_parser = Address::http)]
     token_check_http_addr: Option<Address>,
@@ -161,7 +167,7 @@ impl WebhookArgs {
         self.token_check_grpc_addr.is_some() || self.token_check_http_addr.is_some()
     }
 
-    /// Returns a warning for each setting that has no effect because of another setting.
+    /// Returns a warning for each setting that has no effect, because another setting overrides it or is missing.
     pub fn unused_setting_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for (section, http, grpc) in [
@@ -225,12 +231,15 @@ impl WebhookArgs {
         }
     }
 
+    /// Returns `true` if the webhook receives events of `kind`. An empty `--webhook-focus-events` enables all events
+    /// except `msg.stream`. `--webhook-stream-event` enables `msg.stream` regardless of that list.
     fn is_event_enabled(&self, kind: FeedKind) -> bool {
         let focus = &self.webhook_focus_events;
         focus.contains(&kind) || if kind == FeedKind::Stream { self.webhook_stream_event } else { focus.is_empty() }
     }
 
-    /// Returns the per-shard configuration of one feed. The node-wide concurrency is divided among the shards.
+    /// Returns the per-shard configuration of one feed, which is the events of one `kind` for one `receiver`.
+    /// `--webhook-concurrency` applies to the whole node, so it is divided among the shards.
     fn feed_config(&self, receiver: Receiver, kind: FeedKind, shards: u8) -> FeedConfig {
         let kept_commands = || self.webhook_keep_commands.iter().map(|name| name.as_str().into()).collect();
         let mut feed = FeedConfig {
@@ -253,6 +262,7 @@ impl WebhookArgs {
                 }
             }
             FeedKind::Offline | FeedKind::Stream => feed.concurrency = concurrency.unwrap_or(feed.concurrency),
+            // Status events keep the default of one call at a time.
             FeedKind::Status => {}
         }
         feed

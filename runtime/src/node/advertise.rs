@@ -10,17 +10,20 @@ use wukong_util::access::Host;
 
 /// Returns the addresses for `GET /route`.
 pub(super) fn client_addresses(external: &ExternalAddrs, listen_addrs: ListenAddrs) -> Addresses {
-    let host = |bound: SocketAddr| match &external.ip {
+    let advertised_host = |bound: SocketAddr| match &external.ip {
         Some(ip) => Host::from_address(ip).map_or_else(|| ip.clone(), |host| host.to_string()),
         None if bound.ip().is_unspecified() => Host::Address(lan_address()).to_string(),
         None => Host::Address(bound.ip()).to_string(),
     };
     let (tcp, ws) = (listen_addrs.tcp, listen_addrs.websocket);
     let configured_tcp = |text: &String| host_and_port(text, tcp.port());
-    let derived_ws = || format!("ws://{}:{}", host(ws), ws.port());
-    let derived_wss = || listen_addrs.wss.map(|addr| format!("wss://{}:{}", host(addr), addr.port()));
+    let derived_ws = || format!("ws://{}:{}", advertised_host(ws), ws.port());
+    let derived_wss = || listen_addrs.wss.map(|addr| format!("wss://{}:{}", advertised_host(addr), addr.port()));
     Addresses {
-        tcp_addr: external.tcp_addr.as_ref().map_or_else(|| format!("{}:{}", host(tcp), tcp.port()), configured_tcp),
+        tcp_addr: external
+            .tcp_addr
+            .as_ref()
+            .map_or_else(|| format!("{}:{}", advertised_host(tcp), tcp.port()), configured_tcp),
         ws_addr: external.ws_addr.as_ref().map_or_else(derived_ws, |text| websocket_url("ws", text)),
         wss_addr: external
             .wss_addr
@@ -37,25 +40,28 @@ pub(super) fn reachable_addr(bound: SocketAddr) -> SocketAddr {
     if bound.ip().is_unspecified() { SocketAddr::new(lan_address(), bound.port()) } else { bound }
 }
 
-/// Like [`reachable_addr`], but uses the interface that routes to `bootstrap_node`, which may differ from that of the
-/// default route.
+/// Like [`reachable_addr`], but uses the network interface through which this host reaches `bootstrap_node`. That
+/// interface may differ from the interface of the default route.
 pub(super) async fn reachable_addr_via(bootstrap_node: &str, bound: SocketAddr) -> SocketAddr {
     let resolved = tokio::net::lookup_host(bootstrap_node).await.into_iter().flatten();
-    // Skip loopback: a bootstrap node on this host does not show which interface remote nodes can reach.
+    // Skip loopback addresses. If the bootstrap node is on this host, the route to it does not show which interface
+    // remote nodes can reach.
     let source = resolved.filter_map(source_ip_for).find(|ip| !ip.is_loopback() && bound.ip().is_unspecified());
     source.map_or_else(|| reachable_addr(bound), |ip| SocketAddr::new(ip, bound.port()))
 }
 
-/// Normalizes `text` to `host:port`, using `port` if it has none. The SDKs split the address at its last colon, so it
-/// must have a port, no scheme, and brackets around an IPv6 address.
+/// Normalizes `text` to `host:port`, using `port` if `text` has no port.
+///
+/// The client SDKs split the address at its last colon. The address must therefore have a port and no scheme, and an
+/// IPv6 address must be in brackets.
 fn host_and_port(text: &str, port: u16) -> String {
     let bare = bracket_ipv6(text.split_once("://").map_or(text, |(_, rest)| rest));
     let has_port = Host::parse_with_port(&bare).is_some_and(|(_, port)| port.is_some());
     if has_port { bare } else { format!("{}:{port}", bare.trim_end_matches(':')) }
 }
 
-/// Normalizes `text` to a `ws://` or `wss://` URL, because browsers accept no other scheme. `scheme` is used if `text`
-/// has none.
+/// Adds the prefix `scheme` to `text` if it has no scheme, and replaces `http` and `https` with `ws` and `wss`.
+/// Browsers need a `ws://` or `wss://` URL. Any other scheme is left unchanged.
 fn websocket_url(scheme: &str, text: &str) -> String {
     let (scheme, rest) = match text.split_once("://") {
         Some((given_scheme, rest)) if given_scheme.eq_ignore_ascii_case("http") => ("ws", rest),
@@ -77,7 +83,8 @@ fn lan_address() -> IpAddr {
     source_ip_for((Ipv4Addr::new(192, 0, 2, 1), 9).into()).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
 }
 
-/// Returns the source address that the kernel would use to reach `destination`. Sends no packets.
+/// Returns the source address that the kernel would use to reach `destination`. Sends no packets. Returns `None` if
+/// there is no route, or if `destination` is an IPv6 address.
 fn source_ip_for(destination: SocketAddr) -> Option<IpAddr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect(destination).ok()?;

@@ -1,7 +1,10 @@
 //! Drives the [`Bootstrap`] state machine at each start of a cluster node.
 //!
-//! The node exchanges [`NodeInfo`] with its peers until the cluster identity is known. If the cluster is already
-//! bootstrapped, it contacts each peer once to compare settings.
+//! Bootstrap is the protocol that forms a cluster from empty nodes. One node, the *bootstrap node*, coordinates it. The
+//! result is the [`ClusterIdentity`], which contains the cluster ID and the members.
+//!
+//! This node exchanges [`NodeInfo`] with its peers until it knows the cluster identity. If this node already knows the
+//! identity from an earlier start, it only waits for one response or error from each peer, to compare settings.
 
 use super::{NodeConfig, PeerOptions, StartError, advertise};
 use crate::logging::print_line;
@@ -29,34 +32,37 @@ use wukong_util::limits::SLOTS;
 
 /// Interval between `NodeInfo` requests to one node.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Timeout of a `NodeInfo` request. A stalled member delays the start by this long.
+/// Timeout of a `NodeInfo` request. A stalled peer delays the start of this node by this long.
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of HTTP API connections during bootstrap.
 const API_CONNECTIONS_MAX: usize = 32;
 /// The key of the settings revision in `NodeInfo::settings`.
 const REVISION_KEY: &str = "cluster.settingsRevision";
-/// The key in `NodeInfo::settings` of the backup that the node was restored from. It is present only until the cluster
-/// is bootstrapped.
+/// The key in `NodeInfo::settings` whose value names the backup that the node was restored from. All nodes of a new
+/// cluster must start from the same backup, or all without one. The key is present only until the cluster is
+/// bootstrapped.
 const BACKUP_KEY: &str = "backup";
 
 /// The results of bootstrap that the rest of the startup needs.
 pub(super) struct BootstrapResult {
-    /// The state that this node expects to find in the cluster slot.
+    /// The state that this node expects to find in the cluster slot, the Raft group that stores the members and the
+    /// shared settings.
     pub state: ClusterState,
     pub info: NodeInfo,
     pub rpc_transport: Arc<RpcTransport>,
     pub incoming_rpcs: IncomingRpcs,
 }
 
-/// Rejects a switch between standalone and cluster mode.
+/// Fails if the data directory would switch from standalone mode to cluster mode, or the reverse.
 ///
 /// Data that a standalone node wrote exists on no other replica. A cluster member that runs standalone would diverge
 /// from the other members.
 pub(super) fn check_directory(dir: &DataDir, has_peers: bool) -> Result<(), StartError> {
     let path = dir.path().display();
-    let has_served = dir.has_database() && restored_from(dir.path()).map_err(StartError::Restore)?.is_none();
+    // A newly restored directory has a database too, but no server has used it yet, so it may join a cluster.
+    let was_used = dir.has_database() && restored_from(dir.path()).map_err(StartError::Restore)?.is_none();
     match dir.bootstrap_state() {
-        BootstrapState::Free if has_peers && has_served => Err(StartError::Cluster(format!(
+        BootstrapState::Free if has_peers && was_used => Err(StartError::Cluster(format!(
             "the data directory {path} was used by a standalone node and may contain messages. Converting a \
              standalone node to a cluster is not supported yet. Use an empty data directory, or start without \
              --peer, --nodes and --join."
@@ -93,16 +99,19 @@ fn shared_settings(config: &NodeConfig, secret: &str) -> SharedSettings {
         ("search.on", config.search.to_string()),
         ("plugin.failClosed", format!("{:?}", BTreeSet::from_iter(&config.plugins.fail_closed))),
     ];
-    // Compare only whether a receiver is set, because each node may have its own local backend.
+    // Compare only whether each hook receiver is configured, not its address, because each node may call its own local
+    // backend.
     let receivers = ["beforeSend", "tokenCheck", "datasource"]
         .map(|name| (name, if config.webhooks.has_receiver(name) { "set" } else { "not set" }.to_owned()));
     settings.into_iter().chain(receivers).map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
-/// Runs until this node is a member of a bootstrapped cluster. The future may be dropped at any time.
+/// Runs until this node is a member of a bootstrapped cluster. Meanwhile, serves node RPCs on `peer_port` and health
+/// probes on `api_port`. The future is safe to cancel at any time.
 ///
-/// `unauthenticated_max` limits the unauthenticated connections on the peer port. It is as high as after startup,
-/// because members that finish earlier already dial all streams of their links.
+/// `unauthenticated_max` limits the unauthenticated connections on the peer port. The caller passes the same limit as
+/// after startup, because a peer that finishes bootstrap earlier immediately opens all connections of its link to this
+/// node.
 pub(super) async fn run(
     config: &NodeConfig,
     options: &PeerOptions,
@@ -122,7 +131,8 @@ pub(super) async fn run(
     let member = Member { node: config.node_id, store: dir.identity().store, addr };
     let settings = shared_settings(config, &options.secret);
     let mut info = NodeInfo::new(member, options.plan.clone(), settings.clone(), dir.bootstrap_state().clone());
-    // Only nodes with the same revision can link, so the stored revision does not depend on which node leads.
+    // Nodes link only if their settings are equal. With the revision among these settings, all linked nodes have the
+    // same revision, so the cluster stores the same value whichever node is the leader.
     info.settings.insert(REVISION_KEY.to_owned(), config.settings_revision.to_string());
     if !matches!(dir.bootstrap_state(), BootstrapState::Bootstrapped(_)) {
         let backup = restored_from(dir.path()).map_err(StartError::Restore)?;
@@ -165,13 +175,13 @@ struct BootstrapDriver<'a> {
     clock: Clock,
     /// The last response or error from each address.
     responses: BTreeMap<String, Result<NodeInfo, RpcTransportError>>,
-    /// The current status message, which the HTTP probes return.
+    /// The current status message, which the health probes of the HTTP API return.
     status: watch::Sender<String>,
 }
 
 impl BootstrapDriver<'_> {
-    /// Polls all known addresses and responds to their requests. Returns when the cluster identity is known and each
-    /// address has responded or failed at least once.
+    /// Sends this node's `NodeInfo` to all known peer addresses periodically, and responds to the requests of peers.
+    /// Returns when the cluster identity is known and each address has responded or failed at least once.
     async fn run(
         &mut self,
         rpc_transport: &Arc<RpcTransport>,
@@ -183,13 +193,13 @@ impl BootstrapDriver<'_> {
             .map_or_else(|| self.options.nodes.clone(), |c| self.options.remote_members(c, self.dir.identity().node));
         let contacts: BTreeSet<String> =
             listed.into_iter().map(|(_, addr)| addr).chain(self.options.join.clone()).collect();
-        let (mut idle, mut in_flight, mut ticker) =
+        let (mut idle_addrs, mut in_flight, mut ticker) =
             (contacts.clone(), JoinSet::new(), tokio::time::interval(POLL_INTERVAL));
         loop {
             tokio::select! {
                 _ = ticker.tick() => {
                     self.bootstrap.tick(self.clock.now().mono);
-                    for addr in std::mem::take(&mut idle) {
+                    for addr in std::mem::take(&mut idle_addrs) {
                         let request = ClusterRpc::NodeInfo(Box::new(self.bootstrap.info().clone()));
                         let rpc_transport = rpc_transport.clone();
                         in_flight.spawn(async move {
@@ -199,7 +209,7 @@ impl BootstrapDriver<'_> {
                 }
                 Some(Ok((response, addr))) = in_flight.join_next() => {
                     self.on_response(&addr, response)?;
-                    idle.insert(addr);
+                    idle_addrs.insert(addr);
                 }
                 Some((request, reply_to)) = incoming_rpcs.recv() => {
                     if let Some(ClusterRpc::NodeInfo(info)) = rpc::decode(&request) {
@@ -210,6 +220,7 @@ impl BootstrapDriver<'_> {
                 }
             }
             match self.bootstrap.identity() {
+                // Keep waiting until each address has responded or failed.
                 _ if self.responses.len() < contacts.len() => {}
                 Some(cluster_identity) => {
                     return self.check_cluster_id(cluster_identity).map(|()| cluster_identity.clone());
@@ -219,8 +230,9 @@ impl BootstrapDriver<'_> {
         }
     }
 
-    /// Fails if several nodes responded as bootstrapped and all of them belong to one other cluster. A single such node
-    /// is not enough, because that node may be the misconfigured one.
+    /// Fails if the bootstrapped peers agree that their cluster is not `local`: at least two such peers responded, and
+    /// all of them have the same, different cluster ID. A single such peer is not enough, because that peer may be the
+    /// misconfigured one.
     fn check_cluster_id(&self, local: &ClusterIdentity) -> Result<(), StartError> {
         let bootstrapped = self.responses.values().flatten().filter_map(|info| match &info.state {
             BootstrapState::Bootstrapped(cluster_identity) => Some((info.member.node.0, cluster_identity.cluster)),
@@ -247,10 +259,12 @@ impl BootstrapDriver<'_> {
         Ok(())
     }
 
+    /// Handles the response or error from the peer at `addr`. Fails if the response shows that this node is
+    /// misconfigured.
     fn on_response(&mut self, addr: &str, response: Result<NodeInfo, RpcTransportError>) -> Result<(), StartError> {
-        let first = self.options.nodes.iter().min().map(|(_, addr)| addr);
-        let is_bootstrap_node = !self.bootstrap.info().is_bootstrap_node()
-            && self.options.join.iter().chain(first).any(|candidate| candidate == addr);
+        let lowest_id_addr = self.options.nodes.iter().min().map(|(_, addr)| addr);
+        let is_from_bootstrap_node = !self.bootstrap.info().is_bootstrap_node()
+            && self.options.join.iter().chain(lowest_id_addr).any(|candidate| candidate == addr);
         let listed = self.options.nodes.iter().find(|(_, candidate)| candidate == addr);
         match &response {
             Ok(info) if info.member == self.bootstrap.info().member && listed.is_some() => {
@@ -261,19 +275,22 @@ impl BootstrapDriver<'_> {
                 )));
             }
             Ok(info) => self.on_node_info(info)?,
-            // The bootstrap node's secret is authoritative. With any other peer, either side could be wrong.
+            // The bootstrap node's secret is authoritative, so this node has the wrong secret. With any other peer,
+            // either side could be wrong.
             Err(error @ RpcTransportError::SecretMismatch)
-                if is_bootstrap_node && self.bootstrap.identity().is_none() =>
+                if is_from_bootstrap_node && self.bootstrap.identity().is_none() =>
             {
                 return Err(StartError::Cluster(format!("cannot join the node at {addr}: {error}.")));
             }
+            // Other errors are retried at the next tick, and `report_status` shows them.
             Err(_) => {}
         }
         self.responses.insert(addr.to_owned(), response);
         Ok(())
     }
 
-    /// Publishes and prints which nodes the bootstrap is waiting for, if that has changed.
+    /// Describes which nodes the bootstrap is waiting for. If the description has changed, prints it and passes it to
+    /// the health probes.
     fn report_status(&self) {
         let mut infos = [self.bootstrap.info()].into_iter().chain(self.responses.values().flatten());
         let bootstrap_node = infos.find(|info| info.is_bootstrap_node());
@@ -283,7 +300,8 @@ impl BootstrapDriver<'_> {
             (None, _) => "the bootstrap node (--join must point to the node started with --nodes)".to_owned(),
         };
         let message = format!("the cluster is not bootstrapped yet: waiting for {waiting_for}");
-        // Hide connection errors for nodes that have since reached the bootstrap node.
+        // Hide the connection error of a node that the bootstrap node has already discovered, because that node is
+        // running.
         let is_missing =
             |addr: &str| !bootstrap_node.is_some_and(|info| info.discovered.iter().any(|m| m.addr == addr));
         let errors = self.responses.iter().filter_map(|(addr, response)| {
@@ -301,7 +319,8 @@ impl BootstrapDriver<'_> {
     }
 }
 
-/// Converts a join error, with specific messages for a different backup and for an old settings revision.
+/// Converts `error` to a `StartError`. Two setting mismatches get their own messages: a different backup and an old
+/// settings revision.
 fn to_start_error(error: ClusterJoinError) -> StartError {
     match error {
         ClusterJoinError::SettingMismatch { node, key, local, remote } if key == BACKUP_KEY => {
@@ -314,7 +333,8 @@ fn to_start_error(error: ClusterJoinError) -> StartError {
     }
 }
 
-/// Converts a mismatch in which the local settings revision is lower to `OldRevision`, which has a different remedy.
+/// Returns `OldRevision` if `error` says that this node's settings revision is lower than the peer's, because that
+/// mismatch has its own remedy. Returns any other error unchanged.
 fn detect_old_revision(error: ClusterJoinError) -> ClusterJoinError {
     let ClusterJoinError::SettingMismatch { key, local, remote, .. } = &error else { return error };
     match (local.parse::<u64>(), remote.parse()) {

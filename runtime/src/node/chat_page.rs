@@ -5,7 +5,10 @@ use wukong_http::demo::{DEFAULT_ADDR, DemoServer, Endpoints};
 use wukong_net::cluster::Addresses;
 use wukong_net::tls::HttpPort;
 
-/// Binds the port of the chat page. Returns `None` if the page is disabled or its default port is in use.
+/// Binds the port of the chat page. Returns `None` if the page is disabled, or if no address is configured and the
+/// default port is in use.
+///
+/// `api_connections` is the connection limit of the HTTP API, from which the limit of this port is derived.
 pub(super) fn open(config: &NodeConfig, api_connections: usize) -> Result<Option<DemoServer>, StartError> {
     let Some(options) = &config.demo else { return Ok(None) };
     let addr = options.addr.unwrap_or(DEFAULT_ADDR);

@@ -8,7 +8,7 @@ use wukong_http::console::{Console, DEFAULT_ADDR};
 use wukong_net::reactor::listen::bind;
 use wukong_net::tls::{Credentials, HttpPort, Tls};
 
-/// A console whose port is bound but not served yet.
+/// The web console with its port, which is bound but not served yet.
 pub(super) struct ConsolePort {
     pub listener: TcpListener,
     pub addr: SocketAddr,
@@ -17,10 +17,10 @@ pub(super) struct ConsolePort {
 }
 
 impl ConsolePort {
-    /// Binds the console's port and loads its state.
+    /// Binds the console's port and loads the console's stored state.
     ///
-    /// Returns `None` if the console is disabled or its default port cannot be bound. The latter is not an error, so
-    /// that a second server can start on the same host.
+    /// Returns `None` if the console is disabled. Also returns `None` if no address is configured and the default port
+    /// cannot be bound, so that a second server can start on the same host.
     pub fn open(config: &NodeConfig, tls: &Tls) -> Result<Option<Self>, StartError> {
         let Some(options) = &config.console else { return Ok(None) };
         let addr = options.addr.unwrap_or(DEFAULT_ADDR);

@@ -1,28 +1,32 @@
-//! Divides the process's file descriptor limit among client connections, the HTTP API, peers, hooks and the database.
+//! Divides the process's file descriptor limit among client connections, the HTTP API, peers (other nodes), hooks and
+//! the database.
 //!
-//! The shares never exceed the limit in total, so a connection flood on one port cannot starve another port or the
-//! database. For example, with a limit of 1,024 and one shard, the database gets 288 descriptors, the HTTP API 117 and
-//! clients 579.
+//! The sum of the shares never exceeds the limit, so a connection flood on one port cannot starve another port or the
+//! database. For example, with a limit of 1,024 and one shard, the database gets 288 descriptors, the HTTP API gets
+//! 117, and clients get 579. The remaining 40 are fixed overhead.
 
 use std::fmt;
 use wukong_api::limits;
 
 /// Descriptors for standard streams, locks, logs, the event queues of the main and HTTP threads, and short-lived files.
 const PROCESS_OVERHEAD: u64 = 32;
-/// Descriptors per shard: two listeners, one connection per listener that is about to be closed, event queues and the
-/// flight recording.
+/// Descriptors per shard: two listeners, one extra connection per listener (accepted while the shard is at its limit),
+/// event queues and the flight recording.
 const SHARD_OVERHEAD: u64 = 8;
-/// Descriptors for database files other than open SST files: logs, the manifest, and SST files that are being written.
+/// Descriptors for database files other than open SST files: log files, the manifest, and SST files that are being
+/// written.
 const DATABASE_OVERHEAD: u64 = 32;
-/// Minimum and maximum number of open SST files. Within this range, they get up to a quarter of the limit.
+/// Minimum and maximum number of open SST files. Within this range, SST files get up to a quarter of the descriptor
+/// limit.
 const SST_FILES_RANGE: (u64, u64) = (64, 2_048);
-/// Minimum and maximum number of HTTP API connections. Within this range, they get up to an eighth of the limit.
+/// Minimum and maximum number of HTTP API connections. Within this range, the API gets up to an eighth of the
+/// descriptor limit.
 const API_CONNS_RANGE: (u64, u64) = (8, 1_024);
-/// Minimum and maximum number of unauthenticated connections on the peer port. Within this range, they get up to a
-/// sixteenth of the limit.
+/// Minimum and maximum number of unauthenticated connections on the peer port. Within this range, these connections get
+/// up to a sixteenth of the descriptor limit.
 const UNAUTHENTICATED_RANGE: (u64, u64) = (8, 128);
-/// Descriptors per remote node: one connection per stream of the closing link and of the new link, plus node RPCs in
-/// both directions.
+/// Descriptors per peer. The link to a peer has four connections, and an old link may still be closing when the new one
+/// opens, which makes 8. Node RPCs in both directions need the rest.
 const FILES_PER_LINK: u64 = 8 + 2 * wukong_net::cluster::RPCS_PER_NODE_MAX as u64;
 /// Minimum number of client connections for a shard to be useful.
 const CLIENTS_PER_SHARD_MIN: u64 = 8;
@@ -36,9 +40,9 @@ pub struct FileBudget {
     pub api: usize,
     /// Connections on the peer port that have not authenticated yet.
     pub unauthenticated: usize,
-    /// Connections for links and node RPCs, proportional to the number of peers.
+    /// Connections to and from peers, for links and node RPCs. This share is proportional to the number of peers.
     pub links: usize,
-    /// Connections to backends.
+    /// Connections for hook calls to backends.
     pub hooks: usize,
     /// Open SST files of the database.
     pub sst_files: u64,
@@ -79,7 +83,8 @@ impl FileBudget {
         if limit < required {
             return Err(FileLimitError { limit, required });
         }
-        // Each purpose gets its minimum plus a fraction of the spare descriptors. Clients get the rest.
+        // The HTTP API, the SST files and the unauthenticated connections each get their minimum, plus at most a fixed
+        // fraction of the spare descriptors. Clients get the rest.
         let spare = limit - required;
         let allocate =
             |(min, max): (u64, u64), divisor: u64| (limit / divisor).clamp(min, max).min(min + spare / divisor);
@@ -97,20 +102,22 @@ impl FileBudget {
         })
     }
 
-    /// Reserves descriptors for `count` additional listeners, up to half of the clients' share. Each listener also
-    /// needs one descriptor for a connection that it is about to close.
+    /// Takes the descriptors for `count` additional listeners from the clients' share, but at most half of that share.
+    ///
+    /// Each listener needs two descriptors: its own, and one for a connection that is accepted while the shard is at
+    /// its limit.
     #[must_use]
     pub fn with_listeners(self, count: usize) -> Self {
         Self { clients: self.clients - (2 * count).min(self.clients / 2), ..self }
     }
 
-    /// Reserves `requested` descriptors for plugins, up to a quarter of the clients' share.
+    /// Takes `requested` descriptors for plugins from the clients' share, but at most a quarter of that share.
     #[must_use]
     pub fn with_plugins(self, requested: usize) -> Self {
         Self { clients: self.clients - requested.min(self.clients / 4), ..self }
     }
 
-    /// Reserves `requested` descriptors for calls to backends, up to a quarter of the clients' share.
+    /// Takes `requested` descriptors for hook calls from the clients' share, but at most a quarter of that share.
     #[must_use]
     pub fn with_hooks(self, requested: usize) -> Self {
         let hooks = requested.min(self.clients / 4);

@@ -17,7 +17,7 @@ pub(super) fn storage_metrics(storage: &Storage) -> Vec<Metric> {
     };
     vec![
         counter("batches", "RocksDB write batches. Each combines the pending writes of all shards.", stats.batches),
-        counter("persists", "Write requests from shards that were written.", stats.persists),
+        counter("persists", "Write requests from shards that have been written to the database.", stats.persists),
         counter("rows", "Put and delete operations written.", stats.rows),
         counter("bytes", "Bytes of put and delete operations written.", stats.bytes),
         counter("syncs", "Syncs of the write-ahead log.", stats.syncs),
@@ -59,17 +59,18 @@ pub(super) fn peer_metrics(peers: &Peers) -> Vec<Metric> {
 
 /// Returns the counter of dropped log lines.
 pub(super) fn dropped_log_lines_metric() -> Metric {
-    let help = "Log lines dropped because the disk was full or the reader had exited or stalled.";
+    let help = "Log lines dropped because the disk was full or the process that reads the log had exited or stalled.";
     Metric::counter("wukongim_log_lines_dropped", help).with_value("", logging::dropped_lines() as f64)
 }
 
-/// Converts `sample` to a Prometheus histogram. Bucket n of `sample` counts latencies below 2^n µs.
+/// Converts `sample` to a Prometheus histogram. The upper bound of bucket n of `sample` is 2^n µs, except that the last
+/// bucket has no upper bound.
 fn latency_histogram(name: &str, help: &'static str, sample: &LatencySample) -> Metric {
     let mut cumulative = 0;
     let mut buckets = Vec::new();
     for (n, count) in sample.buckets.iter().enumerate() {
         cumulative += count;
-        // Export only every second power of two, which is enough resolution.
+        // Export only every second bucket bound (1 µs, 4 µs, 16 µs and so on), which gives enough resolution.
         if n % 2 == 0 && n + 1 < sample.buckets.len() {
             buckets.push(((1_u64 << n) as f64 / 1e6, cumulative));
         }

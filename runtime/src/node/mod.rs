@@ -45,11 +45,12 @@ use wukong_storage::{ClusterId, Identity, Storage, StorageOptions};
 use wukong_util::access::AccessConfig;
 use wukong_util::limits::SLOTS;
 
-/// Time that a shutdown waits beyond the core's grace period, for connections to close and the last writes to sync.
+/// Time that a shutdown waits in addition to `limits::SHUTDOWN_GRACE`, so that connections can close and the last
+/// writes can be synced.
 const SHUTDOWN_MARGIN: Duration = Duration::from_millis(2_500);
 /// Interval at which a starting node checks whether all slots have leaders.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Time limit for joining the threads and for the final sync.
+/// Time limit for the last step of a shutdown, which joins the threads and closes the storage.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The configuration of a node.
@@ -61,7 +62,7 @@ pub struct NodeConfig {
     pub node_id: NodeId,
     /// The number of shards, each with its own thread. It may change between restarts.
     pub shards: u8,
-    /// The webhooks and other calls to the backend.
+    /// The settings of the webhooks and of all other calls to backends.
     pub webhooks: wukong_hooks::webhook::Settings,
     /// The listen address for TCP clients. Port 0 selects a free port.
     pub tcp: SocketAddr,
@@ -77,9 +78,9 @@ pub struct NodeConfig {
     pub person_whitelist: bool,
     /// If `true`, messages are indexed for full-text search.
     pub search: bool,
-    /// The timing of retention passes and pruning.
+    /// The interval between message retention passes, and the delay before deleted messages are pruned.
     pub retention: RetentionOptions,
-    /// The uid that logs in with `manager_token`.
+    /// The uid for which `manager_token` is the login token.
     pub manager_uid: String,
     /// The secret that HTTP API requests must carry. `None` means that the API requires no authentication.
     pub manager_token: Option<String>,
@@ -101,7 +102,8 @@ pub struct NodeConfig {
     pub demo: Option<wukong_http::demo::DemoOptions>,
     /// The settings of the timeline, the metrics history and tracing.
     pub monitor: wukong_http::monitor::MonitorSettings,
-    /// The settings of the HTTP API. The node takes the API's timeouts from `timeouts` instead.
+    /// The settings of the HTTP API. The node overrides their `head_timeout` and `send_wait_timeout` with the values in
+    /// `timeouts`.
     pub http_settings: Settings,
     /// The timeouts. They have their production values unless a test shortened them.
     pub timeouts: Timeouts,
@@ -112,7 +114,8 @@ pub struct NodeConfig {
     /// The cluster that the data directory must belong to. A new directory is initialized with this ID. `None` accepts
     /// any cluster.
     pub cluster: Option<ClusterId>,
-    /// The revision of the settings that all nodes must share. Settings with a higher revision replace the stored ones.
+    /// The revision number of the settings that must be equal on all nodes. If it is higher than the revision that the
+    /// cluster has stored, this node's settings replace the stored ones.
     pub settings_revision: u64,
     /// The cluster options. `None` means a standalone node.
     pub peers: Option<PeerOptions>,
@@ -127,7 +130,7 @@ pub struct PeerOptions {
     pub secret: String,
     /// The `host:port` at which other nodes reach this node. `None` derives it from `listen` and the LAN address.
     pub addr: Option<String>,
-    /// The method by which the initial members are determined.
+    /// The way in which the cluster's initial members are determined: by `--peer`, `--nodes` or `--join`.
     pub plan: BootstrapPlan,
     /// The ID and `host:port` of each node in the `--peer` list, without this node.
     pub nodes: Vec<(NodeId, String)>,
@@ -136,8 +139,8 @@ pub struct PeerOptions {
 }
 
 impl PeerOptions {
-    /// Returns the ID and address of each member except `local_node`. An address in the `--peer` list overrides the
-    /// stored one, so that a node can move.
+    /// Returns the ID and address of each cluster member except `local_node`. An address in the `--peer` list overrides
+    /// the address in `cluster_identity`, so that a node can move to a new address.
     fn remote_members(&self, cluster_identity: &ClusterIdentity, local_node: NodeId) -> Vec<(NodeId, String)> {
         let listed = |m: &Member| self.nodes.iter().find(|(node, _)| *node == m.node).cloned();
         cluster_identity
@@ -168,7 +171,7 @@ pub struct ExternalAddrs {
     pub ws_addr: Option<String>,
     /// The URL for WebSocket clients over TLS. Overrides `ip`.
     pub wss_addr: Option<String>,
-    /// The `host:port` that `GET /route?intranet=1` returns. `None` returns an empty address.
+    /// The `host:port` that `GET /route?intranet=1` returns. If it is `None`, the response has an empty address.
     pub intranet_tcp_addr: Option<String>,
 }
 
@@ -203,7 +206,7 @@ pub struct Node {
     pub file_budget: FileBudget,
     /// The cluster, node and store IDs from the data directory.
     pub identity: Identity,
-    /// The number of this start on the data directory, beginning at 1.
+    /// The number of this process start. It is 1 for a new data directory, and increases with every start.
     pub incarnation: Incarnation,
     storage: Arc<Storage>,
     tls: wukong_net::tls::Tls,
@@ -228,12 +231,12 @@ struct Links {
     thread: JoinHandle<io::Result<()>>,
 }
 
-/// The callback for a shard that halts after a fatal storage error. It must terminate the process.
+/// The callback that runs when a shard halts after a fatal storage error. It must terminate the process.
 pub type OnHalt = Arc<dyn Fn(ShardId, StoreFault) + Send + Sync>;
 
 impl Node {
-    /// Starts a node. A cluster node waits here until the cluster is bootstrapped, and the future may be dropped during
-    /// that wait. Use [`Node::wait_until_ready`] to wait until the node serves requests.
+    /// Starts a node. For a cluster node, this waits until the cluster is bootstrapped, and the caller may drop the
+    /// future during that wait. Afterwards, use [`Node::wait_until_ready`] to wait until the node serves requests.
     ///
     /// # Errors
     /// Returns a [`StartError`], whose message gives the cause and the remedy.
@@ -244,7 +247,8 @@ impl Node {
     /// Waits until every shard is ready and every slot has a leader.
     pub async fn wait_until_ready(&self) {
         for state in &self.states {
-            // The channel closes only if the reactor panicked, which aborts the process.
+            // The wait fails only if the shard's thread panicked. A panic aborts the process, so the error can be
+            // ignored.
             let _ = state.clone().wait_for(|s| s.ready).await;
         }
         while let Some(links) = &self.links
@@ -287,7 +291,8 @@ impl Node {
             inbox.push_control(Control::Shutdown);
         }
         let all_stopped = async {
-            // A stopped shard can receive new work from another shard, so repeat until all are stopped at once.
+            // A stopped shard can receive new work from another shard, so repeat until all shards are stopped at the
+            // same time.
             while !self.states.iter().all(|state| state.borrow().stopped) {
                 for state in &self.states {
                     if state.clone().wait_for(|s| s.stopped).await.is_err() {
@@ -297,7 +302,8 @@ impl Node {
             }
         };
         let in_time = tokio::time::timeout(limits::SHUTDOWN_GRACE + SHUTDOWN_MARGIN, all_stopped).await.is_ok();
-        // Stop plugins after the shards, so that no message bypasses a plugin that has already exited.
+        // Stop the plugins after the shards. Otherwise a shard could accept a message that a plugin should have
+        // checked.
         self.plugins.stop().await;
         for inbox in &self.inboxes {
             inbox.push_control(Control::Exit);
@@ -325,12 +331,12 @@ impl Node {
         for (name, thread) in self.hook_threads {
             join_thread(name, thread);
         }
-        // Stop the links last, because stopping shards still send pending messages to other nodes.
+        // Stop the links last, because shards still send pending messages to other nodes while they shut down.
         if let Some(links) = self.links {
             links.shutdown.send_replace(true);
             join_thread("peer", links.thread);
         }
-        // This is the last reference now: the HTTP thread, which held one for its metrics, has exited.
+        // This is the last reference to the storage, because the threads that held the other references have exited.
         Arc::try_unwrap(self.storage).map_or(Ok(()), Storage::close)
     }
 }
@@ -340,13 +346,14 @@ impl Node {
 pub enum ShutdownOutcome {
     /// All accepted work finished and the storage was closed.
     Clean,
-    /// Some work did not finish in time. Its senders do not know whether it succeeded.
+    /// Some work did not finish in time. The clients that requested this work do not know whether it succeeded.
     Incomplete,
     /// The storage did not close in time, because the disk did not respond.
     DiskTimeout,
 }
 
-/// Returns the element of `by_shard` for the shard that owns the cluster slot.
+/// Returns the element of `by_shard` for the shard that hosts the cluster slot. The cluster slot is the additional slot
+/// that replicates the cluster's identity and shared settings.
 fn for_cluster_slot<T>(by_shard: &[T]) -> &T {
     &by_shard[usize::from(shard_of(SlotId(SLOTS), by_shard.len() as u8).0)]
 }

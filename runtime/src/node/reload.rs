@@ -30,7 +30,8 @@ impl Node {
 }
 
 impl NodeConfig {
-    /// Returns the limits for each of `shards` shards. Node-wide limits are divided evenly.
+    /// Returns the limits for one shard of a node with `shards` shards. Node-wide limits are divided evenly among the
+    /// shards.
     pub(super) fn limits_per_shard(&self, shards: u8) -> ShardLimits {
         ShardLimits {
             address: self.address_limits.per_shard(shards),

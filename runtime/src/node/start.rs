@@ -72,7 +72,7 @@ pub enum StartError {
     Cluster(String),
     /// A listen address could not be bound.
     Listen {
-        /// The use of the port, such as "the HTTP API".
+        /// The purpose of the port, such as "the HTTP API".
         purpose: &'static str,
         /// The flag that sets the address, such as `--http-addr`.
         option: &'static str,
@@ -175,12 +175,14 @@ struct ShardResources {
     on_halt: OnHalt,
 }
 
-/// Waits until the wall clock has passed the message IDs that the previous process reserved.
+/// Waits until the wall clock has passed the timestamps of all message IDs that the previous process reserved.
 ///
-/// The ID clock resumes above the reserved range. If that range were still in the future, messages from this node would
-/// sort after later messages from other nodes, and conversations would be in the wrong order.
+/// A message ID contains a timestamp, and shards reserve IDs in blocks that cover a range of time. After a restart, new
+/// IDs begin above the reserved range. If that range were still in the future, messages from this node would sort after
+/// later messages from other nodes, and conversations would be in the wrong order.
 async fn wait_until_reserved_ids_pass(dir: &DataDir) {
-    // The reservation extends at most 1.5 blocks ahead: a new block is reserved when half of the previous one is left.
+    // A shard reserves a new block when half of the previous block is left. The reserved range therefore ends at most
+    // 1.5 blocks after the last write to the database.
     let reserved_span = Duration::from_millis(limits::ID_BLOCK_MS * 3 / 2);
     tokio::time::sleep(
         dir.time_since_last_write().map_or(Duration::ZERO, |elapsed| reserved_span.saturating_sub(elapsed)),
@@ -285,13 +287,14 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
 
     let (state_senders, states): (Vec<_>, Vec<_>) =
         (0..shard_count).map(|_| watch::channel(LifecycleState::default())).unzip();
-    let core = Arc::new(Shards { slots: SLOTS, inboxes: inboxes.clone(), states: states.clone() });
-    // Register all receivers before the shards start. Crash recovery creates hook tasks only for the receivers that a
-    // shard knows at its start.
+    let shards_handle = Arc::new(Shards { slots: SLOTS, inboxes: inboxes.clone(), states: states.clone() });
+    // Register all hook receivers before the shards start. During crash recovery, a shard creates hook tasks only for
+    // the receivers that it knew when it started.
     let (hub, hook_threads) = Hub::start(inboxes.clone(), timeouts.hook_recovery).map_err(StartError::Threads)?;
-    let search = index.map(|index| Search::start(index, &hub, core.clone(), &storage, cluster.clone()));
+    let search = index.map(|index| Search::start(index, &hub, shards_handle.clone(), &storage, cluster.clone()));
     let search = search.transpose().map_err(StartError::Threads)?;
-    let retention = Retention::new(core.clone(), SLOTS, config.shards, Arc::downgrade(&storage), search.clone());
+    let retention =
+        Retention::new(shards_handle.clone(), SLOTS, config.shards, Arc::downgrade(&storage), search.clone());
     hub.runtime().spawn(retention.clone().run_periodically(config.retention.interval));
     webhook::start(&hub, &config.webhooks, file_budget.hooks, config.shards).map_err(StartError::Webhooks)?;
     let (data_dir, node_id) = (config.data_dir.clone(), u64::from(config.node_id.0));
@@ -308,7 +311,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
         voters,
         cluster: cluster.clone(),
         http_addr,
-        core: core.clone(),
+        core: shards_handle.clone(),
         hub: hub.clone(),
     };
     let plugins = Plugins::open(config.plugins.clone(), plugin_context).map_err(StartError::Plugins)?;
@@ -408,7 +411,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
         send_wait_timeout: timeouts.http_send,
         ..config.http_settings.clone()
     };
-    let api = Api::new(core, config.manager_token.clone(), node_id, addresses.clone(), extra_metrics)
+    let api = Api::new(shards_handle, config.manager_token.clone(), node_id, addresses.clone(), extra_metrics)
         .with_settings(http_settings)
         .with_cluster(cluster.clone())
         .with_search(search)
@@ -541,8 +544,10 @@ fn hook_context(hub: Arc<Hub>, config: &NodeConfig) -> http::HookContext {
     }
 }
 
-/// Starts the HTTP thread, which serves the HTTP API, the console and node RPCs, and runs the monitor. The API and the
-/// console share the `connections` limit.
+/// Starts the HTTP thread, which serves the HTTP API, the console and node RPCs, and runs the monitor.
+///
+/// `connections` is the maximum number of connections for the API and the console together. The console gets up to a
+/// quarter of them.
 fn serve_http(
     listener: std::net::TcpListener,
     tls: Option<Arc<Credentials>>,

@@ -96,8 +96,8 @@ fn start(config: NodeConfig) -> Node {
     node
 }
 
-/// Connects `users` users in a ring. Each sends `count` messages to the next user, then waits for its acks and for the
-/// messages from the previous user.
+/// Connects `users` users in a ring. Each user sends `count` messages to the next user. It then waits for the acks of
+/// these messages, and for the messages from the previous user.
 fn exchange_messages(addrs: ListenAddrs, users: usize, count: usize) {
     let name = |n: usize| format!("person-{}", n % users);
     let mut clients: Vec<Connection> =
@@ -156,8 +156,8 @@ fn recorded_two_shard_run_stops_cleanly_and_replays() {
         _ => {}
     });
     let summary = summary.unwrap_or_else(|error| panic!("{error}"));
-    // The number of inputs depends on timing, so count bytes. Each SEND has a 32-byte key and at least 24 bytes of
-    // payload.
+    // The number of inputs depends on timing, so count the received bytes instead. Each SEND has a 32-byte message key
+    // and at least 24 bytes of encrypted payload.
     assert_eq!(opened, 6, "{summary:?}");
     assert!(received > 6 * 20 * (32 + 24) && shard_msgs > 0, "{summary:?}, {received} bytes, {shard_msgs} msgs");
 }
@@ -170,7 +170,8 @@ fn messages_survive_restart_with_different_shard_count() {
         let addrs = node.listen_addrs;
         let before = latest_message(addrs, "person-0", "person-1");
         assert_eq!(before["messages"].as_array().map(Vec::len), Some(usize::from(round > 0)), "{before}");
-        // Each round also resends the first round's `client_msg_no`, which must be deduplicated.
+        // Each round sends one new message. It also sends a message with the first round's `client_msg_no`, which the
+        // server must recognize as a duplicate.
         send_new_and_duplicate(addrs, round);
         let after = latest_message(addrs, "person-0", "person-1");
         assert_eq!(after["messages"][0]["message_seq"], json!(round + 1));
@@ -193,7 +194,8 @@ fn send_new_and_duplicate(addrs: ListenAddrs, round: usize) {
     }
 }
 
-/// Returns a free address on `127.0.0.{host}`. Other tests bind random ports on 127.0.0.1, so they cannot take it.
+/// Returns a free address on `127.0.0.{host}`. Other tests bind their random ports on 127.0.0.1, so they cannot take
+/// this address before the caller binds it.
 fn free_addr(host: u8) -> SocketAddr {
     std::net::TcpListener::bind((Ipv4Addr::new(127, 0, 0, host), 0)).and_then(|l| l.local_addr()).unwrap()
 }

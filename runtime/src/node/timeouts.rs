@@ -1,4 +1,5 @@
-//! The timeouts that a test may shorten with `--test-timeout`, so that it need not wait for the production value.
+//! The timeouts that a test may shorten with `--test-timeout`, so that the test does not have to wait as long as a
+//! production server would.
 
 use std::time::Duration;
 use wukong_api::config::ShardTimeouts;
@@ -6,11 +7,12 @@ use wukong_api::config::ShardTimeouts;
 /// The adjustable timeouts of a node. The default has the production values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timeouts {
-    /// The timeouts of the state machines.
+    /// The timeouts that the shards use.
     pub shard: ShardTimeouts,
     /// The time limit for a client's PROXY, TLS and WebSocket handshakes.
     pub handshake: Duration,
-    /// The time without a failed call after which the log reports a hook receiver as recovered.
+    /// The time that a failing hook receiver must go without a failed call before the log reports that it has
+    /// recovered.
     pub hook_recovery: Duration,
     /// The time limit for an HTTP API client to send the request headers.
     pub http_head: Duration,
@@ -18,7 +20,7 @@ pub struct Timeouts {
     pub http_send: Duration,
     /// The time limit for a connection on the peer port to authenticate.
     pub peer_auth: Duration,
-    /// The time limit for a plugin to exit after `/stop`.
+    /// The time limit for a plugin to exit after the node has sent it the `/stop` request.
     pub plugin_stop: Duration,
     /// The interval at which the node checks its certificate files for changes.
     pub tls_reload: Duration,
@@ -61,8 +63,8 @@ impl Timeouts {
     /// Sets the timeout `name` to `value`.
     ///
     /// # Errors
-    /// Fails if `name` is unknown or `value` exceeds the current value. Timeouts cannot be extended, because other code
-    /// assumes that the defaults are upper bounds.
+    /// Fails if `name` is unknown or `value` exceeds the current value. A timeout cannot be extended, because other
+    /// code assumes that it is never longer than its default.
     pub fn shorten(&mut self, name: &str, value: Duration) -> Result<(), String> {
         let known = self.by_name().map(|(known, _)| known).join(", ");
         let entry = self.by_name().into_iter().find(|(known, _)| *known == name);

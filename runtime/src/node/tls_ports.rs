@@ -6,7 +6,7 @@ use wukong_api::Transport;
 use wukong_net::reactor::listen::{Port, bind};
 use wukong_net::tls::{Tls, TlsConfig};
 
-/// The bound TLS client ports. An address is `None` if that port is not configured.
+/// The bound TLS ports for clients. `wss` (WebSocket) and `tcp` are `None` if that port is not configured.
 pub(super) struct TlsPorts {
     pub wss: Option<SocketAddr>,
     pub tcp: Option<SocketAddr>,

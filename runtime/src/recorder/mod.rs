@@ -1,12 +1,16 @@
 //! The flight recorder: writes every input of each shard to a file, so that `sim replay FILE` can reproduce the run.
 //!
-//! With `--record DIR`, each start creates `DIR/run-<incarnation>`. It contains one `flight-<shard>.rec` per shard (see
-//! `wukong_core::flight` for the format) and `recorder.key`, the 32-byte key (in hex) that encrypts the secrets in
-//! these files. Without the key, a recording does not reveal the server's session keys, but it cannot be replayed
-//! either. Data from clients and backends is not encrypted, so all files have mode 0600.
+//! With `--record DIR`, each server start creates the directory `DIR/run-<incarnation>`. That directory contains one
+//! `flight-<shard>.rec` per shard (see `wukong_core::flight` for the format). It also contains `recorder.key`, the
+//! 32-byte key (in hex) that encrypts the secrets in the recordings. Without this key, a recording does not reveal the
+//! server's session keys, but it cannot be replayed either. Data from clients and backends is not encrypted, so all
+//! files have mode 0600.
 //!
 //! Each input is written before the shard handles it, so an input that causes a panic is in the file. A write error
 //! ends the recording but does not stop the server.
+//!
+//! In a *drain*, the runtime polls a shard until the shard has no more outputs. The recorder ends each drain with a
+//! *drain record*, which holds a hash of these outputs. A replay compares its own outputs with that hash.
 
 #[cfg(test)]
 mod tests;
@@ -71,7 +75,8 @@ impl Recorder {
     }
 }
 
-/// Creates a file with mode 0600. Fails if it exists, so that the recording of another start is never overwritten.
+/// Creates a file with mode 0600. Fails if the file exists, so that the recording of an earlier server start is never
+/// overwritten.
 fn create_new_file(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     file.map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", path.display())))
@@ -104,7 +109,8 @@ pub struct RecordingStateMachine<M> {
     writer: RecordingWriter,
     /// The hash of the outputs since the last drain record.
     hash: OutputHash,
-    /// `true` if there were inputs or outputs since the last drain record, which marks that all outputs were polled.
+    /// `true` if there were inputs or outputs since the last drain record. A new drain record is then written as soon
+    /// as `poll_output` returns `None`.
     drain_pending: bool,
 }
 

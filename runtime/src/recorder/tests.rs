@@ -1,4 +1,4 @@
-//! Tests that a recording is private and can be replayed.
+//! Tests that a recording is readable only by its owner and can be replayed.
 
 use super::{KEY_FILE, Recorder, RecordingStateMachine};
 use std::collections::VecDeque;

@@ -19,12 +19,13 @@ use std::path::{Path, PathBuf};
 const FILE_HEADER_BYTES: u64 = 30;
 const RECORD_HEADER_BYTES: usize = 32;
 const FOOTER_BYTES: u64 = 32;
-/// Maximum valid key length. All keys in the `log` column family are shorter.
+/// Maximum valid key length. Only the `log` column family uses blob files, and all of its keys are shorter than this.
 const KEY_BYTES_MAX: u64 = 1 << 10;
 /// Maximum number of records to scan, which limits the search to a few seconds.
 const SCANNED_RECORDS_MAX: usize = 1 << 20;
 
-/// Returns the file and offset of the first corrupt record whose key is in `[from, to)`, or `None` if none is found.
+/// Scans the blob files in the database directory `db`. Returns the file and offset of the first corrupt record whose
+/// key is in `[from, to)`, or `None` if none is found.
 ///
 /// A record with a corrupt header matches any range, because its key is unknown.
 pub fn find_corrupt_record(db: &Path, from: &[u8], to: &[u8]) -> io::Result<Option<(PathBuf, u64)>> {
@@ -51,6 +52,8 @@ fn find_corrupt_record_in_file(file: &File, from: &[u8], to: &[u8], scanned: &mu
         let read_crc = |n: usize| unmask_crc(u32::from_le_bytes(std::array::from_fn(|i| header[n + i])));
         let (key_len, value_len) = (read_u64(0), read_u64(8));
         let next = offset.saturating_add(RECORD_HEADER_BYTES as u64).saturating_add(key_len).saturating_add(value_len);
+        // The header checksum is at offset 24 and covers the bytes before it. The checksum of the key and value is at
+        // offset 28.
         if crc32c(&header[..24]) != read_crc(24) || key_len > KEY_BYTES_MAX || next > end {
             return Ok(Some(offset));
         }

@@ -18,7 +18,8 @@ fn read_error(family: Family, error: &rocksdb::Error) -> String {
 
 /// A RocksDB snapshot: a consistent read-only view of the database.
 ///
-/// The disk space of rows that are deleted later is not reclaimed until the snapshot is dropped.
+/// While the snapshot exists, RocksDB cannot reclaim the disk space of rows that were deleted after the snapshot was
+/// taken.
 pub struct DbSnapshot<'a> {
     rocks: &'a Rocks,
     snapshot: Snapshot<'a>,
@@ -29,7 +30,7 @@ impl<'a> DbSnapshot<'a> {
         Self { rocks, snapshot: rocks.db().snapshot() }
     }
 
-    /// Loads the index blocks of the SST files around `key` in the `log` column family into the block cache.
+    /// Loads into the block cache the index blocks that are needed to find `key` in the `log` column family.
     ///
     /// Scans of `log` do not fill the cache, so without this call every scan would read these blocks from disk again.
     pub fn warm_cache(&self, key: &[u8]) {
@@ -55,7 +56,8 @@ impl<'a> DbSnapshot<'a> {
         }
         let mut options = ReadOptions::default();
         options.set_snapshot(&self.snapshot);
-        // Messages are read only once here. Caching them would evict the blocks that clients need.
+        // A bulk scan reads each message in `log` only once. Caching the messages would evict the blocks that clients
+        // need.
         options.fill_cache(family != Family::Log);
         options.set_iterate_lower_bound(from);
         options.set_iterate_upper_bound(to);
@@ -128,10 +130,10 @@ impl BulkDb {
         self.rocks.db().get_cf(self.rocks.cf_handle(family), key).map_err(|e| read_error(family, &e))
     }
 
-    /// Writes `rows` to an SST file and ingests it atomically.
+    /// Writes `rows` to an SST file and ingests the file atomically.
     ///
-    /// `rows` must not be empty, and its keys must be strictly ascending. Calls for the same slot must not run
-    /// concurrently, because they share a temporary file.
+    /// `rows` must not be empty, and its keys must be strictly ascending. `slot` only determines the name of the
+    /// temporary file, so calls for the same slot must not run concurrently.
     ///
     /// # Errors
     /// Fails if the file cannot be written or ingested.
@@ -142,7 +144,8 @@ impl BulkDb {
         mut rows: impl Iterator<Item = (&'r [u8], &'r [u8])>,
     ) -> Result<(), String> {
         let path = self.dir.join(format!("slot-{slot}.tmp"));
-        // A file left by a killed process may be a hard link to a live SST file, so it must not be overwritten.
+        // A temporary file left by a killed process may be a hard link to a live SST file. Delete it first, because
+        // overwriting it would corrupt that SST file.
         match std::fs::remove_file(&path) {
             Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(self.write_error(e)),
             _ => {}

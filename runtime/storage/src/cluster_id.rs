@@ -2,9 +2,10 @@
 
 use std::fmt;
 
-/// Identifies the cluster that a store belongs to. Displayed as 32 hex digits.
+/// Identifies the cluster that a data directory belongs to. Displayed as 32 hex digits.
 ///
-/// The id is set by the operator, or generated randomly when the bootstrap node creates its data directory.
+/// The id is set by the operator, or generated randomly when a data directory is created. A node that joins a cluster
+/// replaces its random id with the id of that cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u128);
 

@@ -27,10 +27,10 @@ impl RunningCompactions {
         lock(&self.0).values().sum()
     }
 
-    /// Returns an upper bound for the bytes that the running compactions have yet to write.
+    /// Returns an upper bound for the number of bytes that the running compactions still have to write.
     ///
-    /// `dir` is the database directory. `live_sst_bytes` is the size of the SST files in use, which excludes unfinished
-    /// compaction output.
+    /// `dir` is the database directory. `live_sst_bytes` is the total size of the SST files that the database uses. All
+    /// other SST files in `dir` count as output that the running compactions have already written.
     pub fn remaining_bytes(&self, dir: &Path, live_sst_bytes: u64) -> u64 {
         self.input_bytes().saturating_sub(total_sst_bytes(dir).saturating_sub(live_sst_bytes))
     }

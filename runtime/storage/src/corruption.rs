@@ -15,16 +15,17 @@ use wukong_api::store::Family;
 use wukong_api::store::keys::{self, NODE_SLOT, table};
 use wukong_util::log_limiter::LogLimiter;
 
-/// Converts a RocksDB error into the fault that is reported to the core.
+/// Converts a RocksDB error into the fault that is reported to a shard.
 ///
-/// `StoreFault::Corrupt` is only meaningful for reads. The storage thread reports such a write error as
-/// `StoreFault::Io`.
+/// `StoreFault::Corrupt` is only meaningful for reads. If this function returns it for a write or sync error, the
+/// storage thread reports `StoreFault::Io` instead.
 pub fn classify_error(error: &rocksdb::Error) -> StoreFault {
     let corrupt = error.kind() == ErrorKind::Corruption;
     if corrupt { StoreFault::Corrupt } else { classify_error_text(error.as_ref()) }
 }
 
-/// Classifies a RocksDB error by its message. The cause of an I/O error is only available in the message.
+/// Classifies a RocksDB error by its message text, which is the only place where RocksDB gives the cause of an I/O
+/// error.
 pub fn classify_error_text(error: &str) -> StoreFault {
     let contains_any = |texts: &[&str]| texts.iter().any(|text| error.contains(text));
     if contains_any(&["No space left", "quota exceeded"]) {
@@ -41,7 +42,7 @@ pub fn classify_error_text(error: &str) -> StoreFault {
     }
 }
 
-/// Logs read and compaction errors. A corrupt block is logged at most once per minute.
+/// Logs read and compaction errors. Failed reads of the same corrupt block are logged at most once per minute.
 #[derive(Debug)]
 pub struct CorruptionReporter {
     data_dir: PathBuf,
@@ -121,10 +122,10 @@ impl CorruptionReporter {
     }
 }
 
-/// Returns `error`, the message of a failed read of `[from, to)`, with the corrupt file and offset included.
+/// Adds the corrupt file and offset to `error`, which is the message of a failed read of the keys `[from, to)`.
 ///
-/// If the message does not name a file, this searches the blob files in `db`. If that finds nothing, the message is
-/// returned unchanged.
+/// If the message does not name a file, this function searches the blob files in the database directory `db`. The
+/// message is returned unchanged if it already names a file, or if the search finds nothing.
 pub fn add_error_location(error: &str, db: &Path, from: &[u8], to: &[u8]) -> String {
     let found =
         if error_location(error).is_none() { blobs::find_corrupt_record(db, from, to).ok().flatten() } else { None };
@@ -133,19 +134,18 @@ pub fn add_error_location(error: &str, db: &Path, from: &[u8], to: &[u8]) -> Str
 
 /// Instructions for raising the file descriptor limit.
 pub const RAISE_FD_LIMIT_HINT: &str = "Raise the open file limit: `ulimit -n` in a shell, LimitNOFILE= in a systemd \
-    unit, or --ulimit nofile= for a \
-     container.";
+    unit, or --ulimit nofile= for a container.";
 
 /// Extracts the SST or blob file path and the offset text from an error message, for example
 /// `("/data/db/000012.sst", " offset 4096")`. The offset text is empty if the message has no offset.
 fn parse_file_and_offset(error: &str) -> Option<(&str, &str)> {
     let end = [".sst", ".blob"].iter().find_map(|end| Some(error.find(end)? + end.len()))?;
     let from = error[..end].find('/')?;
-    let offset = error[end..].strip_prefix(" offset ").map_or(0, |rest| {
+    let offset_text_len = error[end..].strip_prefix(" offset ").map_or(0, |rest| {
         let digits = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
         " offset ".len() + digits
     });
-    Some((&error[from..end], &error[end..end + offset]))
+    Some((&error[from..end], &error[end..end + offset_text_len]))
 }
 
 /// Returns the file and offset in an error message, which together identify the corrupt block.
@@ -167,6 +167,8 @@ fn describe_key_scope(family: Family, key: &[u8]) -> String {
     let read_u64 = |offset: usize| key.get(offset..offset + 8)?.try_into().ok().map(u64::from_be_bytes);
     let describe_log =
         |channel_no: Option<u64>| channel_no.map(|channel_no| format!("channel number {channel_no}, slot {slot}"));
+    // A key starts with a 2-byte slot id. In most column families, a 1-byte table id follows. Keys of a channel's log
+    // and indexes continue with an 8-byte channel number.
     let description = match (family, key.get(2).copied()) {
         (Family::Log | Family::EpochMarkers, _) => describe_log(read_u64(2)),
         (Family::Index, Some(table::DEDUP | table::SENDER | table::AUDIENCE)) => describe_log(read_u64(3)),

@@ -1,10 +1,11 @@
-//! The data directory: its lock, its identity (cluster, node and store id), and its incarnation counter.
+//! The data directory: its lock, its identity (cluster, node and store id), and its incarnation, which counts how often
+//! the directory has been opened.
 //!
 //! ```text
 //! LOCK           locked with flock while a process uses the directory; contains the pid of that process
 //! IDENTITY       format version, cluster id, node id, store id, and the bootstrap state of a cluster node
 //! IDENTITY.copy  a second copy of IDENTITY
-//! INCARNATION    number of opens; incremented durably before the node does anything else (cluster-and-raft P8)
+//! INCARNATION    the incarnation; incremented durably before the node does anything else (cluster-and-raft P8)
 //! floor          the highest RocksDB sequence number that is known to be synced (synced_seq.rs)
 //! PLUGINS        plugin configuration and bindings, if there are any
 //! RESTORING      names the backup that is being restored (docs/operations/backup.md)
@@ -28,8 +29,9 @@ use wukong_api::ids::{Incarnation, NodeId, StoreId};
 
 /// The format version of a standalone node's directory.
 const STANDALONE_FORMAT: u32 = 2;
-/// The format version of a cluster node's directory. It is higher so that a server without cluster support rejects the
-/// directory, instead of ignoring the bootstrap state and running standalone.
+/// The format version of a cluster node's directory. It is higher than `STANDALONE_FORMAT`, so that an older server
+/// without cluster support rejects the directory. Otherwise that server would ignore the bootstrap state and run
+/// standalone.
 const CLUSTER_FORMAT: u32 = 3;
 const IDENTITY_HEADER: &str = "wukongim data directory";
 const IDENTITY_FILE: &str = "IDENTITY";
@@ -53,7 +55,8 @@ const OWN_FILES: [&str; 6] =
 /// The ids that identify the owner of a data directory. They are written when the directory is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster that the directory belongs to. Replaced when the node joins a cluster.
+    /// The cluster that the directory belongs to. When the node joins a cluster, this id is replaced with the cluster's
+    /// id.
     pub cluster: ClusterId,
     /// The only node that may open the directory.
     pub node: NodeId,
@@ -98,7 +101,7 @@ impl DataDir {
         let metadata = metadata.unwrap_or(DirMetadata {
             identity,
             bootstrap_state: BootstrapState::Free,
-            open_count: 0,
+            last_incarnation: 0,
             repairs: Vec::new(),
             valid_copies: 2,
         });
@@ -106,10 +109,10 @@ impl DataDir {
         if metadata.valid_copies < 2 {
             write_identity(path, identity, &metadata.bootstrap_state)?;
         }
-        let incarnation = Incarnation(metadata.open_count + 1);
+        let incarnation = Incarnation(metadata.last_incarnation + 1);
         write_incarnation(path, incarnation.0)?;
-        // A lost incarnation counter restarts from the clock in milliseconds. Allow at most one open per millisecond,
-        // so that the clock stays ahead of every earlier incarnation.
+        // If the `INCARNATION` file is lost, the next open uses the Unix time in milliseconds as the last incarnation.
+        // Allow at most one open per millisecond, so that this time is always higher than every earlier incarnation.
         thread::sleep(OPEN_INTERVAL_MIN.saturating_sub(started_at.elapsed()));
         Ok(Self {
             path: path.to_path_buf(),
@@ -138,7 +141,8 @@ impl DataDir {
         &self.bootstrap_state
     }
 
-    /// Durably stores the bootstrap state. For `Bootstrapped`, the cluster id is updated in the same atomic write.
+    /// Durably stores the bootstrap state. If the state is `Bootstrapped`, the same atomic write also stores the id of
+    /// the cluster that the node has joined.
     ///
     /// # Errors
     /// Fails if the identity files cannot be written.
@@ -199,9 +203,10 @@ impl DataDir {
 struct DirMetadata {
     identity: Identity,
     bootstrap_state: BootstrapState,
-    /// The number of previous opens, or an upper bound for it if the counter was lost.
-    open_count: u64,
-    /// One message for each corrupt or missing file, which describes how the file is repaired.
+    /// The incarnation of the previous open, or 0 for a new directory. If the `INCARNATION` file is unusable, this is
+    /// the Unix time in milliseconds, which is an upper bound for that incarnation.
+    last_incarnation: u64,
+    /// One message for each corrupt or missing file that can be repaired. The message describes the repair.
     repairs: Vec<String>,
     /// The number of valid identity files: 1 or 2.
     valid_copies: usize,
@@ -229,6 +234,7 @@ impl DirMetadata {
                 ));
                 identity
             }
+            // A new or restored directory has no identity yet.
             (Ok(None), _) if !dir.join(DB_DIR).exists() || dir.join(RESTORED_FILE).exists() => return Ok(None),
             (Ok(None), _) => {
                 let reason = "it is missing, but the directory contains a database".to_owned();
@@ -236,8 +242,8 @@ impl DirMetadata {
             }
             (Err(e), _) => return Err(e),
         };
-        let open_count = match read_incarnation(dir) {
-            Ok(open_count) => open_count,
+        let last_incarnation = match read_incarnation(dir) {
+            Ok(last_incarnation) => last_incarnation,
             Err(e @ OpenError::BadFile { .. }) => {
                 let Some(now) = clock_ms() else { return Err(e) };
                 let file = dir.join(INCARNATION_FILE);
@@ -250,14 +256,14 @@ impl DirMetadata {
             }
             Err(e) => return Err(e),
         };
-        Ok(Some(Self { identity, bootstrap_state, open_count, repairs, valid_copies }))
+        Ok(Some(Self { identity, bootstrap_state, last_incarnation, repairs, valid_copies }))
     }
 }
 
 /// Minimum time between two opens of a directory.
 const OPEN_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
-/// Returns the milliseconds since the Unix epoch, or `None` if the system clock is clearly not set.
+/// Returns the milliseconds since the Unix epoch, or `None` if the system clock is clearly not set (before June 2025).
 ///
 /// Because of [`OPEN_INTERVAL_MIN`], the result is higher than any earlier incarnation.
 fn clock_ms() -> Option<u64> {
@@ -266,7 +272,8 @@ fn clock_ms() -> Option<u64> {
     u64::try_from(now.as_millis()).ok().filter(|ms| *ms > VALID_TIME_MS_MIN)
 }
 
-/// A data directory that is opened for inspection. It is never modified, and its lock prevents a server from starting.
+/// A data directory that is opened for inspection and is never modified. If the directory has a `LOCK` file, this value
+/// holds the lock, which prevents a server from starting.
 #[derive(Debug)]
 pub struct ReadOnlyDataDir {
     path: PathBuf,
@@ -314,8 +321,8 @@ impl ReadOnlyDataDir {
 }
 
 fn check_cluster(path: &Path, identity: Identity, requested: Option<ClusterId>) -> Result<(), OpenError> {
-    let other = requested.filter(|requested| *requested != identity.cluster);
-    other.map_or(Ok(()), |requested| {
+    let mismatched = requested.filter(|requested| *requested != identity.cluster);
+    mismatched.map_or(Ok(()), |requested| {
         Err(OpenError::ClusterMismatch { path: path.to_path_buf(), stored: identity.cluster, requested })
     })
 }
@@ -335,7 +342,8 @@ pub(crate) fn create_dir(path: &Path) -> Result<(), OpenError> {
     try_create().map_err(OpenError::io(format!("create the data directory {}", path.display())))
 }
 
-/// Fails if `path` is a data directory of upstream WuKongIM. Must be called before anything is written to it.
+/// Fails if `path` is a data directory of upstream WuKongIM. Must be called before anything is written to that
+/// directory.
 fn reject_upstream_data(path: &Path) -> Result<(), OpenError> {
     let any_exists = |names: &[&str]| names.iter().any(|name| path.join(name).exists());
     if any_exists(&UPSTREAM_DB_DIRS) && !any_exists(&[IDENTITY_FILE, IDENTITY_COPY_FILE]) {
@@ -403,6 +411,8 @@ fn write_identity(path: &Path, identity: Identity, bootstrap_state: &BootstrapSt
         format!("{IDENTITY_HEADER}\nformat {format}\ncluster {cluster}\nnode {node}\nstore {:032x}\n", store.0);
     if *bootstrap_state != BootstrapState::Free {
         let text = serde_json::to_string(bootstrap_state).map_err(|e| OpenError::io("write the identity")(e.into()))?;
+        // `standing` is the stored name of the bootstrap state. Existing data directories contain it, so it must not
+        // change.
         body = format!("{body}standing {text}\n");
     }
     [IDENTITY_COPY_FILE, IDENTITY_FILE]
@@ -427,7 +437,7 @@ fn read_identity(dir: &Path, name: &str) -> Result<Option<(Identity, BootstrapSt
     if lines.next() != Some(IDENTITY_HEADER) {
         return Err(bad_file(format!("its first line is not \"{IDENTITY_HEADER}\"")));
     }
-    // Check the format first, because a later version may have different lines after it.
+    // Check the format version first, because a later format may have different lines after the `format` line.
     let mut field = |name: &str| {
         let value = lines.next().and_then(|l| l.strip_prefix(name)).map(str::trim);
         value.map(str::to_owned).ok_or_else(|| bad_file(format!("the line \"{name}\" is missing")))

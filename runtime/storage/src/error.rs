@@ -6,11 +6,11 @@ use std::io;
 use std::path::PathBuf;
 use wukong_api::ids::NodeId;
 
-/// Instructions for the operator when a store cannot be repaired. Has no final period, so that callers can extend the
-/// sentence.
+/// Instructions for the operator when a data directory cannot be repaired. The text has no final period, so that
+/// callers can extend the sentence.
 ///
-/// A cluster node must not restart from an older copy, because it would vote without the entries that it acknowledged
-/// after the copy was made.
+/// A cluster node must not restart from an older copy of its data directory. It would then vote in Raft elections
+/// without the log entries that it acknowledged after the copy was made.
 pub const DATA_LOSS_REMEDY: &str = "On a cluster node, keep the data directory and never replace it with an older \
      copy; the other nodes keep serving without this node, which cannot be replaced yet. On a standalone node, \
      restore the last backup";
@@ -115,7 +115,8 @@ impl OpenError {
         move |error| Self::Io { operation, error }
     }
 
-    /// Returns only the reason for `BadFile`, without the remedy. Returns the full message for other variants.
+    /// Returns the cause of the error. For `BadFile`, this is only the `reason`, without the remedy. For other
+    /// variants, it is the full message.
     pub(crate) fn cause(&self) -> String {
         match self {
             Self::BadFile { reason, .. } => reason.clone(),

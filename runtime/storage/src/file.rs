@@ -15,7 +15,8 @@ pub fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Atomically and durably replaces the file `name` in `dir`, by renaming the temporary file `<name>.tmp`.
+/// Atomically and durably replaces the file `name` in `dir`. Writes `content` to the temporary file `<name>.tmp`, and
+/// then renames that file.
 ///
 /// # Errors
 /// Returns [`OpenError::Io`] if a write, sync or rename fails.
@@ -50,9 +51,9 @@ pub fn read_checksummed(path: &Path) -> Result<Option<String>, OpenError> {
     };
     let bad_file = |reason: &str| OpenError::BadFile { path: path.to_path_buf(), reason: reason.to_owned() };
     let text = String::from_utf8(bytes).map_err(|_| bad_file("it is not valid UTF-8"))?;
-    let at = text.rfind("crc ").ok_or_else(|| bad_file("it has no checksum"))?;
-    if append_checksum(&text[..at]) != text {
+    let checksum_start = text.rfind("crc ").ok_or_else(|| bad_file("it has no checksum"))?;
+    if append_checksum(&text[..checksum_start]) != text {
         return Err(bad_file("its checksum does not match its content"));
     }
-    Ok(Some(text[..at].to_owned()))
+    Ok(Some(text[..checksum_start].to_owned()))
 }

@@ -1,10 +1,12 @@
 //! The storage of a node: one data directory, one RocksDB database, and one thread that writes and syncs for all
 //! shards.
 //!
-//! A `Persist` is a write batch from a shard, and a `Load` is a set of reads. docs/internals/storage.md lists the
-//! guarantees. A `Persist` of class `Sync` completes only after a sync that covers it. A `Load` sees every `Persist`
-//! that the same shard started earlier. After a failed write or sync, every later `Persist` fails and the process must
-//! exit.
+//! Shards make two kinds of requests: a `Persist` is an atomic write batch, and a `Load` is a set of reads.
+//! docs/internals/storage.md lists all guarantees. The main ones are:
+//! - A `Persist` completes only after a WAL sync has made it durable. Class `Sync` triggers that sync immediately.
+//!   Class `Lazy` may wait briefly to share a sync with other writes.
+//! - A `Load` sees every `Persist` that the same shard started earlier.
+//! - After a failed write or sync, every later `Persist` fails and the process must exit.
 //!
 //! Simulations do not use this crate; they use a simulated disk.
 

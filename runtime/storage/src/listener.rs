@@ -1,8 +1,8 @@
 //! A RocksDB `EventListener` that intercepts background errors and tracks running compactions.
 //!
 //! By default, RocksDB rejects all writes after a compaction reads a corrupt block. One corrupt block in one channel
-//! would then stop the node, and stop it again after every restart. The listener clears the error when continuing loses
-//! no data.
+//! would then stop the node, and stop it again after every restart. The listener therefore clears a compaction error if
+//! the node can continue without losing data.
 //!
 //! The `rocksdb` crate does not expose this API, so the module calls the C API with `unsafe`.
 
@@ -20,10 +20,10 @@ use std::sync::Arc;
 /// RocksDB's `BackgroundErrorReason::kCompaction`.
 const REASON_COMPACTION: u32 = 1;
 
-/// A callback that receives the message of a compaction error, on the compaction thread.
+/// A callback that receives the message of a compaction error. It runs on the compaction thread.
 ///
-/// If it returns true, the error is cleared and RocksDB retries after one second. If it returns false, RocksDB rejects
-/// all further writes.
+/// If it returns true, the error is cleared and RocksDB retries the compaction after one second. If it returns false,
+/// RocksDB rejects all further writes.
 pub type OnCompactionError = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
 struct ListenerState {
@@ -35,10 +35,10 @@ struct ListenerState {
 /// and records running compactions in `compactions`.
 pub fn add_event_listener(options: &mut Options, on_error: OnCompactionError, compactions: Arc<RunningCompactions>) {
     let state = Box::into_raw(Box::new(ListenerState { on_error, compactions }));
-    // SAFETY: The listener owns `state` and calls `drop_state` exactly once, after the last database and options that
-    // reference the listener are dropped. `rocksdb_options_add_eventlistener` transfers ownership of the listener to
-    // `options`. Every callback has the signature that RocksDB expects. None is null, because RocksDB calls them
-    // without a null check.
+    // SAFETY: The listener owns `state`. It calls `drop_state` exactly once, after all databases and options that
+    // reference the listener have been dropped. `rocksdb_options_add_eventlistener` transfers ownership of the listener
+    // to `options`. Every callback has the signature that RocksDB expects. RocksDB calls the callbacks without a null
+    // check, so unused events get an empty function instead of a null pointer.
     unsafe {
         let listener = ffi::rocksdb_eventlistener_create(
             state.cast::<c_void>(),
@@ -79,8 +79,8 @@ unsafe extern "C" fn on_background_error(state: *mut c_void, reason: u32, status
         let error = CStr::from_ptr(text).to_string_lossy().into_owned();
         ffi::rocksdb_free(text.cast::<c_void>());
         let state = &*state.cast::<ListenerState>();
-        // A panic must not unwind through C++. The panic hook has already reported it, and in the server it has also
-        // terminated the process.
+        // A panic must not unwind through C++ code. It needs no further handling here: the panic hook has already
+        // reported it, and the server's panic hook also terminates the process.
         if catch_unwind(AssertUnwindSafe(|| (state.on_error)(&error))).unwrap_or(false) {
             ffi::rocksdb_reset_status(status);
         }

@@ -1,4 +1,7 @@
 //! Storage configuration, including fault injection for tests.
+//!
+//! A *persist* is a write request from a shard, and a *load* is a read request. A *lazy* persist does not need an
+//! immediate sync.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,16 +24,18 @@ pub struct StorageOptions {
     pub open_files: u64,
     /// Number of low-priority RocksDB threads for flushes and compactions. At least 2 are used.
     pub background_jobs: u8,
-    /// Number of threads for loads that cannot be served inline from memory. At least 1 is used.
+    /// Number of reader threads. They execute the loads that a shard cannot serve from memory on its own thread. At
+    /// least 1 is used.
     pub reader_threads: u8,
     /// Maximum time that a lazy persist waits to share a sync with another persist.
     pub lazy_delay_max: Duration,
-    /// Maximum number of persists in the write queue. The core limits its own writes, so exceeding this is a bug. The
-    /// process then panics instead of using unbounded memory.
+    /// Maximum number of persists in the write queue. The shards limit their own writes, so exceeding this limit is a
+    /// bug. The process then panics instead of using unbounded memory.
     pub queue_ops_max: usize,
     /// Maximum total size of the persists in the write queue. Exceeding it also causes a panic.
     pub queue_bytes_max: usize,
-    /// Free disk space below which the shards reject new messages and changes. 0 disables the reserve.
+    /// The disk space reserve. While less space than this is free, the shards reject new messages and other changes. 0
+    /// disables the reserve.
     pub reserve_bytes: u64,
     /// Injected disk faults, for tests only.
     pub faults: FaultInjection,
@@ -57,9 +62,9 @@ impl Default for StorageOptions {
 /// Disk faults for end-to-end tests, set by hidden command-line flags. All are off by default.
 #[derive(Clone, Debug, Default)]
 pub struct FaultInjection {
-    /// If true, persists complete without a sync, and the synced sequence number does not advance.
+    /// If true, persists complete without a WAL sync, and the stored number of the last synced write does not advance.
     ///
-    /// This is the negative control for the power loss test, which must detect lost messages when it is set.
+    /// The power loss test uses this as a negative control: with this flag set, the test must detect lost messages.
     pub unsafe_no_sync: bool,
     /// Simulates a stalled disk: syncs block while this file exists.
     pub stall: Option<PathBuf>,
@@ -67,6 +72,6 @@ pub struct FaultInjection {
     pub sync_delay: Duration,
     /// Simulates a broken disk: syncs fail while this file exists.
     pub fail_sync: Option<PathBuf>,
-    /// Overrides the measured free disk space with the number of bytes written in this file, while the file exists.
+    /// Simulates a full disk: while this file exists, the number in it replaces the measured number of free bytes.
     pub free_space: Option<PathBuf>,
 }

@@ -11,16 +11,18 @@ use std::path::Path;
 /// The permission bits for group and others.
 const GROUP_AND_OTHER_BITS: Mode = Mode::RWXG.union(Mode::RWXO);
 
-/// Removes group and other permissions from the files `names` in `dir`, and from the subdirectory `db` and its entries.
+/// Removes group and other permissions from the files `names` in `dir`, and from the subdirectory `subdir` and its
+/// entries.
 ///
 /// `dir` itself is not changed, because an operator may have created it. Files owned by another user are not changed
 /// either.
-pub fn restrict_to_owner(dir: &Path, names: &[&str], db: &str) {
-    let db = dir.join(db);
+pub fn restrict_to_owner(dir: &Path, names: &[&str], subdir: &str) {
+    let subdir = dir.join(subdir);
     let entries = |parent: &Path| fs::read_dir(parent).into_iter().flatten().flatten().map(|entry| entry.path());
     // Do not follow a symlink, which may point outside the data directory.
-    let db_files = fs::symlink_metadata(&db).is_ok_and(|m| m.is_dir()).then(|| entries(&db)).into_iter().flatten();
-    let own_paths = names.iter().map(|name| dir.join(name)).chain([db.clone()]).chain(db_files);
+    let subdir_entries =
+        fs::symlink_metadata(&subdir).is_ok_and(|m| m.is_dir()).then(|| entries(&subdir)).into_iter().flatten();
+    let own_paths = names.iter().map(|name| dir.join(name)).chain([subdir.clone()]).chain(subdir_entries);
     let changed = own_paths.filter(|path| restrict_file(path) == Ok(true)).count();
     if changed > 0 {
         tracing::warn!(
@@ -31,8 +33,8 @@ pub fn restrict_to_owner(dir: &Path, names: &[&str], db: &str) {
     }
 }
 
-/// Removes group and other permissions from `path`. Returns false if there were none, or if `path` is not a regular
-/// file or directory owned by this user.
+/// Removes group and other permissions from `path`, and returns true if that changed anything. Does nothing unless
+/// `path` is a regular file or directory that this user owns.
 fn restrict_file(path: &Path) -> Result<bool, Errno> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = open(path, flags, Mode::empty())?;

@@ -1,6 +1,9 @@
 //! Integrity checks that run before RocksDB opens the database. They never modify the database.
 //!
 //! `wukongim run` and `wukongim check-data` share these checks, so both commands always detect the same problems.
+//!
+//! The checks use the *synced sequence number*: the highest RocksDB sequence number that is known to be durable. It is
+//! stored in a separate file (see `synced_seq.rs`). A database that ends below it has lost acknowledged writes.
 
 use crate::corruption::{self, RAISE_FD_LIMIT_HINT, classify_error_text};
 use crate::error::OpenError;
@@ -22,8 +25,7 @@ pub struct PrecheckReport {
     pub wal: wal::WalReport,
 }
 
-/// Checks for corruption that RocksDB does not detect or does not handle correctly: in the WAL and in the `CURRENT`
-/// file.
+/// Checks the WAL and the `CURRENT` file for corruption that RocksDB does not detect or does not handle correctly.
 pub fn check_before_open(db: &Path, synced_seq_path: &Path) -> Result<PrecheckReport, OpenError> {
     let synced_seq = SyncedSeqFile::peek(synced_seq_path)?;
     let min_seq = synced_seq.unwrap_or(0);
@@ -57,7 +59,8 @@ fn check_current_file(db: &Path, synced_seq_path: &Path, synced_seq: u64) -> Res
     let has_data_files =
         names.iter().any(|name| [".sst", ".blob", ".log"].iter().any(|extension| name.ends_with(extension)));
     if !has_data_files && reason == "it is missing" {
-        // Either the first start was interrupted, or all files were lost. The synced sequence number shows which.
+        // Either the first start was interrupted, or all files were lost. A synced sequence number above 0 means that
+        // files were lost.
         return synced_seq::check_no_data_loss(db, synced_seq_path, synced_seq, 0);
     }
     let newest = names.iter().filter(|name| name.starts_with("MANIFEST-")).max();
@@ -71,10 +74,10 @@ fn check_current_file(db: &Path, synced_seq_path: &Path, synced_seq: u64) -> Res
     })
 }
 
-/// Opens the database read-only, in the state that the next start would recover.
+/// Opens the database read-only, in the state that the next server start would recover.
 ///
-/// If the WAL has a `torn` tail, RocksDB reads a temporary copy of the WAL without that tail. The copy is created under
-/// `scratch`.
+/// `torn` is the incomplete last record of the WAL, if there is one. In that case, RocksDB reads a temporary copy of
+/// the WAL without that record. The copy is created in the directory `scratch`.
 pub fn open_read_only(db: &Path, torn: Option<&TornTail>, scratch: &Path) -> Result<Rocks, OpenError> {
     let open =
         |wal_dir| Rocks::open_read_only(db, &StorageOptions::default(), wal_dir).map_err(|e| to_open_error(db, &e));
@@ -82,7 +85,7 @@ pub fn open_read_only(db: &Path, torn: Option<&TornTail>, scratch: &Path) -> Res
     let operation = || format!("copy the WAL to a temporary directory in {}", scratch.display());
     let tmp_dir = TempDir::new(scratch).map_err(OpenError::io(operation()))?;
     torn.copy_valid_wal(&tmp_dir.0).map_err(OpenError::io(operation()))?;
-    // The open replays the WAL into memtables, so the copy can be deleted afterwards.
+    // Opening the database replays the WAL into memtables, so the copy can be deleted afterwards.
     open(Some(&tmp_dir.0))
 }
 
@@ -117,12 +120,11 @@ pub fn to_open_error(db: &Path, error: &rocksdb::Error) -> OpenError {
         StoreFault::ResourceLimit => {
             OpenError::Rocks { path: db.to_path_buf(), reason: text, remedy: RAISE_FD_LIMIT_HINT }
         }
-        StoreFault::Io if !is_missing(&text) => OpenError::Rocks {
+        StoreFault::Io if !is_not_found_error(&text) => OpenError::Rocks {
             path: db.to_path_buf(),
             reason: text,
             remedy: "Check the system log for disk errors, and check that this user can read and write all files in \
-                that \
-                 directory.",
+                     that directory.",
         },
         StoreFault::Io | StoreFault::Corrupt => {
             let repair_hint = corruption::error_file(&text).map(|file| {
@@ -137,7 +139,7 @@ pub fn to_open_error(db: &Path, error: &rocksdb::Error) -> OpenError {
 }
 
 /// Returns whether a RocksDB error message reports a missing file or column family.
-fn is_missing(error: &str) -> bool {
+fn is_not_found_error(error: &str) -> bool {
     ["No such file", "NotFound", "Not found", "not found", "Invalid argument: Column famil"]
         .iter()
         .any(|text| error.contains(text))

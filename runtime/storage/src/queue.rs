@@ -1,7 +1,11 @@
 //! The queue between the shards and the storage thread.
 //!
-//! It holds the persists of all shards in FIFO order, and the loads that are blocked until some of these persists are
-//! written. The storage thread removes persists in rounds; each round is one group commit.
+//! The queue holds the *persists* (write requests) of all shards in FIFO order. It also holds the *loads* (read
+//! requests) that are blocked until earlier persists of the same shard are written. The storage thread removes persists
+//! in *rounds*. Each round is one group commit: one RocksDB write and one WAL sync.
+//!
+//! A persist of class `Sync` or a blocked load makes a round due immediately. A *lazy* persist may wait, so that it can
+//! share a round with later persists.
 
 use crate::stats::Stats;
 use std::collections::VecDeque;
@@ -11,8 +15,8 @@ use wukong_api::PersistClass;
 use wukong_api::ids::{OpId, ShardId};
 use wukong_api::store::{Load, WriteBatch};
 
-/// Maximum size of one round, so that the backlog after a disk stall does not become one huge batch. A single larger
-/// persist gets its own round.
+/// Maximum size of one round, so that the backlog after a disk stall does not become one huge batch. A persist that is
+/// larger than this gets its own round.
 const ROUND_BYTES_MAX: usize = 32 << 20;
 /// Queue size above which lazy persists are written without further delay.
 const LAZY_BYTES_MAX: usize = 1 << 20;
@@ -25,7 +29,7 @@ pub struct Persist {
     pub class: PersistClass,
 }
 
-/// A load that must see persists that are not written yet.
+/// A load that must see the effects of persists that have not been written yet.
 pub struct BlockedLoad {
     pub shard: ShardId,
     pub op: OpId,
@@ -63,7 +67,7 @@ struct Inner {
     asleep: bool,
     /// Whether `stop` was called.
     stopping: bool,
-    /// Whether the queue was drained after `stop`. New operations are then rejected.
+    /// Whether the queue has become empty after `stop`. New operations are then rejected.
     closed: bool,
 }
 
@@ -87,8 +91,8 @@ impl WriteQueue {
         }
         inner.persists.push_back(persist);
         inner.enqueued += 1;
-        // The core limits its own writes, so exceeding these limits is a bug. Panic with a clear message now, before
-        // memory grows until the OOM killer picks some process.
+        // The shards limit their own writes, so exceeding these limits is a bug. Panic with a clear message. Otherwise
+        // memory use would grow until the OOM killer ends an arbitrary process.
         assert!(
             inner.persists.len() <= self.ops_max && inner.bytes <= self.bytes_max,
             "write queue over its limit ({} persists, {} bytes): a writer skipped the backpressure check",
@@ -102,8 +106,8 @@ impl WriteQueue {
 
     /// Queues a blocked load. Returns the load as an error if the queue is closed or if `is_ready` is already true.
     ///
-    /// `is_ready` is evaluated under the lock. Otherwise a load that arrives just after the storage thread has released
-    /// the loads of a round would have to wait for that round's sync.
+    /// `is_ready` is evaluated under the lock to avoid a race. The storage thread releases blocked loads between the
+    /// write and the sync of a round. A load that was queued just after this release would have to wait for the sync.
     pub fn push_load(&self, load: BlockedLoad, is_ready: impl Fn(&BlockedLoad) -> bool) -> Result<(), BlockedLoad> {
         let mut inner = lock(&self.inner);
         if inner.closed || is_ready(&load) {
@@ -117,6 +121,7 @@ impl WriteQueue {
     /// Makes all queued lazy persists due immediately. Returns the total number of persists queued since startup.
     pub fn flush_now(&self) -> u64 {
         let mut inner = lock(&self.inner);
+        // Rounds take persists in FIFO order, so changing the last persist to `Sync` also flushes all earlier ones.
         let previous_class =
             inner.persists.back_mut().map(|last| std::mem::replace(&mut last.class, PersistClass::Sync));
         inner.sync_persists += usize::from(previous_class == Some(PersistClass::Lazy));
@@ -125,7 +130,7 @@ impl WriteQueue {
         enqueued
     }
 
-    /// Starts shutdown. `next_round` returns the remaining operations and then `None`.
+    /// Starts the shutdown. `next_round` then returns the remaining persists without delay, followed by `None`.
     pub fn stop(&self) {
         let mut inner = lock(&self.inner);
         inner.stopping = true;
@@ -134,17 +139,19 @@ impl WriteQueue {
 
     /// Wakes the storage thread if it is waiting.
     ///
-    /// The thread itself checks whether a round is due. Only lazy persists cause a wakeup without a round, and the
-    /// first of them needs that wakeup to start the timer.
+    /// This function does not check whether a round is due; the storage thread does that itself. The thread wakes up
+    /// without a due round only for a lazy persist. The first lazy persist needs this wakeup, so that the thread starts
+    /// to wait with a timeout.
     fn wake(&self, mut inner: MutexGuard<'_, Inner>) {
-        let wake = std::mem::take(&mut inner.asleep);
+        let was_asleep = std::mem::take(&mut inner.asleep);
         drop(inner);
-        if wake {
+        if was_asleep {
             self.wake.notify_one();
         }
     }
 
     /// Blocks until a round is due and returns its persists. Lazy persists wait up to `lazy_delay` for other persists.
+    /// The round can be empty if only blocked loads are queued.
     ///
     /// Returns `None` after `stop`, once the queue is empty.
     pub fn next_round(&self, lazy_delay: Duration, stats: &Stats) -> Option<Vec<Persist>> {

@@ -17,11 +17,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use wukong_api::store::{Family, Write, WriteBatch};
 
 const MIB: usize = 1 << 20;
-/// Number of memtables that are flushed together in the `log` and `index` column families, which every message writes
-/// to.
+/// Number of memtables that are flushed together in the `log` and `index` column families. Every message is written to
+/// both of these families.
 ///
-/// Each memtable is smaller by the same factor. Inserts are faster because a small memtable fits the CPU caches better,
-/// while the flushed SST files keep their size.
+/// Each memtable is smaller by the same factor, so the flushed SST files keep their size. Inserts are faster, because a
+/// small memtable fits the CPU caches better.
 const MEMTABLES_PER_FLUSH: i32 = 8;
 /// Minimum size of a value that is stored in a blob file, where compaction does not have to rewrite it.
 const BLOB_BYTES_MIN: u64 = 4 * 1024;
@@ -35,7 +35,7 @@ pub struct Rocks {
     db: DB,
     sst_file_manager: SstFileManager,
     compactions: Arc<RunningCompactions>,
-    /// Whether the free space above the reserve is too small for a second copy of all SST files.
+    /// Whether the free disk space, minus the configured reserve, is too small for a second copy of all SST files.
     low_on_space: AtomicBool,
 }
 
@@ -77,7 +77,8 @@ impl Rocks {
         lower_flush_priority();
         let rocks = Self { db, sst_file_manager, compactions, low_on_space: AtomicBool::new(false) };
         for family in [Family::Log, Family::Index] {
-            // Shrink the memtables only after the open. Otherwise WAL recovery would flush many small SST files.
+            // Shrink the memtables only after the database is open. Otherwise WAL recovery would flush many small SST
+            // files.
             let size = (write_buffer_size(family) / MEMTABLES_PER_FLUSH as usize).to_string();
             rocks.db.set_options_cf(rocks.cf_handle(family), &[("write_buffer_size", &size)])?;
         }
@@ -142,10 +143,11 @@ impl Rocks {
         self.db.flush_wal(true)
     }
 
-    /// Limits compactions so that they leave `reserve` of the `free` bytes on the disk unused. Returns an upper bound
-    /// for the bytes that the running compactions have yet to write.
+    /// Limits compactions so that at least `reserve` of the `free` bytes on the disk stay unused. Returns an upper
+    /// bound for the number of bytes that the running compactions still have to write.
     ///
-    /// Measuring their progress needs a directory listing, so it is skipped if they cannot get close to the reserve.
+    /// Measuring the progress of compactions needs a directory listing. If there is plenty of free space, this function
+    /// skips the measurement and returns their total input size.
     pub fn update_free_space(&self, free: u64, reserve: u64) -> u64 {
         self.limit_compactions(free, reserve);
         let input_bytes = self.compactions.input_bytes();
@@ -176,8 +178,8 @@ impl Rocks {
         self.db.latest_sequence_number()
     }
 
-    /// Disables automatic compaction for the column families whose files `error` names, or for all of them if it names
-    /// none. Returns the affected column families.
+    /// Disables automatic compaction for each column family that owns a file named in `error`. If no column family can
+    /// be identified, disables it for all of them. Returns the affected column families.
     ///
     /// RocksDB would otherwise retry the failing compaction every second. Writes do not stall while compaction is
     /// disabled.
@@ -186,7 +188,7 @@ impl Rocks {
         let is_affected = |family: &Family| {
             let cf_files = files.iter().filter(|file| file.column_family_name == family.name());
             let in_sst_file = cf_files.into_iter().any(|file| error.contains(file.name.trim_start_matches('/')));
-            // Blob file errors do not include a file name.
+            // Blob file errors do not include a file name, but only `log` uses blob files.
             in_sst_file || (*family == Family::Log && error.to_lowercase().contains("blob"))
         };
         let mut affected: Vec<Family> = Family::ALL.into_iter().filter(is_affected).collect();
@@ -220,13 +222,15 @@ impl Rocks {
     }
 }
 
-/// Lowers the CPU priority of the flush threads to a level between the reactors and compaction.
+/// Lowers the CPU priority of RocksDB's flush threads to a level below the shard threads and above the compaction
+/// threads.
 ///
-/// A flush uses a CPU for about 200 ms, which would delay messages, but it must finish before the other memtables fill
-/// up. RocksDB can only set the lowest priority, so this function finds the threads by name.
+/// A flush uses a CPU for about 200 ms, which would delay messages at normal priority. The lowest priority is too low,
+/// because a flush must finish before the other memtables fill up. RocksDB can only set the lowest priority, so this
+/// function finds the threads by name and sets their priority itself.
 fn lower_flush_priority() {
-    // Gives a flush about 1/10 of a CPU that is shared with a busy reactor. Flushing that reactor's writes needs about
-    // 1/16.
+    // If a flush shares a CPU with a busy shard thread, this value gives the flush about 1/10 of that CPU. It needs
+    // about 1/16 to keep up with the shard's writes.
     const NICE: i32 = 10;
     let Ok(tasks) = fs::read_dir("/proc/self/task") else { return };
     for task in tasks.flatten() {
@@ -242,7 +246,7 @@ fn lower_flush_priority() {
 
 fn db_options(options: &StorageOptions) -> Result<Options, rocksdb::Error> {
     let mut env = Env::new()?;
-    // Compaction must not take CPU time from the reactors. For flushes, see `lower_flush_priority`.
+    // Compaction must not take CPU time from the shard threads. For flushes, see `lower_flush_priority`.
     env.lower_thread_pool_cpu_priority();
     let mut o = Options::default();
     o.set_env(&env);
@@ -282,26 +286,27 @@ const fn write_buffer_size(family: Family) -> usize {
     }
 }
 
-/// Returns default options with memtable insert hints enabled for the `log` and `index` column families.
+/// Returns default options. For the `log` and `index` column families, memtable insert hints are enabled in addition.
 ///
-/// Keys with the same prefix mostly arrive in order: the messages of a channel (prefix: slot and channel number) and
-/// the message ids of a slot (prefix: slot and table). With a hint, the skip list search starts at the previous insert
-/// position.
-fn with_insert_hints(family: Family) -> Options {
-    let prefix = match family {
+/// With a hint, the skip list search starts at the position of the previous insert with the same key prefix. This helps
+/// because such keys mostly arrive in order:
+/// - In `log`, the 10-byte prefix (slot and channel number) selects the messages of one channel.
+/// - In `index`, the 3-byte prefix (slot and table id) selects one table, such as the message ids of a slot.
+fn options_with_insert_hints(family: Family) -> Options {
+    let prefix_bytes = match family {
         Family::Log => 10,
         Family::Index => 3,
         _ => return Options::default(),
     };
     // The `rocksdb` crate has no setter for this option.
-    let hints = format!("memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.{prefix}");
+    let hints = format!("memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.{prefix_bytes}");
     Options::default().get_options_from_string(hints).expect("the pinned RocksDB version supports this option")
 }
 
 /// Creates an LRU block cache with 8 cache shards instead of the default 64.
 ///
-/// The filter block of one SST file can be 2 MiB. If it does not fit into its cache shard next to the pinned blocks, it
-/// is read from disk again for every lookup.
+/// Fewer cache shards are larger, and the filter block of one SST file can be 2 MiB. If a filter block does not fit
+/// into its cache shard next to the pinned blocks, it is read from disk again for every lookup.
 fn block_cache(bytes: usize) -> Cache {
     let mut options = LruCacheOptions::default();
     options.set_capacity(bytes);
@@ -315,18 +320,18 @@ pub(crate) fn cf_options(family: Family, cache: &Cache) -> Options {
     table_options.set_cache_index_and_filter_blocks(true);
     table_options.set_cache_index_and_filter_blocks_with_high_priority(true);
     table_options.set_pin_l0_filter_and_index_blocks_in_cache(true);
-    // Whole-key Bloom filters. Most lookups in `index` (dedup), and many in `meta` and `raft`, are for keys that do not
-    // exist.
+    // Use whole-key Bloom filters with 10 bits per key. Most lookups in `index` (checks for duplicate messages), and
+    // many in `meta` and `raft`, are for keys that do not exist.
     if matches!(family, Family::Meta | Family::Index | Family::Raft | Family::Log) {
         table_options.set_bloom_filter(10.0, false);
     }
-    let mut o = with_insert_hints(family);
+    let mut o = options_with_insert_hints(family);
     o.set_compression_type(DBCompressionType::Lz4);
     o.set_write_buffer_size(write_buffer_size(family));
     let memtables_per_flush = if matches!(family, Family::Log | Family::Index) { MEMTABLES_PER_FLUSH } else { 1 };
     o.set_min_write_buffer_number_to_merge(memtables_per_flush);
-    // With the default of 2, writes stall while one memtable is full and the other is being flushed.
-    // `write_buffer_bytes` bounds the total size.
+    // Allow more memtables than the default of 2, with which writes stall while one memtable is full and the other is
+    // being flushed. `StorageOptions::write_buffer_bytes` bounds the total size.
     o.set_max_write_buffer_number(4 * memtables_per_flush);
     // Never stall writes on the number of L0 files, because compaction may be waiting for disk space.
     o.set_level_zero_slowdown_writes_trigger(i32::MAX);
@@ -338,7 +343,8 @@ pub(crate) fn cf_options(family: Family, cache: &Cache) -> Options {
         let mut universal = UniversalCompactOptions::default();
         universal.set_max_size_amplification_percent(SIZE_AMPLIFICATION_PERCENT as i32);
         o.set_universal_compaction_options(&universal);
-        // By default, all SST files are compacted every 30 days, regardless of free disk space.
+        // Disable time-based compaction. By default, it would compact all SST files every 30 days, regardless of free
+        // disk space.
         o.set_ttl(0);
         o.set_periodic_compaction_seconds(0);
         o.set_enable_blob_files(true);

@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 const GIB: u64 = 1 << 30;
 /// Warning threshold for free space. A busy node writes this much within hours.
 const FREE_BYTES_MIN: u64 = 2 * GIB;
-/// Upper warning threshold for sync latency. Every acknowledgement waits for one sync, and users notice longer delays.
+/// Upper warning threshold for sync latency. Every acknowledgement waits for one sync, and users notice a delay above
+/// this threshold.
 const SYNC_LATENCY_MAX: Duration = Duration::from_millis(20);
 /// Lower warning threshold for sync latency. No non-volatile device syncs this fast.
 const SYNC_LATENCY_MIN: Duration = Duration::from_micros(5);
@@ -38,7 +39,7 @@ pub fn free_space(path: &Path) -> io::Result<FreeSpace> {
 }
 
 impl FreeSpace {
-    /// Returns a warning if the free space is below `reserve`, 2 GiB, or 5% of the disk.
+    /// Returns a warning if the free space is below any of these: `reserve`, 2 GiB, or 5% of the disk.
     ///
     /// `reserve` is the free space in bytes below which the server rejects new messages.
     #[must_use]

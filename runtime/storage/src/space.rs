@@ -1,8 +1,9 @@
 //! Monitors the free space on the data directory's disk.
 //!
-//! When the free space falls below the reserve, the shards are notified and reject new messages and changes until it
-//! recovers. The reserve is left for writes that were already accepted and for memtable flushes. Space that running
-//! compactions still need counts as used.
+//! The *reserve* is a configured amount of disk space that is kept for memtable flushes and for writes that were
+//! already accepted. When the free space falls below the reserve, the monitor notifies the shards. They then reject new
+//! messages and other changes until enough space is free again. Space that running compactions still need counts as
+//! used.
 //!
 //! The monitor has its own thread, because the storage thread may be blocked on the disk or idle for hours.
 
@@ -19,10 +20,10 @@ use std::time::Duration;
 /// Interval between measurements. Even a fast disk writes less than the default reserve in this time.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A callback that is called with true when disk space becomes low, and with false when it recovers.
+/// A callback that is called with true when disk space becomes low, and with false when enough space is free again.
 pub type OnLowSpace = Box<dyn Fn(bool) + Send>;
-/// A callback that receives the free bytes after each measurement. Returns how many of them the running compactions
-/// still need.
+/// A callback that receives the number of free bytes after each measurement. It returns the number of bytes that the
+/// running compactions still need.
 pub type OnMeasure = Box<dyn Fn(u64) -> u64 + Send>;
 
 #[derive(Default)]
@@ -96,6 +97,7 @@ impl SpacePoller {
     }
 
     fn poll(&self) {
+        // If the measurement fails, keep the previous state until the next poll.
         let Ok(free) = self.free_bytes() else { return };
         self.state.available.store(free, Ordering::Relaxed);
         let pending_bytes = (self.on_measure)(free);

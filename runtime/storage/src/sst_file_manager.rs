@@ -1,7 +1,8 @@
-//! Uses RocksDB's `SstFileManager` to keep compactions out of the disk space reserve.
+//! Uses RocksDB's `SstFileManager` to prevent compactions from using the disk space *reserve*, which is kept free for
+//! writes and flushes.
 //!
-//! A compaction writes its output before it deletes its input. If it would need part of the reserve, RocksDB does not
-//! start it and checks again every second.
+//! A compaction writes its output before it deletes its input. If a compaction would need part of the reserve, RocksDB
+//! does not start it, and checks again every second.
 //!
 //! The `rocksdb` crate does not expose this API, so the module calls the C API with `unsafe`.
 
@@ -9,10 +10,11 @@ use librocksdb_sys as ffi;
 use rocksdb::{AsRawPtr, Options};
 use std::ptr::NonNull;
 
-/// An offset that is added to both the space limit and the compaction buffer size.
+/// An offset that is added to both the manager's space limit and its compaction buffer size.
 ///
-/// RocksDB rejects all writes once its SST files reach the space limit. The offset makes that limit unreachable, and
-/// cancels out in the check for compactions.
+/// RocksDB rejects all writes once its SST files reach the space limit, and the offset makes that limit unreachable.
+/// Compactions are still limited: RocksDB starts one only if its output, the existing files and the buffer together fit
+/// within the limit, so the offset cancels out.
 const LIMIT_OFFSET_BYTES: u64 = 1 << 50;
 
 /// An owned reference to a RocksDB `SstFileManager`, which tracks the total size of the SST files.

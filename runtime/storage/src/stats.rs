@@ -1,4 +1,6 @@
 //! Storage counters and latency histograms. The storage threads update them, and `/metrics` exports them.
+//!
+//! A *persist* is a write request from a shard, and a *load* is a read request.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;

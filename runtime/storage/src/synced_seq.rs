@@ -1,15 +1,16 @@
 //! Stores the highest RocksDB sequence number that is known to be synced, in the file `floor` next to the database.
 //!
-//! RocksDB cannot distinguish a WAL that ends normally from one that has lost its tail. This file can: if the database
-//! opens with a lower sequence number than the stored one, acknowledged writes were lost.
+//! RocksDB cannot distinguish a WAL that ends normally from one that has lost its tail. The stored number reveals the
+//! difference: if the database opens with a lower sequence number, acknowledged writes were lost.
 //!
-//! The number is written after each WAL sync but is not synced with it, so a commit needs no extra sync. It is only
-//! written after its data is durable, so it can lag behind the WAL but never be ahead:
-//! - After a process crash, the page cache still has the last write, so the number covers all acknowledged writes.
-//! - After a power loss, the number is at most [`SYNC_INTERVAL`] plus one batch old. The file is synced at that
-//!   interval while writes continue, and on a clean shutdown.
+//! The number is written after each WAL sync, so it is never ahead of the durable WAL. This file is not synced on every
+//! write, so a commit needs no extra sync, but the number can lag behind the WAL:
+//! - After a process crash, the page cache still has the latest number, so the number covers all acknowledged writes.
+//! - After a power loss, the number may not cover the last [`SYNC_INTERVAL`] of writes, plus one batch. The file is
+//!   synced at that interval while writes continue, and on a clean shutdown.
 //!
-//! The file holds two copies that are 4 KiB apart and written alternately, so one copy survives a torn write.
+//! The file holds two copies of the number. They are 4 KiB apart and written alternately, so one copy survives a torn
+//! write.
 
 use crate::error::OpenError;
 use crate::file::sync_dir;
@@ -40,8 +41,8 @@ pub struct SyncedSeqFile {
 }
 
 impl SyncedSeqFile {
-    /// Opens the file, or creates it with sequence number 0. An operator can therefore accept data loss by deleting the
-    /// file.
+    /// Opens the file. If the file does not exist, creates it with sequence number 0. Any database passes the data loss
+    /// check against 0, so an operator can accept data loss by deleting the file.
     pub fn open(path: &Path) -> Result<Self, OpenError> {
         let is_new = !path.exists();
         let operation = || format!("open {}", path.display());

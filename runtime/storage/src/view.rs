@@ -1,6 +1,7 @@
-//! Implements the core's `Snapshot` trait on top of RocksDB.
+//! Implements the core's `Snapshot` trait on top of RocksDB, to execute loads. A *load* is a set of read queries from a
+//! shard.
 //!
-//! An inline read runs on the shard's thread and only uses the memtables and the block cache. Other reads may access
+//! An *inline* load runs on the shard's thread and only uses the memtables and the block cache. Other loads may access
 //! the disk.
 
 use crate::corruption::{CorruptionReporter, classify_error};
@@ -13,7 +14,7 @@ use wukong_api::store::{Family, Load, Query, QueryResult, Snapshot, execute_load
 
 /// Maximum number of rows in an inline load. An inline load blocks its shard, and this many rows take about 50 µs.
 const INLINE_ROWS_MAX: usize = 64;
-/// Cost of the seek of a range query, counted in rows.
+/// The cost of the seek at the start of a range query, as the number of rows that it counts toward `INLINE_ROWS_MAX`.
 const INLINE_SEEK_COST_ROWS: usize = 4;
 /// Maximum sum of the byte limits of the range queries in an inline load.
 const INLINE_BYTES_MAX: usize = 256 * 1024;
@@ -24,7 +25,7 @@ const INLINE_SKIPS_MAX: u64 = 256;
 struct ReadView<'a> {
     rocks: &'a Rocks,
     corruption: &'a CorruptionReporter,
-    /// `None` for a single query, which is consistent without a snapshot.
+    /// `None` if the load has at most one query, because a single query is consistent without a snapshot.
     snapshot: Option<SnapshotWithThreadMode<'a, DB>>,
     /// Whether reads are restricted to data in memory.
     inline: bool,
@@ -46,7 +47,8 @@ impl ReadView<'_> {
         o
     }
 
-    /// Handles a failed read of `[from, to)`: marks an inline view as incomplete, or reports the error.
+    /// Handles a failed read of the keys `[from, to)`. If an inline read could not complete from memory, marks the view
+    /// as incomplete. Reports any other error to the corruption reporter.
     fn handle_error(&self, error: &rocksdb::Error, family: Family, from: &[u8], to: &[u8]) -> StoreFault {
         if self.inline && error.kind() == ErrorKind::Incomplete {
             self.incomplete.set(true);
@@ -122,7 +124,7 @@ pub fn read_inline(
     corruption: &CorruptionReporter,
     load: &Load,
 ) -> Option<Result<Vec<QueryResult>, StoreFault>> {
-    if !is_small(load) {
+    if !is_within_inline_limits(load) {
         return None;
     }
     let view = new_view(rocks, corruption, load, true);
@@ -130,7 +132,7 @@ pub fn read_inline(
     (!view.incomplete.get()).then_some(found)
 }
 
-fn is_small(load: &Load) -> bool {
+fn is_within_inline_limits(load: &Load) -> bool {
     let (mut rows, mut bytes) = (0usize, 0usize);
     for query in &load.queries {
         match query {

@@ -1,15 +1,16 @@
 //! Validates the WAL before RocksDB replays it (cluster-and-raft 4.25).
 //!
 //! RocksDB's own recovery (version 11.8, `TolerateCorruptedTailRecords`) is not sufficient:
-//! - It skips zeroed blocks, and stops without an error at a corrupt length near the end of a file. Acknowledged
-//!   records can be lost silently.
-//! - It rejects a last record whose length reached the disk before its contents, although a normal power loss can cause
-//!   this.
-//! - Some corruption makes it run forever.
+//! - It skips zeroed blocks, and it stops without an error at a corrupt record length near the end of a file.
+//!   Acknowledged records can therefore be lost silently.
+//! - It refuses to open the database if the length of the last record reached the disk but its contents did not. A
+//!   normal power loss can cause this.
+//! - Some kinds of corruption make it run forever.
 //!
 //! The WAL never has more than one unsynced batch (see [`crate::engine`]), so only the last record of the last file can
-//! be unsynced. If that record is invalid, no valid record follows it, and the synced sequence number does not cover
-//! it, then it was never acknowledged. Such a torn tail is truncated. Any other invalid record is corruption.
+//! be unsynced. An invalid record in the last file is a *torn tail* if no valid record follows it, and if the stored
+//! number of the last synced write (see `synced_seq.rs`) does not cover it. A torn tail was never acknowledged, so it
+//! is truncated. Any other invalid record is corruption.
 
 use crate::error::OpenError;
 use crate::synced_seq::accept_loss_hint;
@@ -66,7 +67,7 @@ pub fn check(db: &Path, synced_seq_path: &Path, synced_seq: u64) -> Result<WalRe
             accept_loss_hint,
         };
         if n + 1 < files.len() {
-            // Truncating is not an option here: RocksDB tracks the sizes of older WAL files and rejects a truncated
+            // Do not suggest truncating the file: RocksDB tracks the sizes of older WAL files and rejects a truncated
             // one.
             return Err(corruption_error("followed by a newer WAL file", None));
         }
@@ -109,8 +110,8 @@ impl TornTail {
         Ok(())
     }
 
-    /// Recreates the WAL without the torn record in `target_dir`, for a read-only open. The torn file is copied, and
-    /// the other files are symlinked.
+    /// Recreates the WAL without the torn record in `target_dir`, so that the database can be opened read-only. The
+    /// valid part of the torn file is copied, and the other WAL files are symlinked.
     pub fn copy_valid_wal(&self, target_dir: &Path) -> io::Result<()> {
         for file in list_wal_files(self.file.parent().unwrap_or(Path::new(".")))? {
             let name = file.file_name().unwrap_or_default();

@@ -53,7 +53,8 @@ impl Tick {
     }
 }
 
-/// A reading of the standard monotonic clock, used under madsim and on systems other than Linux.
+/// A reading of the standard monotonic clock. It is used on systems other than Linux, and under madsim (a deterministic
+/// replacement for tokio in tests).
 #[cfg(not(all(target_os = "linux", not(madsim))))]
 #[derive(Clone, Copy, Debug)]
 struct Tick(std::time::Instant);

@@ -1,7 +1,8 @@
 //! A small seeded fuzzer for unit tests of code that parses network input.
 //!
-//! A test runs a fixed number of rounds, or for the duration that `make fuzz` sets. The `fuzz/` crate must not depend
-//! on the runtime crates, so their parsers are fuzzed with this module instead.
+//! A test runs a fixed number of rounds, or for the duration that `make fuzz` sets. Each round has its own seed. The
+//! libFuzzer crate in `fuzz/` must not depend on the runtime crates, so the parsers in those crates are fuzzed with
+//! this module instead.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +19,7 @@ pub struct FuzzRng {
     state: u64,
 }
 
-/// Calls `run_round` repeatedly with consecutive seeds, then prints the number of rounds under `name`.
+/// Calls `run_round` repeatedly with consecutive seeds, then prints `name` and the number of rounds.
 pub fn run_rounds(name: &str, mut run_round: impl FnMut(&mut FuzzRng)) {
     let env_number = |name| std::env::var(name).ok().and_then(|n| n.parse::<u64>().ok());
     let (first, seconds) = (env_number(SEED_ENV).unwrap_or(1), env_number(SECONDS_ENV));
@@ -58,7 +59,7 @@ impl FuzzRng {
         choices[self.below(choices.len())]
     }
 
-    /// Returns fewer than `max` random bytes.
+    /// Returns random bytes. Their number is also random, and less than `max`.
     pub fn bytes(&mut self, max: usize) -> Vec<u8> {
         (0..self.below(max)).map(|_| self.u64() as u8).collect()
     }

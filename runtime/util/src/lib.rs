@@ -1,6 +1,7 @@
 //! Small helpers that several runtime crates share: clocks, access rules, log rate limiting and node-wide constants.
 //!
-//! This crate opens no sockets or files, and it also compiles under `--cfg madsim`.
+//! This crate opens no sockets or files. It also compiles under `--cfg madsim`, the test build that replaces tokio with
+//! a deterministic simulation.
 
 pub mod access;
 pub mod clock;

@@ -9,7 +9,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of tracked keys. At the limit, messages with new keys are suppressed until an entry expires.
 const KEYS_MAX: usize = 1_024;
 
-/// Limits log messages to one per key and minute. It stores the time at which each key was last logged.
+/// Allows one log message per minute for each key. The caller chooses the key, such as an error text or a peer address.
+/// The map holds the time at which each key was last logged.
 #[derive(Debug)]
 pub struct LogLimiter<K>(HashMap<K, Instant>);
 

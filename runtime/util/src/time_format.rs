@@ -12,18 +12,19 @@ pub fn rfc3339(ms: u64) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
 }
 
-/// Converts days since 1970-01-01 to `(year, month, day)`.
+/// Converts days since 1970-01-01 to `(year, month, day)`, using Howard Hinnant's `civil_from_days` algorithm.
 ///
-/// The algorithm starts each year in March, so that the leap day is the last day of the year.
+/// The algorithm starts each year in March, so that the leap day is the last day of the year. It counts days from
+/// 0000-03-01, which is 719,468 days before 1970-01-01. An era is a 400-year cycle of 146,097 days.
 fn civil_from_days(days: u64) -> (u64, u64, u64) {
     let days = days + 719_468;
     let (era, day_of_era) = (days / 146_097, days % 146_097);
-    let year = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year + year / 4 - year / 100);
+    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let month_from_march = (5 * day_of_year + 2) / 153;
     let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
     let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    (era * 400 + year + u64::from(month <= 2), month, day)
+    (era * 400 + year_of_era + u64::from(month <= 2), month, day)
 }
 
 /// Formats a duration in whole seconds, such as `1d2h3m4s`, starting with the largest nonzero unit.

@@ -50,6 +50,7 @@ impl Clock {
         self.offset_ms
     }
 
+    /// Converts `elapsed` nanoseconds of simulation time to the duration that these drifting clocks measure.
     fn scaled(&self, elapsed: u64) -> u64 {
         (i128::from(elapsed) * i128::from(1_000_000 + self.drift_ppm) / 1_000_000) as u64
     }
@@ -63,7 +64,7 @@ impl Clock {
 
     /// Returns the earliest simulation time at which the monotonic clock reads at least `mono`.
     #[must_use]
-    pub fn true_time_at(&self, mono: Instant) -> u64 {
+    pub fn simulation_time_at(&self, mono: Instant) -> u64 {
         let rate = i128::from(1_000_000 + self.drift_ppm);
         let elapsed = (i128::from(mono.0) * 1_000_000 + rate - 1) / rate;
         self.started.saturating_add(u64::try_from(elapsed).unwrap_or(u64::MAX))
@@ -80,7 +81,7 @@ mod tests {
             let mut c = Clock::new(ppm);
             c.restart(77);
             for mono in [0, 1, 999, 60 * SEC + 1] {
-                let at = c.true_time_at(Instant(mono));
+                let at = c.simulation_time_at(Instant(mono));
                 assert!(c.now(at).mono.0 >= mono && (at == 77 || c.now(at - 1).mono.0 < mono), "{ppm} {mono}");
             }
         }

@@ -1,16 +1,21 @@
-//! The externally visible result of a run, without the details that depend on timing.
+//! The externally visible result of a simulation run, without the details that depend on timing.
 //!
-//! The same client scripts, run without faults, must give the same result in `sim` and in `sim-runtime`.
+//! A scenario with scripted clients and no faults must give the same result in `sim`, which simulates the runtime, and
+//! in `sim-runtime`, which uses the production networking code.
 //!
 //! The comparison includes:
 //!
 //! - the CONNACK reason codes of each user and the SENDACK reason codes of each message;
-//! - the stored messages of each channel, in order per sender (and in total order if the scripted senders alternate);
-//! - the messages returned by the final reads of each channel;
+//! - the stored messages of each channel, in order per sender (and in total order if the scripted senders take turns);
+//! - the messages that clients read from each channel at the end of the run;
 //! - the messages that each user received, and how many times a single connection received each one.
 //!
-//! It excludes seqs and message IDs (timing decides the order of concurrent senders), timestamps, which of a user's
-//! connections received a message, and retransmitted RECVs and SENDACKs.
+//! The comparison excludes:
+//!
+//! - seqs and message IDs, because timing decides the order of concurrent senders;
+//! - timestamps;
+//! - which of a user's connections received a message;
+//! - retransmitted RECVs and repeated SENDACKs.
 
 use crate::history::payloads::{payload, tag};
 use crate::history::{Event, History};
@@ -19,7 +24,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::store::Record;
 
-/// The kinds of compared data, in comparison order. With this order, the first difference is the closest to its cause.
+/// The kinds of compared data, in comparison order. Causes come before their effects, so the first difference that is
+/// found is the most useful one to report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Category {
     ConnAcks,
@@ -43,7 +49,7 @@ impl Category {
 
 /// The timing-independent result of a run, as lists of text entries by category and subject (user, message or channel).
 ///
-/// The view is empty if the scenario has no population with `scripted_sends`.
+/// The view is empty if no client population of the scenario sets `scripted_sends`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExternalView(BTreeMap<(Category, String), Vec<String>>);
 
@@ -61,8 +67,8 @@ impl ExternalView {
         for (channel, log) in (0..).zip(logs) {
             view.add_records(h, alternate, Category::Stored, &h.show_channel(channel), log);
         }
-        // Reads that are concurrent with writes depend on timing. Compare only the reads of the recovery phase, which
-        // see all messages.
+        // The result of a read that is concurrent with writes depends on timing. Compare only the reads of the recovery
+        // phase (the last part of the run), which see all messages.
         let recovery_start =
             h.events.iter().find(|(_, event)| *event == Event::RecoveryStarted).map_or(u64::MAX, |(at, _)| *at);
         for call in h.calls.iter().filter(|c| c.started > recovery_start) {
@@ -105,6 +111,11 @@ impl ExternalView {
         self.0.entry((category, subject)).or_default().push(entry);
     }
 
+    /// Adds the messages in `records` to one list per sender. If the senders take turns (`alternate`), also adds them
+    /// to a list for all senders.
+    ///
+    /// A message that is unchanged since it was sent appears as its `client_msg_no`. Any other message is printed in
+    /// full.
     fn add_records(&mut self, h: &History, alternate: bool, category: Category, name: &str, records: &[Record]) {
         for record in records {
             let known = tag(&record.payload).and_then(|i| Some((i, h.intents.get(i as usize)?)));

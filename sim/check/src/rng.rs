@@ -1,14 +1,16 @@
 //! Deterministic random numbers for the simulator.
 //!
-//! Each use has its own named stream, so generating an extra number in one place does not change the numbers anywhere
-//! else.
+//! Each part of the simulator has its own named stream of numbers. Generating an extra number in one stream does not
+//! change the numbers in any other stream.
 
 /// A stream of pseudorandom numbers (`SplitMix64`).
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
 
+/// The increment of the `SplitMix64` state: 2^64 divided by the golden ratio.
 const GOLDEN_GAMMA: u64 = 0x9E37_79B9_7F4A_7C15;
 
+/// Scrambles the bits of `z` with the `SplitMix64` output function.
 const fn mix(mut z: u64) -> u64 {
     z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
@@ -62,7 +64,8 @@ impl Rng {
 
     /// Returns a positive value that is typically near `mean`, with occasional large outliers.
     ///
-    /// The value is the sum of two uniform values below `mean`. One result in 16 is multiplied by 8.
+    /// The value is 1 plus the sum of two uniform values below `mean`. In one of 16 calls on average, the sum is
+    /// multiplied by 8.
     pub fn around(&mut self, mean: u64) -> u64 {
         let m = mean.max(1);
         let scale = if self.below(16) == 0 { 8 } else { 1 };

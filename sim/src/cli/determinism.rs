@@ -1,7 +1,9 @@
 //! `sim determinism` and `sim trace`: checks that a seed always produces the same run.
 //!
-//! The traces of two processes, and optionally of another build, must be identical. A different hash seed must not
-//! change the behavior that clients see.
+//! The *trace* of a run is a running hash of its events. It is printed at regular *checkpoints*. Two processes that run
+//! the same seed must print identical traces. Optionally, another build of the simulator is compared too.
+//!
+//! The *hash seed* seeds the core's hash maps. A different hash seed must not change the behavior that clients see.
 
 use super::load;
 use super::seeds::run_process;
@@ -33,8 +35,8 @@ pub enum TraceSource {
 
 /// Runs a scenario with the given hash seed and prints its trace.
 ///
-/// The output is one checkpoint hash per line, followed by a summary line. If `print_range` is set, the events in that
-/// range of inputs are printed in full instead.
+/// The output is one checkpoint hash per line, followed by a summary line. If `print_range` is set, prints the events
+/// in that range of input numbers instead of the hashes.
 ///
 /// # Errors
 /// Returns an error if the scenario file cannot be read or parsed.
@@ -112,6 +114,7 @@ fn check_seeds(seeds: Range<u64>, nodes: u8, events: u64, other_binary: Option<&
             compare_traces(&current_exe, other_binary, &source, &first)?;
         }
         let visible_hash = |lines: &[String]| lines.last().and_then(|l| l.split(" visible ").nth(1)).map(str::to_owned);
+        // Any hash seed other than 0 would do here.
         let rehashed = trace_in_child(&current_exe, &source, 0xDEC0_DE00 + seed, None)?;
         if visible_hash(&first) != visible_hash(&rehashed) {
             return Err(format!(
@@ -124,8 +127,8 @@ fn check_seeds(seeds: Range<u64>, nodes: u8, events: u64, other_binary: Option<&
     Ok(())
 }
 
-/// Compares the trace of `second_binary` with `first`, the trace of `first_binary`. On a mismatch, runs both again to
-/// find the first event that differs.
+/// Runs `second_binary` and compares its trace with `first`, the trace of `first_binary`. On a mismatch, runs both
+/// binaries again to find the first event that differs.
 fn compare_traces(
     first_binary: &Path,
     second_binary: &Path,

@@ -1,4 +1,6 @@
 //! `sim raft exhaustive`: model-checks a three-replica Raft group within small bounds.
+//!
+//! The bounds apply to each *execution*, which is one sequence of steps from the initial state.
 
 use super::mutants::find_raft_mutant;
 use super::seeds::report_error;

@@ -1,5 +1,7 @@
-//! `sim raft explain` prints the events that caused a failure. `sim raft explore` runs alternative branches from an
-//! intermediate state of a run.
+//! `sim raft explain` prints the events that caused a failure. `sim raft explore` stops a run at a given event and
+//! continues it in several *branches*, each with different random choices and faults.
+//!
+//! Both commands run a [`Plan`], which is the scenario of a Raft simulation run.
 
 use super::seeds::save_failure;
 use crate::raft::cluster::RunOptions;

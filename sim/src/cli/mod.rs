@@ -50,10 +50,11 @@ pub fn load(path: &Path) -> Result<Scenario, String> {
 
 /// Runs one scenario and prints the result. Returns `true` if no invariant was violated.
 ///
-/// `path` is only used in the failure report. If `all_counters` is set, all coverage counters are printed too.
+/// `path` is the scenario's file, and is used only in the failure report. If `all_counters` is set, all coverage
+/// counters are printed too.
 #[must_use]
-pub fn run_and_report(scenario: &Scenario, path: &Path, mode: RunOptions, all_counters: bool) -> bool {
-    let outcome = run_catching_panics::<Shard>(scenario, mode);
+pub fn run_and_report(scenario: &Scenario, path: &Path, options: RunOptions, all_counters: bool) -> bool {
+    let outcome = run_catching_panics::<Shard>(scenario, options);
     if outcome.violations.is_empty() {
         println!("{}", summary(scenario, &outcome));
         for (oracle, n) in &outcome.checks {
@@ -82,20 +83,21 @@ fn summary(scenario: &Scenario, o: &Outcome) -> String {
 
 /// Replays a scenario file, or the flight recordings of a real server. Returns `true` if the replay passes.
 ///
-/// If `path` is a directory or a single recording, all recordings in that directory are replayed together.
+/// If `path` is a directory, all recordings in it are replayed together. If `path` is one recording, all recordings in
+/// the same directory are replayed.
 #[must_use]
-pub fn replay(path: &Path, mode: RunOptions, all_counters: bool) -> bool {
+pub fn replay(path: &Path, options: RunOptions, all_counters: bool) -> bool {
     if path.is_dir() {
-        return recording::replay_run(path, mode.print);
+        return recording::replay_run(path, options.print);
     }
     match std::fs::read(path) {
         Err(e) => {
             eprintln!("{}: {e}", path.display());
             false
         }
-        Ok(bytes) if bytes.starts_with(recording::MAGIC) => recording::replay_run(path, mode.print),
+        Ok(bytes) if bytes.starts_with(recording::MAGIC) => recording::replay_run(path, options.print),
         Ok(_) => match load(path) {
-            Ok(scenario) => run_and_report(&scenario, path, mode, all_counters),
+            Ok(scenario) => run_and_report(&scenario, path, options, all_counters),
             Err(e) => {
                 eprintln!("{e}");
                 false

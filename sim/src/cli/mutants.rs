@@ -11,7 +11,8 @@ pub(super) fn find_raft_mutant(name: &str) -> Result<RaftMutant, String> {
     mutant.ok_or_else(|| format!("unknown Raft mutant `{name}`; expected one of {:?}", RaftMutant::ALL))
 }
 
-/// Tests all mutants, or only the one named by `only`, on two threads. Returns `true` if all were caught.
+/// Tests the mutants for a cluster of `nodes` nodes, on two threads. If `only` is set, tests only the mutant with that
+/// name. Returns `true` if all tested mutants were caught.
 #[cfg(feature = "mutants")]
 #[must_use]
 pub fn run_mutants(only: Option<&str>, nodes: u8, seeds_max: u64, events: u64) -> bool {
@@ -36,8 +37,8 @@ pub fn run_mutants(only: Option<&str>, nodes: u8, seeds_max: u64, events: u64) -
     survived == 0
 }
 
-/// Runs a mutant on its handwritten scenarios and then on generated ones, until a run fails. Returns whether the mutant
-/// was caught, and the line to print.
+/// Enables a mutant and runs its handwritten scenarios and then generated ones, until a run fails. Returns whether the
+/// mutant was caught, and the line to print.
 #[cfg(feature = "mutants")]
 fn test_shard_mutant(mutant: wukong_core::mutants::Mutant, nodes: u8, seeds_max: u64, events: u64) -> (bool, String) {
     use super::load;
@@ -46,9 +47,10 @@ fn test_shard_mutant(mutant: wukong_core::mutants::Mutant, nodes: u8, seeds_max:
     use wukong_check::scenario::{Scenario, plan};
     use wukong_core::Shard;
 
+    // Number of seeds with which each handwritten scenario is run.
     const SCENARIO_SEEDS: u64 = 20;
     let name = format!("{mutant:?}");
-    let mode = RunOptions { mutant: Some(mutant), ..RunOptions::default() };
+    let options = RunOptions { mutant: Some(mutant), ..RunOptions::default() };
     let paths = mutant_scenarios(if nodes == 1 { "mutants" } else { "cluster/mutants" }, &name);
     let handwritten: Vec<Scenario> = match paths.iter().map(|path| load(path)).collect() {
         Ok(handwritten) => handwritten,
@@ -60,23 +62,24 @@ fn test_shard_mutant(mutant: wukong_core::mutants::Mutant, nodes: u8, seeds_max:
     let scenarios = (0..SCENARIO_SEEDS).flat_map(with_seed_offset);
     // Multi-node runs take longer, so use fewer seeds.
     let seeds_max = if nodes == 1 { seeds_max } else { seeds_max.min(120) };
-    // Hook mutants have handwritten scenarios, and the other mutants are caught sooner without hooks.
+    // Generated scenarios run without hooks, because that catches most mutants sooner. The mutants in the hook code
+    // have handwritten scenarios instead.
     let is_retention_mutant = wukong_core::mutants::Mutant::RETENTION.contains(&mutant);
     let adapt = if is_retention_mutant { Scenario::with_retention } else { Scenario::without_hooks };
     let generated = (0..seeds_max).map(|seed| (adapt(plan::generate_on(nodes, seed, events)), false));
     let mut runs = 0;
-    let caught = scenarios.chain(generated).find_map(|(scenario, scripted)| {
+    let caught = scenarios.chain(generated).find_map(|(scenario, is_handwritten)| {
         runs += 1;
-        let outcome = run_catching_panics::<Shard>(&scenario, mode);
+        let outcome = run_catching_panics::<Shard>(&scenario, options);
         let mut invariants: Vec<&str> = outcome.violations.iter().map(|v| v.invariant).collect();
         invariants.sort_unstable();
         invariants.dedup();
-        outcome.violations.first().map(|v| (invariants.join(" "), v.message.clone(), scripted, scenario))
+        outcome.violations.first().map(|v| (invariants.join(" "), v.message.clone(), is_handwritten, scenario))
     });
-    let Some((invariants, message, scripted, scenario)) = caught else {
+    let Some((invariants, message, is_handwritten, scenario)) = caught else {
         return (false, format!("SURVIVED {name:<26} {runs} runs"));
     };
-    let caught_by = if scripted { "handwritten scenario".to_owned() } else { format!("seed {}", scenario.seed) };
+    let caught_by = if is_handwritten { "handwritten scenario".to_owned() } else { format!("seed {}", scenario.seed) };
     // The failure proves nothing if the scenario also fails without the mutant.
     if let Some(v) = run_catching_panics::<Shard>(&scenario, RunOptions::default()).violations.first() {
         return (false, format!("UNPROVEN {name:<26} {caught_by} also fails without the mutant: {v}"));
@@ -108,15 +111,15 @@ pub(super) fn test_raft_mutant<P>(
 ) -> MutantResult {
     let started = std::time::Instant::now();
     let mut runs = 0;
-    let caught = plans.into_iter().find_map(|(plan, scripted)| {
+    let caught = plans.into_iter().find_map(|(plan, is_handwritten)| {
         runs += 1;
-        run(&plan).map(|v| (v.to_string(), scripted, seed_of(&plan)))
+        run(&plan).map(|v| (v.to_string(), is_handwritten, seed_of(&plan)))
     });
     let elapsed_secs = started.elapsed().as_secs_f64();
     match &caught {
-        Some((message, scripted, seed)) => {
+        Some((message, is_handwritten, seed)) => {
             let caught_by =
-                if *scripted { format!("handwritten scenario, seed {seed}") } else { format!("seed {seed}") };
+                if *is_handwritten { format!("handwritten scenario, seed {seed}") } else { format!("seed {seed}") };
             let message: String = message.chars().take(110).collect();
             println!("caught   {name:<26} {runs:>4} runs {elapsed_secs:>5.1} s, {caught_by}: {message}");
         }

@@ -1,4 +1,7 @@
 //! `sim raft`: the command line of the Raft simulator in [`crate::raft`].
+//!
+//! A [`Plan`] is the scenario of one run: the cluster size, the workload and the *episodes* (faults with a start time
+//! and a duration). A run has a *fault phase*, in which the episodes occur, and then a recovery phase without faults.
 
 use super::seeds::{self, PlanKind, PlanSweepArgs, parse_seed_count, report_error};
 use super::shrink::minimize;
@@ -260,6 +263,7 @@ pub fn shrink(plan: &Plan, options: RunOptions, budget: Duration) -> Option<Plan
     let (invariant, at) = first_violation(plan)?;
     let mut best = plan.clone();
     let still_fails = |p: &Plan| started.elapsed() < budget && first_violation(p).is_some_and(|(i, _)| i == invariant);
+    // First try to end the fault phase 100 ms after the violation.
     let shorter = Plan { duration_ms: (at / 1_000_000 + 100).min(best.duration_ms), ..best.clone() };
     if still_fails(&shorter) {
         best = shorter;
@@ -290,6 +294,7 @@ pub fn shrink(plan: &Plan, options: RunOptions, budget: Duration) -> Option<Plan
 fn run_mutants(only: Option<&str>, seeds: u64, ms: u64) -> bool {
     use super::mutants::{find_raft_mutant, mutant_scenarios, test_raft_mutant};
     use wukong_core::mutants::RaftMutant;
+    // Number of seeds with which each handwritten scenario is run.
     const SCENARIO_SEEDS: u64 = 24;
 
     let selected = match only.map(find_raft_mutant) {

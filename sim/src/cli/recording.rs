@@ -6,7 +6,8 @@ use wukong_core::flight::{RecorderKey, Recording, ReplayEvent, replay};
 
 /// The magic bytes at the start of a recording file.
 pub const MAGIC: &[u8] = b"WKFLIGHT";
-/// Name of the file next to the recordings that holds their key, as 64 hexadecimal digits.
+/// Name of the file that holds the key of the recordings, as 64 hexadecimal digits. The file is in the recording
+/// directory.
 const KEY_FILE: &str = "recorder.key";
 
 /// Replays the recordings of all shards of one run. Returns `true` if the replay matches the recordings.

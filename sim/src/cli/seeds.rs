@@ -1,7 +1,8 @@
 //! Helpers shared by the commands that run many seeds.
 //!
-//! They cover the common options, worker threads, the progress file for resuming a sweep, saving failed plans, and
-//! running the simulator as a child process.
+//! A *sweep* runs a range of seeds. A *plan* is the scenario that is generated from one seed. The helpers parse the
+//! common options, run worker threads, record progress so that a sweep can resume, save failed plans, and run the
+//! simulator as a child process.
 
 use super::failures_dir;
 use crate::raft::coverage::Coverage;
@@ -59,9 +60,9 @@ pub struct PlanSweepArgs {
 pub struct PlanKind {
     /// The `sim` subcommand that runs these plans. It is also the file name prefix of saved plans.
     pub name: &'static str,
-    /// The name of the inputs that a run counts, such as "events".
+    /// The plural noun with which the progress file labels the inputs of a run, such as "events".
     pub input_unit: &'static str,
-    /// Coverage counters that a sweep of at least 200 seeds must hit.
+    /// The coverage counters that must be above 0 after a sweep of at least 200 seeds.
     pub required_states: &'static [&'static str],
 }
 
@@ -88,7 +89,7 @@ impl PlanSweepArgs {
     /// Calls `run` for each seed and returns the totals. With `--resume`, starts after the last seed in the progress
     /// file.
     ///
-    /// `on_outcome` receives the outcome of each run. It must return the number of inputs, the simulated time in
+    /// `on_outcome` converts the outcome of each run to a tuple: the number of inputs, the simulated time in
     /// nanoseconds, the coverage counters and the violations.
     pub fn sweep<O>(
         &self,
@@ -117,6 +118,9 @@ impl PlanSweepArgs {
 
     /// Prints the failures and missing coverage, and saves the plans that failed. If no seed failed, appends the seed
     /// range to the progress file.
+    ///
+    /// `ms` is the duration of each plan in milliseconds, and is only written to the progress file. `plan_text` returns
+    /// the plan of a seed as text.
     ///
     /// Returns `true` if no seed failed and, in a sweep of at least 200 seeds, all required states were reached.
     #[must_use]
@@ -163,7 +167,7 @@ pub fn parse_seed_count(word: &str) -> Result<u64, String> {
 
 /// Calls `run` once for each seed, on `jobs` threads.
 ///
-/// `on_outcome` receives the outcomes in any order. After it returns `false`, no more seeds are started.
+/// `on_outcome` receives the outcomes in any order. After `on_outcome` returns `false`, no more seeds are started.
 ///
 /// # Panics
 /// Panics if `run` or `on_outcome` panics.
@@ -191,7 +195,7 @@ pub fn run_seeds<O>(
 
 /// A file that lists the seed ranges that passed, so that a later sweep can resume after them.
 ///
-/// Each line describes one sweep. Its second column is the first seed that the sweep did not run.
+/// Each line describes one sweep. The second column is the exclusive end of that sweep's seed range.
 #[derive(Debug, Default)]
 pub struct ProgressFile {
     /// `None` if progress is not saved.
@@ -240,7 +244,7 @@ pub fn save_failure(name: &str, plan: &str, reason: &str) -> PathBuf {
 /// Reads a file and parses it with `parse`.
 ///
 /// # Errors
-/// Returns an error that includes the path if the file cannot be read or parsed.
+/// Returns an error if the file cannot be read or parsed. The error includes the path.
 pub fn load<P>(path: &Path, parse: impl Fn(&str) -> Result<P, String>) -> Result<P, String> {
     let text = std::fs::read_to_string(path).map_err(|e| format!("{}: {e}", path.display()))?;
     parse(&text).map_err(|e| format!("{}: {e}", path.display()))

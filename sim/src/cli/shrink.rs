@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use wukong_check::scenario::{Population, Scenario};
 use wukong_core::Shard;
 
-/// Removes as many elements from `list` as possible while `still_fails` returns `true` for the rest.
+/// Removes as many elements from `list` as possible, as long as `still_fails` returns `true` for the remaining
+/// elements.
 ///
 /// Tries to remove contiguous chunks, starting with half of the list and halving the chunk size in each pass.
 pub fn minimize<T: Clone>(list: &[T], mut still_fails: impl FnMut(&[T]) -> bool) -> Vec<T> {
@@ -28,12 +29,13 @@ pub fn minimize<T: Clone>(list: &[T], mut still_fails: impl FnMut(&[T]) -> bool)
     best
 }
 
+/// The state of one minimization.
 struct Shrinker {
     /// The smallest failing scenario found so far.
     best: Scenario,
     /// The invariant that every candidate must violate.
     invariant: &'static str,
-    mode: RunOptions,
+    options: RunOptions,
     deadline: Instant,
     runs: u32,
 }
@@ -45,7 +47,7 @@ impl Shrinker {
             return false;
         }
         self.runs += 1;
-        let fails = run_catching_panics::<Shard>(&candidate, self.mode)
+        let fails = run_catching_panics::<Shard>(&candidate, self.options)
             .violations
             .iter()
             .any(|v| v.invariant == self.invariant);
@@ -55,6 +57,7 @@ impl Shrinker {
         fails
     }
 
+    /// Removes the faults that the failure does not need. Returns `true` if any fault was removed.
     fn shrink_faults(&mut self) -> bool {
         let all = self.best.faults.clone();
         let remaining =
@@ -62,6 +65,7 @@ impl Shrinker {
         remaining.len() < all.len()
     }
 
+    /// Removes the feeds and interceptors that the failure does not need. Returns `true` if any was removed.
     fn shrink_hooks(&mut self) -> bool {
         let Scenario { feeds, interceptors, .. } = self.best.clone();
         let remaining_feeds =
@@ -129,9 +133,10 @@ impl Shrinker {
 
 /// Returns the smallest failing scenario found within `budget`, or `None` if `scenario` does not fail.
 #[must_use]
-pub fn shrink(scenario: &Scenario, mode: RunOptions, budget: Duration) -> Option<Scenario> {
-    let invariant = run_catching_panics::<Shard>(scenario, mode).violations.first()?.invariant;
-    let mut s = Shrinker { best: scenario.clone(), invariant, mode, deadline: Instant::now() + budget, runs: 0 };
+pub fn shrink(scenario: &Scenario, options: RunOptions, budget: Duration) -> Option<Scenario> {
+    let invariant = run_catching_panics::<Shard>(scenario, options).violations.first()?.invariant;
+    let mut s = Shrinker { best: scenario.clone(), invariant, options, deadline: Instant::now() + budget, runs: 0 };
+    // `|` does not short-circuit, so each pass tries all three kinds of change.
     while (s.shrink_hooks() | s.shrink_faults() | s.shrink_values()) && Instant::now() < s.deadline {}
     eprintln!("{} runs, {} faults left", s.runs, s.best.faults.len());
     Some(s.best)

@@ -15,6 +15,7 @@ pub fn measure_speed(seeds: u64, events: u64) {
     let n = 10_000_000;
     for i in 0..n {
         let Some((at, event)) = heap.pop() else { break };
+        // Multiplying by a prime scatters the delays over 1..=1000 without the cost of an RNG.
         heap.push(at + (i * 7_919) % 1_000 + 1, event);
     }
     println!("event heap only       {:>10.0} events/s", n as f64 / started.elapsed().as_secs_f64());

@@ -30,12 +30,12 @@ struct Totals {
     checks: std::collections::BTreeMap<&'static str, u64>,
 }
 
-/// Minimum number of seeds for which a sweep must reach the required coverage.
+/// A sweep of at least this many seeds must reach the required coverage.
 const COVERAGE_SEEDS_MIN: u64 = 200;
-/// Minimum number of seeds for which a `--retention` sweep must reach the required coverage.
+/// A `--retention` sweep of at least this many seeds must reach the required coverage.
 const RETENTION_COVERAGE_SEEDS_MIN: u64 = 30;
-/// A sweep that lacks required coverage continues up to this multiple of the requested seeds, because some states occur
-/// in only one run in a hundred.
+/// If required coverage is still missing after the requested seeds, the sweep runs more seeds, up to this multiple of
+/// the requested number. This is needed because some states occur in only one run in a hundred.
 const SEEDS_FACTOR_MAX: u64 = 4;
 /// Number of seeds between two progress lines.
 const PROGRESS_INTERVAL: u64 = 250;
@@ -62,6 +62,7 @@ impl WorkloadFlags {
         }
     }
 
+    /// Returns the command-line flag that selects this workload, with a leading space. It is empty if no flag is set.
     const fn flag(self) -> &'static str {
         match self {
             Self { hooks: true, .. } => " --hooks",
@@ -77,7 +78,7 @@ impl Totals {
     }
 
     /// Returns `true` if all required states were reached and every oracle checked something, or if there were too few
-    /// runs to require that.
+    /// runs to require that. A `--retention` sweep has its own list of states, and may leave oracles unused.
     fn has_required_coverage(&self, workload: WorkloadFlags) -> bool {
         if workload.retention {
             return self.runs < RETENTION_COVERAGE_SEEDS_MIN || missing(&self.coverage, retention::REQUIRED).is_empty();
@@ -103,7 +104,8 @@ impl Totals {
     }
 }
 
-/// Runs `seeds` generated scenarios of at least `events` inputs each, and prints a report.
+/// Runs `seeds` generated scenarios of at least `events` inputs each, and prints a report. Runs additional seeds if
+/// required coverage is still missing.
 ///
 /// Returns `true` if all runs passed and the required coverage was reached.
 #[must_use]

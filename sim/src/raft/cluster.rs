@@ -1,5 +1,9 @@
 //! The state and the event loop of a simulated cluster: its nodes, links, clients and event heap.
 //!
+//! The cluster runs a [`Plan`], whose *episodes* are faults with a start time and a duration. A plan may also have
+//! *branches*: points at which the run continues with new random seeds and additional episodes. If recording is
+//! enabled, the events are stored as *facts* together with their causes (see [`super::recorder`]).
+//!
 //! The sibling modules add more methods to [`Cluster`], such as fault injection and invariant checks.
 
 use super::coverage::Coverage;
@@ -33,7 +37,7 @@ use wukong_core::time::Instant;
 pub enum Control {
     /// The slot leader sends a channel's current assignment to a replica.
     Assign(Arc<Assignment>),
-    /// The slot leader asks a channel leader to hand over to this replica.
+    /// The slot leader asks a channel leader to hand over its leadership to the given replica.
     Handover(Replica),
     /// A status report to the slot leader, and the replica that sent it.
     Report(Report, Replica),
@@ -46,11 +50,12 @@ pub enum Control {
 pub struct Header {
     /// Index of the link in [`Cluster::links`].
     pub link: u32,
-    /// The link's connection number at send time. The message is dropped if the link is reset before it arrives.
+    /// The link's connection number at send time. A reset of the link changes that number, and the message is then
+    /// dropped on arrival.
     pub connection: u32,
     /// The group that the message belongs to.
     pub group: u16,
-    /// The fact that sent the message, or `NO_FACT` if the run is not recorded.
+    /// The recorded event (fact) in which the message was sent, or `NO_FACT` if the run is not recorded.
     pub cause: FactId,
     /// The generation of the group at the sender.
     pub generation: u64,
@@ -77,14 +82,14 @@ pub enum Event {
     Synced {
         /// The node that started the sync.
         node: u16,
-        /// The node's `boot_id` when the sync started. The event is ignored if it has changed.
+        /// The node's `boot_id` when the sync started. The event is ignored if the node has crashed since then.
         boot_id: u32,
     },
     /// A node's timer fires.
     Timer {
         /// The node that armed the timer.
         node: u16,
-        /// The node's `boot_id` when the timer was armed. The event is ignored if it has changed.
+        /// The node's `boot_id` when the timer was armed. The event is ignored if the node has crashed since then.
         boot_id: u32,
         /// The global time that the timer was armed for. The event is ignored if the timer was rearmed since.
         at: u64,
@@ -104,10 +109,10 @@ pub enum Event {
     Ping {
         /// The node that sends the ping.
         node: u16,
-        /// The node's `boot_id` when the ping was scheduled. The event is ignored if it has changed.
+        /// The node's `boot_id` when the ping was scheduled. The event is ignored if the node has crashed since then.
         boot_id: u32,
     },
-    /// The periodic invariant checks and the simulated operator run. This happens every 250 ms.
+    /// Runs the periodic invariant checks and the simulated operator. This event occurs every 250 ms.
     Check,
 }
 
@@ -147,7 +152,7 @@ pub struct Cluster {
     pub heap: EventHeap<Event>,
     /// All nodes, indexed by [`NodeNo`].
     pub nodes: Vec<Node>,
-    /// One directed link for each pair of nodes, indexed by [`Self::link_index`].
+    /// One directed link for each ordered pair of nodes, indexed by [`Self::link_index`].
     pub links: Vec<Link>,
     /// The current latency and fault rates of all links.
     pub net_conditions: NetConditions,
@@ -159,7 +164,7 @@ pub struct Cluster {
     pub choice_rng: Rng,
     /// The simulated clients.
     pub clients: Vec<Client>,
-    /// Number of active client pauses. Clients start no operations while it is above 0.
+    /// Number of active episodes that pause the clients. Clients start no operations while this number is above 0.
     pub client_pauses: u32,
     /// The nodes that should be the voters of each group. The simulated operator reconfigures the groups to match.
     pub target_voters: Vec<Vec<NodeNo>>,
@@ -175,13 +180,14 @@ pub struct Cluster {
     pub snapshots: BTreeMap<u64, Arc<SlotState>>,
     /// The ghost state that the oracles check against.
     pub ghost: Ghost,
-    /// The generation and durable log end that each replica had when its disk was wiped.
+    /// The generation and durable log end that each replica had when its disk was wiped. The oracles need them because
+    /// the replica may have acknowledged entries up to that log end.
     pub wiped_log_ends: BTreeMap<(Replica, GroupNo), (u64, wukong_core::ids::Position)>,
     /// Coverage counters of this run.
     pub coverage: Coverage,
     /// Hash of the time, node and group of every replica input. It is used to check determinism.
     pub trace: TraceHash,
-    /// The first 16 violations. The run stops after the event that causes the first one.
+    /// The violations found so far, at most 16. The run stops after the event that causes the first one.
     pub violations: Vec<Violation>,
     /// Number of inputs handled by all replicas.
     pub inputs: u64,
@@ -192,9 +198,11 @@ pub struct Cluster {
     pub msgs_with_entries: u64,
     /// Number of client operations started.
     pub ops_started: u64,
-    /// Queued inputs that the current step produced for replicas on the same node, each with the fact that caused it.
+    /// Inputs that the current step produced for replicas on the same node, and that wait to be handled. Each is stored
+    /// with the fact that caused it.
     pub local_inputs: VecDeque<(NodeNo, GroupNo, FactId, Input)>,
-    /// Reusable buffer for the generation and token of each group's last write in a completed sync.
+    /// A buffer that [`Self::on_synced`] reuses to avoid allocations. For each group, it holds the generation and token
+    /// of the last write in the completed sync.
     pub last_writes: Vec<Option<(u64, WriteToken)>>,
     /// Whether the current step handles a `Fetch` message.
     pub handling_fetch: bool,
@@ -259,6 +267,7 @@ impl Cluster {
         cluster
     }
 
+    /// Starts all nodes with the slot's initial config, and schedules the first events.
     fn boot(&mut self) {
         let voters: Vec<Replica> = (0..self.plan.voters).map(|n| self.nodes[n].me()).collect();
         let config = Arc::new(Config::with_voters(voters));
@@ -282,7 +291,8 @@ impl Cluster {
         }
     }
 
-    /// Takes the plan's branches that are due. A branch reseeds all random streams and schedules additional episodes.
+    /// Takes each branch of the plan whose input count has been reached. A branch reseeds all random streams and
+    /// schedules additional episodes.
     fn take_due_branches(&mut self) {
         while let Some(b) = self.plan.branches.get(self.branches_taken).filter(|b| b.event <= self.inputs).cloned() {
             self.branches_taken += 1;
@@ -308,6 +318,7 @@ impl Cluster {
     }
 
     /// Reports a violation of `invariant`. `related` names the earlier facts that the current event contradicts.
+    /// Violations after the first 16 are dropped.
     pub fn report_violation_with_facts(&mut self, invariant: &'static str, message: String, related: &[FactKind]) {
         if self.violations.len() < 16 {
             self.record_failure(related);
@@ -334,7 +345,8 @@ impl Cluster {
         }
     }
 
-    /// Processes events up to the time `until`, the first violation, or a total of `inputs_max` inputs.
+    /// Processes events until the time `until` is reached, an invariant is violated, or the run has handled
+    /// `inputs_max` inputs in total.
     ///
     /// Returns `false` if it stopped because of `inputs_max`.
     pub fn run_until(&mut self, until: u64, inputs_max: u64) -> bool {
@@ -433,7 +445,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the node that holds replica `r`, or `None` if the replica's store was wiped.
+    /// Returns the node that holds replica `r`, or `None` if the disk that held the replica was wiped.
     #[must_use]
     pub fn locate(&self, r: Replica) -> Option<NodeNo> {
         let n = node_of(r);

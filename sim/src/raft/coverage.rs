@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// Hit counts by state name.
+/// The number of times that each state was reached, by state name.
 #[derive(Clone, Debug, Default)]
 pub struct Coverage(BTreeMap<&'static str, u64>);
 

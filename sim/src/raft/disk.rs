@@ -1,7 +1,7 @@
 //! The simulated disk of a node.
 //!
-//! The durable state of each group contains exactly the writes that have completed. A crash keeps a prefix of the
-//! writes in flight.
+//! The durable state of each Raft group contains exactly the writes that have completed. In a crash, a prefix of the
+//! writes in flight becomes durable, and the rest is lost.
 
 use super::GroupNo;
 use std::collections::VecDeque;
@@ -16,7 +16,7 @@ use wukong_core::raft::message::{Body, Entry, Item, Snapshot};
 /// A Raft log together with the content of its entries.
 #[derive(Clone, Debug, Default)]
 pub struct ItemLog {
-    /// The shape of the log: its base, its end and its epoch markers.
+    /// The metadata of the log: its base (the position before the first entry), its end and its epoch markers.
     pub log: Log,
     /// The entries after the log base, in index order.
     entries: VecDeque<Entry>,
@@ -107,7 +107,7 @@ pub struct DurableState {
     pub snapshot: Option<Arc<Snapshot>>,
     /// The highest persisted commit index. It may be behind the real commit index.
     pub commit_hint: u64,
-    /// The index of a corrupt entry, if any. The corruption is detected at the next start.
+    /// The index of a corrupt entry, if any. The corruption is detected when the node next starts.
     pub corrupt_at: Option<u64>,
     /// Whether corruption was detected and has not been repaired yet.
     pub needs_repair: bool,
@@ -214,6 +214,6 @@ pub struct Disk {
     pub extra_latency: u64,
     /// Whether the next sync fails.
     pub fail_next_sync: bool,
-    /// Probability that a log read fails, per mille.
+    /// Probability that a log read fails, in parts per thousand.
     pub read_fault_rate: u32,
 }

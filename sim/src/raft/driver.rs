@@ -1,5 +1,9 @@
 //! Drives the replicas and the channel controllers: feeds them inputs, and routes their outputs to the simulated
 //! network, disks and clients.
+//!
+//! The slot leader runs one [`Controller`] per channel. The controller chooses the channel's leader and members, and
+//! stores them in the slot as an [`Assignment`]. A *local input* is an input that a step produces for a replica on the
+//! same node, such as the result of a log read.
 
 use super::cluster::{Cluster, Control, Event, Header};
 use super::disk::{DurableState, PendingWrite};
@@ -21,7 +25,8 @@ impl Cluster {
         self.drain_local_inputs();
     }
 
-    /// Handles queued local inputs until none is left. Reports a violation if the queue never drains.
+    /// Handles queued local inputs until none is left. After 100,000 inputs, assumes an endless loop and reports a
+    /// violation.
     pub fn drain_local_inputs(&mut self) {
         let inputs_before = self.inputs;
         while let Some((n, g, cause, input)) = self.local_inputs.pop_front() {
@@ -44,6 +49,7 @@ impl Cluster {
         self.local_inputs.push_back((n, g, cause, input));
     }
 
+    /// Passes one input to a replica and handles its outputs. Any resulting local inputs are only queued.
     fn step_once(&mut self, n: NodeNo, g: GroupNo, input: Input) {
         if self.nodes[n].groups[g].is_none() {
             return;
@@ -112,8 +118,8 @@ impl Cluster {
             Output::ReadReady { ctx, index } => self.on_read_ready(n, g, ctx, index.map_err(|_| ())),
             Output::Role { role, .. } => self.on_role(n, g, role),
             Output::ReadSnapshot { to, id, offset } => {
-                // A snapshot has several chunks so that faults can interrupt the transfer. The chunks are dummy bytes:
-                // the follower looks up the real state by snapshot id.
+                // A snapshot has several chunks so that faults can interrupt the transfer. The chunks contain dummy
+                // bytes, because the follower looks up the real state in `self.snapshots` by snapshot id.
                 let chunk = self.snapshots.contains_key(&id).then(|| {
                     let last = offset + 8 >= SNAPSHOT_BYTES;
                     (bytes::Bytes::from_static(&[0; 8]), last)
@@ -124,6 +130,7 @@ impl Cluster {
                 if offset > 0 {
                     self.coverage.hit("snapshot resumed");
                 }
+                // While the disk has read faults, 30% of the received snapshots turn out to be corrupt.
                 let corrupt = last && self.nodes[n].disk.read_fault_rate > 0 && self.disk_rng.chance(300);
                 let outcome = if corrupt { Err(()) } else { Ok(last) };
                 self.queue_input(n, g, Input::SnapshotWritten { id: snapshot.id, outcome });
@@ -147,6 +154,7 @@ impl Cluster {
             }
             Output::Quiesced { .. } => self.coverage.hit("quiesced"),
             Output::SnapshotNeeded { .. } => self.coverage.hit("snapshot needed"),
+            // `check_output` has already checked the alarm.
             Output::Alarm(_) => {}
         }
     }
@@ -173,6 +181,7 @@ impl Cluster {
     fn route(&mut self, from: NodeNo, to: NodeNo, g: GroupNo, generation: u64) -> (Header, Arrivals) {
         let link = self.link_index(from, to);
         let arrivals = if from == to {
+            // A message from a node to itself takes 1 µs and is never lost.
             Arrivals { first: Some(self.now + 1_000), duplicate: None }
         } else {
             self.links[link].send(self.now, &self.net_conditions, &mut self.net_rng)
@@ -182,8 +191,8 @@ impl Cluster {
         (header, arrivals)
     }
 
-    /// Delivers a Raft message. The message is dropped if the link was reset or the node is down, and deferred if the
-    /// node is paused.
+    /// Delivers a Raft message. The message is dropped if the link was reset, the node is down, or the node has no
+    /// replica of the message's generation. It is deferred if the node is paused.
     pub fn on_message(&mut self, header: Header, message: Box<Envelope>) {
         let Header { connection, generation, cause, .. } = header;
         let (link, g) = (header.link as usize, usize::from(header.group));
@@ -195,6 +204,7 @@ impl Cluster {
             return self.heap.push(self.nodes[n].paused_until, Event::Message { header, message });
         }
         self.set_cause(cause);
+        // A fence response is for the channel's controller, not for a replica.
         if let Message::FenceResp { durable, corrupt, .. } = message.message
             && g != SLOT
         {
@@ -243,8 +253,8 @@ impl Cluster {
         }
     }
 
-    /// Creates the replica of channel `g` on node `n`, unless one of this or a newer generation exists. A replica of an
-    /// older generation is replaced.
+    /// Creates the replica of channel `g` on node `n`, unless the node already has a replica of this generation or a
+    /// newer one. A replica of an older generation is replaced.
     pub fn ensure_replica(&mut self, n: NodeNo, g: GroupNo, generation: u64) {
         let known_generation = self.nodes[n].groups[g].as_ref().map(|l| l.generation);
         if g == SLOT || known_generation.is_some_and(|k| k >= generation) {
@@ -275,6 +285,7 @@ impl Cluster {
             incarnation: node.incarnation(),
             mode: if g == SLOT { Mode::Elected } else { Mode::Assigned },
             timing,
+            // The limits are small so that short runs reach them.
             bounds: Bounds {
                 fetch_bytes: 2_000,
                 tail_bytes: 4_000,
@@ -328,7 +339,8 @@ impl Cluster {
         if std::mem::take(&mut self.nodes[n].disk.fail_next_sync) {
             return self.on_sync_failed(n);
         }
-        // Each group gets one completion. The token of its last write also covers its earlier writes.
+        // Each group gets one `Input::Persisted`, with the token of its last write. That token also covers the group's
+        // earlier writes.
         let mut last_writes = std::mem::take(&mut self.last_writes);
         last_writes.clear();
         last_writes.resize(self.nodes[n].groups.len(), None);
@@ -402,7 +414,7 @@ impl Cluster {
         self.maybe_start_controllers(n);
     }
 
-    /// Starts a controller for each channel, once node `n` leads the slot and has applied all committed entries.
+    /// Starts a controller for each channel, once node `n` leads the slot and has committed the marker of its epoch.
     fn maybe_start_controllers(&mut self, n: NodeNo) {
         let is_slot_leader = self.nodes[n].is_slot_leader();
         if !is_slot_leader || self.nodes[n].controllers_active {
@@ -410,6 +422,7 @@ impl Cluster {
         }
         self.nodes[n].controllers_active = true;
         let now = self.now;
+        // Give every node a full ping timeout before it is considered lost.
         self.nodes[n].last_pings.iter_mut().for_each(|(at, _)| *at = now);
         let local_now = self.nodes[n].local_time(now);
         let table: Vec<(GroupNo, Arc<Assignment>)> =
@@ -452,10 +465,10 @@ impl Cluster {
 
     /// Executes all pending actions of the controller for channel `g` on node `n`.
     pub fn drain_controller(&mut self, n: NodeNo, g: GroupNo) {
-        while let Some(step) = self.nodes[n].controllers.get_mut(&g).and_then(Controller::poll) {
+        while let Some(action) = self.nodes[n].controllers.get_mut(&g).and_then(Controller::poll) {
             let Some(c) = self.nodes[n].controllers.get(&g) else { return };
             let generation = c.assignment.generation;
-            match step {
+            match action {
                 ControllerAction::Propose(command) => self.propose_command(n, g, command),
                 ControllerAction::Fence { to, epoch } => {
                     self.coverage.hit("fence sent");
@@ -487,9 +500,10 @@ impl Cluster {
         }
     }
 
-    /// Sends a control message to the slot leader.
+    /// Sends a control message to the slot leader, by sending it to all nodes.
     fn send_to_slot_leader(&mut self, n: NodeNo, g: GroupNo, control: Control) {
-        // A node that is not a member of the slot does not know the leader, so broadcast to all nodes.
+        // Broadcast, because a node that is not a member of the slot does not know the leader. Only the node with
+        // active controllers acts on the message.
         let generation = self.nodes[n].groups[g].as_ref().map_or(0, |l| l.generation);
         for to in 0..self.plan.nodes {
             self.send_control(n, to, g, generation, &control);
@@ -595,7 +609,7 @@ impl Cluster {
     }
 }
 
-/// Maximum number of entries that a learner may be behind when it is promoted to voter.
+/// Maximum number of entries by which a learner may lag behind the leader and still be promoted to voter.
 pub const CATCH_UP_ENTRIES: u64 = 8;
 
 /// Simulated size of a slot snapshot, in bytes. It is sent as four chunks of 8 bytes.

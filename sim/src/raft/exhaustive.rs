@@ -1,8 +1,12 @@
 //! A bounded model checker for one group of three replicas.
 //!
 //! Within small bounds (a few epochs and entries, one crash), the search tries every order of message deliveries, write
-//! completions, timers and crashes. The time-independent oracles check every state. Message loss is modeled by never
-//! delivering a message. Time advances only when a timer fires.
+//! completions, timers and crashes. Every state is checked by the oracles that do not depend on time. Message loss is
+//! modeled by never delivering a message. Time advances only when a timer fires.
+//!
+//! The group is either *elected* (the slot, which elects its own leader) or *assigned* (a channel, whose leader is
+//! chosen by the slot leader). To recognize states that it has already visited, the search compares *digests*, which
+//! are hashes of the `Debug` text.
 
 use super::cluster::{Cluster, Control, Event, RunOptions};
 use super::coverage::Coverage;
@@ -23,9 +27,10 @@ use wukong_core::time::Instant;
 
 /// Number of replicas in the group.
 const REPLICAS: usize = 3;
-/// The node that acts as slot leader when the group is an assigned channel group. It holds no replica and never fails.
+/// The node that acts as slot leader when the group is an assigned channel group. This node holds no replica and never
+/// fails.
 const SLOT_LEADER: NodeNo = REPLICAS;
-/// Queue length above which the search switches from breadth-first to depth-first, to limit memory use.
+/// Number of queued states above which the search switches from breadth-first to depth-first, to limit memory use.
 const QUEUE_MAX: usize = 60_000;
 
 /// Limits on what can happen in one execution, that is, on one path from the initial state.
@@ -39,12 +44,13 @@ pub struct Bounds {
     pub crashes: u8,
     /// Maximum number of elections, started by a timeout or by the slot leader.
     pub elections: u8,
-    /// Maximum number of other timer ticks, such as heartbeats, retries and quiescence.
+    /// Maximum number of timer ticks that do not start an election, such as those for heartbeats, retries and
+    /// quiescence.
     pub ticks: u8,
     /// Maximum number of reads.
     pub reads: u8,
-    /// If `true`, the search starts with n0 as leader of epoch 1 and no messages in flight. If `false`, it starts right
-    /// after boot.
+    /// If `true`, the search starts with node 0 as leader of epoch 1 and no messages in flight. If `false`, it starts
+    /// right after boot.
     pub start_with_leader: bool,
 }
 
@@ -80,7 +86,7 @@ pub struct SearchResult {
     pub states: u64,
     /// Number of transitions tried.
     pub steps: u64,
-    /// Number of actions on the longest path to an expanded state.
+    /// Number of actions on the longest path to a state whose successors were tried.
     pub depth: u32,
     /// `false` if the search stopped at the state limit. Only meaningful if there is no violation.
     pub complete: bool,
@@ -104,6 +110,7 @@ struct SearchState {
     digests: [u64; REPLICAS],
 }
 
+/// Returns a plan without clients or faults. An assigned group needs one extra node as its slot leader.
 fn base_plan(assigned: bool) -> Plan {
     let plan = Plan::generate(1, 0);
     let (nodes, channels) = if assigned { (REPLICAS + 1, 1) } else { (REPLICAS, 0) };
@@ -113,18 +120,18 @@ fn base_plan(assigned: bool) -> Plan {
 /// Hashes the `Debug` text of a value so that equivalent states get the same hash.
 ///
 /// The RNG state is skipped. Each `Instant` is reduced to one of five classes: never, far future, near future, near
-/// past or far past.
+/// past or far past. "Near" means within one election timeout of `now`.
 fn digest(text: &str, now: u64) -> u64 {
     const ELECTION_TIMEOUT: u64 = 1_000 * super::MS;
-    let mut trace = TraceHash::default();
+    let mut hasher = TraceHash::default();
     let rng_offset = text.find("rng: ").map_or(text.len(), |at| at + 5);
     let (head, tail) = text.split_at(rng_offset);
     for mut rest in [head, tail.trim_start_matches(|c: char| c.is_ascii_digit())] {
         while let Some(at) = rest.find("Instant(").map(|at| at + 8) {
-            trace.add_bytes(&rest.as_bytes()[..at]);
+            hasher.add_bytes(&rest.as_bytes()[..at]);
             let digits = rest[at..].bytes().take_while(u8::is_ascii_digit).count();
             let time: u64 = rest[at..at + digits].parse().unwrap_or(0);
-            trace.add_u64(match time {
+            hasher.add_u64(match time {
                 u64::MAX => 0,
                 t if t > now + ELECTION_TIMEOUT => 1,
                 t if t > now => 2,
@@ -133,9 +140,9 @@ fn digest(text: &str, now: u64) -> u64 {
             });
             rest = &rest[at + digits..];
         }
-        trace.add_bytes(rest.as_bytes());
+        hasher.add_bytes(rest.as_bytes());
     }
-    trace.value()
+    hasher.value()
 }
 
 impl SearchState {
@@ -173,7 +180,7 @@ impl SearchState {
         state
     }
 
-    /// Makes n0 the leader, and then completes all writes and delivers all messages.
+    /// Makes node 0 the leader, and then completes all writes and delivers all messages.
     fn elect_initial_leader(&mut self) {
         if self.group == SLOT {
             self.remaining.elections += 1;
@@ -226,6 +233,7 @@ impl SearchState {
             let text = match &event {
                 Event::Message { header, message } => format!("{}{message:?}", header.link),
                 Event::Control { header, control } => {
+                    // Pings are not modeled. Reports are broadcast, but only the copy for the slot leader matters.
                     let is_report = matches!(control, Control::Report(..));
                     if matches!(control, Control::Ping(_))
                         || is_report && header.link as usize % (REPLICAS + 1) != SLOT_LEADER
@@ -248,7 +256,8 @@ impl SearchState {
         self.in_flight = in_flight;
     }
 
-    /// Returns `true` if a message can no longer have any effect, because its destination has durably moved past it.
+    /// Returns `true` if a message can no longer have any effect, because the epoch or election that it belongs to is
+    /// over.
     fn is_stale(&self, event: &Event) -> bool {
         let Event::Message { message: m, .. } = event else { return false };
         let state_of = |r| {
@@ -263,7 +272,8 @@ impl SearchState {
             Message::PreVoteResp { next_epoch, granted: true, .. } => *next_epoch <= disk.epoch,
             Message::PreVoteResp { next_epoch, .. } => *next_epoch <= disk.epoch && m.epoch <= disk.epoch,
             Message::PreVoteReq { next_epoch, .. } => {
-                // The sender has moved past this pre-vote and would learn nothing from the response.
+                // The sender has already reached the epoch that it asked about. The destination's epoch is not higher,
+                // so the sender would learn nothing from the response.
                 state_of(m.from)
                     .is_some_and(|(sender_disk, _)| *next_epoch <= sender_disk.epoch && disk.epoch <= sender_disk.epoch)
             }
@@ -286,22 +296,22 @@ impl SearchState {
     }
 
     fn hash(&self) -> u64 {
-        let mut trace = TraceHash::default();
-        self.digests.iter().for_each(|d| trace.add_u64(*d));
+        let mut hasher = TraceHash::default();
+        self.digests.iter().for_each(|d| hasher.add_u64(*d));
         // Use a sum, so that the hash does not depend on the order of the messages.
-        trace.add_u64(self.in_flight.iter().fold(0, |sum: u64, (h, _)| sum.wrapping_add(h.wrapping_mul(h | 1))));
+        hasher.add_u64(self.in_flight.iter().fold(0, |sum: u64, (h, _)| sum.wrapping_add(h.wrapping_mul(h | 1))));
         let remaining = &self.remaining;
-        trace.add_u64(
+        hasher.add_u64(
             u64::from(remaining.entries) | u64::from(remaining.crashes) << 8 | u64::from(remaining.elections) << 16,
         );
-        trace.add_u64(u64::from(remaining.ticks) | u64::from(remaining.reads) << 8);
+        hasher.add_u64(u64::from(remaining.ticks) | u64::from(remaining.reads) << 8);
         let mut text = String::with_capacity(1_024);
         write!(text, "{:?}", self.cluster.ghost.groups).expect("writing to a String cannot fail");
         if self.group != SLOT {
             write!(text, "{:?}", self.cluster.nodes[SLOT_LEADER].controllers).expect("writing to a String cannot fail");
         }
-        trace.add_u64(digest(&text, self.cluster.now));
-        trace.value()
+        hasher.add_u64(digest(&text, self.cluster.now));
+        hasher.value()
     }
 
     fn is_leader(&self, n: NodeNo) -> bool {
@@ -320,12 +330,14 @@ impl SearchState {
             if self.remaining.crashes > 0 && has_replica {
                 actions.extend((0..=writes).map(|surviving| Action::Crash(n as u8, surviving as u8)));
             }
-            // Symmetry reduction: only n0 may start the first election, or n1 if n0 is the initial leader.
+            // The replicas are interchangeable, so the first election need not be tried on each of them. Only node 0
+            // may start it, or node 1 if node 0 is the initial leader.
             let is_first_election = self.group == SLOT && self.remaining.elections == self.limits.elections;
             let may_be_first = n == 0 || self.limits.start_with_leader && n == 1;
-            let timers =
+            let timer_budget =
                 if self.is_leader(n) { self.remaining.ticks } else { self.remaining.ticks + self.remaining.elections };
-            if node.deadlines[self.group] != Instant::NEVER && timers > 0 && (may_be_first || !is_first_election) {
+            if node.deadlines[self.group] != Instant::NEVER && timer_budget > 0 && (may_be_first || !is_first_election)
+            {
                 actions.push(Action::FireTimer(n as u8));
             }
             if self.remaining.entries > 0 && self.is_leader(n) {
@@ -407,6 +419,7 @@ impl SearchState {
         if self.cluster.nodes.iter().map(epoch).max() > Some(self.remaining.epochs) {
             return false;
         }
+        // A timer can advance the clock, and every digest depends on the current time.
         if matches!(action, Action::FireTimer(_) | Action::Crash(..)) {
             (0..REPLICAS).for_each(|n| self.update_digest(n));
         } else if touched < REPLICAS {
@@ -431,6 +444,7 @@ impl SearchState {
         within_budget
     }
 
+    /// Crashes and restarts node `n`. The first `surviving` of its pending writes become durable.
     fn crash(&mut self, n: NodeNo, surviving: usize) {
         let links = self.cluster.links.clone();
         let node = &mut self.cluster.nodes[n];
@@ -441,6 +455,7 @@ impl SearchState {
             }
         }
         self.cluster.crash(n);
+        // Undo the random link resets of the crash, so that the messages in flight can still be delivered.
         self.cluster.links = links;
         self.cluster.start(n);
         if self.group != SLOT {
@@ -473,16 +488,17 @@ impl SearchState {
     }
 }
 
-/// Visits the states within `bounds` breadth-first, and stops at the first violation or after `states_max` states.
+/// Visits the states within `bounds`, and stops at the first violation or after `states_max` states. The order is
+/// breadth-first, except while the queue of states is very long.
 ///
-/// If `assigned` is `true`, the group is a channel group whose leader the slot assigns. Otherwise, it is an elected
-/// group.
+/// If `assigned` is `true`, the group is a channel whose leader is chosen by the slot leader. Otherwise, the group
+/// elects its own leader.
 #[must_use]
 pub fn search(assigned: bool, bounds: Bounds, mutant: Option<RaftMutant>, states_max: u64) -> SearchResult {
     let root = SearchState::new(assigned, bounds, mutant);
     let start = root.clone();
     let mut visited: HashSet<u64> = HashSet::from([root.hash()]);
-    // For each state, the index of its parent and the action that led to it.
+    // For each state, the index of its parent and the action that led to it. The action of the root is a placeholder.
     let mut parents: Vec<(u32, Action)> = vec![(0, Action::Elect)];
     let mut queue: VecDeque<(u32, u32, SearchState)> = VecDeque::from([(0, 0, root)]);
     let mut result = SearchResult { states: 1, complete: true, ..SearchResult::default() };

@@ -1,6 +1,7 @@
 //! Explains a violation by following the causes of the failing event backwards.
 //!
-//! The events ("facts") and their causes are recorded by [`super::recorder`].
+//! [`super::recorder`] records each event as a *fact*, together with the earlier facts that caused it. The search for
+//! causes starts at the *roots*: the failing event and the facts that it contradicts.
 
 use super::cluster::{Cluster, RunOptions};
 use super::plan::Plan;
@@ -35,7 +36,7 @@ pub struct ChainLink {
     pub fact: FactId,
     /// The way in which `fact` caused `effect`.
     pub kind: CauseKind,
-    /// The later fact. It equals `fact` at the end of the chain.
+    /// The later fact. It equals `fact` if `fact` is a root, which has no effect in the chain.
     pub effect: FactId,
 }
 
@@ -52,11 +53,17 @@ pub struct CausalChain {
     pub links: Vec<ChainLink>,
 }
 
-/// Runs `plan` with recording enabled, and returns the closest causes of `target`. The chain has at most `lines` facts.
+/// Runs `plan` with recording enabled, and returns the closest causes of `target`. The chain has at most `facts_max`
+/// facts.
 ///
 /// # Errors
 /// Returns an error if the requested violation does not occur, or if the requested replica has no recorded change.
-pub fn explain(plan: &Plan, options: RunOptions, target: ExplainTarget, lines: usize) -> Result<CausalChain, String> {
+pub fn explain(
+    plan: &Plan,
+    options: RunOptions,
+    target: ExplainTarget,
+    facts_max: usize,
+) -> Result<CausalChain, String> {
     let mut cluster = Cluster::new(plan.clone(), RunOptions { record: true, ..options });
     let until = if let ExplainTarget::Replica { until, .. } = target { until } else { u64::MAX };
     cluster.run_to(plan.duration_ms.min(until) * MS);
@@ -80,7 +87,7 @@ pub fn explain(plan: &Plan, options: RunOptions, target: ExplainTarget, lines: u
             (vec![(last, CauseKind::Failure)], None)
         }
     };
-    let links = find_causes(&recorder, &roots, lines);
+    let links = find_causes(&recorder, &roots, facts_max);
     Ok(CausalChain { plan: plan.clone(), violation, facts: recorder.facts, links })
 }
 
@@ -88,17 +95,18 @@ pub fn explain(plan: &Plan, options: RunOptions, target: ExplainTarget, lines: u
 /// of cause.
 type QueueEntry = Reverse<(u64, Reverse<FactId>, FactId, CauseKind)>;
 
-/// Returns the `lines` facts that are closest to `roots` in the cause graph, using Dijkstra's algorithm.
+/// Returns the `facts_max` facts that are closest to `roots` in the cause graph, using Dijkstra's algorithm.
 ///
-/// Messages, writes, votes and acks have a low cost. Facts that changed nothing or belong to other groups cost more.
-fn find_causes(recorder: &Recorder, roots: &[(FactId, CauseKind)], lines: usize) -> Vec<ChainLink> {
+/// Direct causes, such as messages, writes, votes and acks, have a short distance. A fact is further away if it made no
+/// significant change, or if it belongs to a different group than the roots.
+fn find_causes(recorder: &Recorder, roots: &[(FactId, CauseKind)], facts_max: usize) -> Vec<ChainLink> {
     let fact = |id: FactId| &recorder.facts[id as usize];
     let groups: BTreeSet<GroupNo> = roots.iter().filter_map(|(id, _)| fact(*id).group).collect();
     let mut found: BTreeMap<FactId, ChainLink> = BTreeMap::new();
     let mut queue: BinaryHeap<QueueEntry> =
         roots.iter().map(|(id, kind)| Reverse((0, Reverse(*id), *id, *kind))).collect();
     while let Some(Reverse((cost, Reverse(id), effect, kind))) = queue.pop() {
-        if found.len() >= lines {
+        if found.len() >= facts_max {
             break;
         }
         if found.contains_key(&id) {
@@ -146,6 +154,7 @@ fn describe_link(link: &ChainLink) -> String {
     }
 }
 
+/// Shortens `text` to `width` characters. A shortened text ends with `~`.
 fn truncate(text: &str, width: usize) -> String {
     let mut truncated: String = text.chars().take(width).collect();
     if truncated.len() < text.len() {
@@ -161,8 +170,8 @@ impl CausalChain {
         self.links.iter().map(|l| &self.facts[l.fact as usize])
     }
 
-    /// Returns the start time and description of each episode that overlaps the chain in time and affects one of its
-    /// nodes.
+    /// Returns the start time (in nanoseconds) and description of each fault that overlaps the chain in time and
+    /// affects a node in the chain.
     fn relevant_episodes(&self) -> Vec<(u64, String)> {
         let nodes: BTreeSet<NodeNo> = self.facts().filter_map(|f| f.node).collect();
         let (Some(first), Some(last)) = (self.facts().map(|f| f.at).min(), self.facts().map(|f| f.at).max()) else {

@@ -1,7 +1,7 @@
 //! Explores alternative continuations of a run.
 //!
-//! The cluster is cloned after a given number of events. Each clone (a branch) continues with different random choices
-//! and additional faults.
+//! The cluster is cloned at the *branch point*, after it has handled a given number of inputs (called events on the
+//! command line). Each clone is a *branch*, which continues with different random choices and additional faults.
 
 use super::MS;
 use super::cluster::{Cluster, RunOptions};
@@ -29,10 +29,10 @@ pub struct ExploreResult {
     pub failures: Vec<BranchFailure>,
 }
 
-/// Runs `plan` for `event` inputs, and then runs `branches` branches from that state.
+/// Runs `plan` until it has handled `event` inputs, and then starts the given number of branches from that state.
 ///
-/// Each branch handles at most `steps` inputs. If `steps` is 0, it runs to the end, including the recovery phase. The
-/// oracles check every branch.
+/// Each branch handles at most `steps` inputs. If `steps` is 0, each branch runs to the end, including the recovery
+/// phase. The oracles check every branch.
 ///
 /// # Errors
 /// Returns an error if the run fails or ends before the branch point.

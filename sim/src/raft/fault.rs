@@ -1,6 +1,8 @@
-//! Fault injection: starts and ends the episodes of a plan, and crashes and restarts nodes.
+//! Fault injection: starts and ends the episodes of a plan, and crashes and restarts nodes. An [`Episode`] is a fault
+//! with a start time and a duration.
 //!
-//! This module also contains the simulated operator, which changes the membership of the groups.
+//! This module also contains the simulated operator, which changes the membership of each group until the group has its
+//! *target voters* ([`Cluster::target_voters`]).
 
 use super::cluster::{Cluster, Event};
 use super::disk::DurableState;
@@ -102,8 +104,8 @@ impl Cluster {
         }
     }
 
-    /// Fails all pending writes of node `n`. If a replica fails as a result, the node crashes and restarts after 300
-    /// ms.
+    /// Fails all pending writes of node `n`. If a replica enters `Role::Failed` as a result, the node crashes, and it
+    /// restarts 300 ms later.
     pub fn on_sync_failed(&mut self, n: NodeNo) {
         self.coverage.hit("sync failed");
         let batch: Vec<_> = self.nodes[n].disk.queue.drain(..).collect();
@@ -138,7 +140,8 @@ impl Cluster {
         }
     }
 
-    /// Sends `PeerUp` for node `n` to the replicas on all nodes that are not partitioned from it.
+    /// Passes `Input::PeerUp` for node `n` to the replicas on the other nodes. Skips nodes that are down, paused or
+    /// partitioned from `n`.
     fn notify_peer_up(&mut self, n: NodeNo) {
         let peer = self.nodes[n].me();
         for other in (0..self.plan.nodes).filter(|o| *o != n) {
@@ -163,7 +166,7 @@ impl Cluster {
         }
     }
 
-    /// Sends `PeerDown` for node `n` to the replicas on all other nodes.
+    /// Passes `Input::PeerDown` for node `n` to the replicas on the other nodes. Skips nodes that are down or paused.
     fn notify_peer_down(&mut self, n: NodeNo) {
         let peer = self.nodes[n].me();
         for other in (0..self.plan.nodes).filter(|o| *o != n) {
@@ -177,7 +180,8 @@ impl Cluster {
         }
     }
 
-    /// Checks that a quiesced group was not woken for a peer that is already up to date (I30, mutant M35).
+    /// Checks that a quiesced group was not woken for a peer that is already up to date (invariant I30 and mutant M35
+    /// in docs/spec/cluster-and-raft.md).
     fn check_wakeup(&mut self, n: NodeNo, g: GroupNo, peer: Replica, peer_quiesced: bool) {
         self.coverage.hit("woken from quiescence");
         let Some(live) = self.nodes[n].groups[g].as_ref() else { return };
@@ -200,6 +204,7 @@ impl Cluster {
         }
         self.episode_active[e] = true;
         self.record_cluster_event(&format_args!("fault starts: {}", super::plan_text::format_fault(episode.kind)));
+        // 99 is a placeholder node number for events of the whole cluster.
         self.print_event(99, &format_args!("fault starts: {}", super::plan_text::format_fault(episode.kind)));
         let end = (episode.at_ms + episode.duration_ms).min(self.plan.duration_ms) * MS;
         self.heap.push(end.max(self.now), Event::EndEpisode(e as u32));
@@ -249,8 +254,8 @@ impl Cluster {
 
     /// Called when node `n` is ready to hand over channel `g`.
     ///
-    /// During an `IsolatedHandover` episode, isolates the node for 2 s. Its report is then lost, and the slot leader
-    /// has to start an election.
+    /// During an `IsolatedHandover` episode, isolates the node for 2 s. The node's `HandoverReady` report is then lost,
+    /// and the slot leader has to start an election.
     pub fn on_handover_ready(&mut self, n: NodeNo, g: GroupNo) {
         let should_isolate =
             |(e, active): (&Episode, &bool)| *active && matches!(e.kind, FaultKind::IsolatedHandover(c, _) if c == g);
@@ -285,14 +290,15 @@ impl Cluster {
                 self.notify_peers_up(None);
             }
             FaultKind::Stall(..) | FaultKind::Pause(_) => self.notify_peers_up(super::plan_text::affected_nodes(kind)),
+            // The other faults are one-time actions, so there is nothing to undo.
             _ => {}
         }
     }
 
     /// Returns `true` if the fault may be injected now.
     ///
-    /// Raft tolerates data loss only on a minority of the voters. A wipe or corruption is allowed only if this still
-    /// holds for every group afterwards.
+    /// Raft tolerates data loss only on a minority of the voters. A wipe or corruption is therefore allowed only if, in
+    /// every group, a majority of the voters still have their data afterwards.
     fn is_allowed(&self, kind: FaultKind) -> bool {
         let (FaultKind::Wipe(n) | FaultKind::Corrupt(n)) = kind else { return true };
         let has_lost_data = |r: &Replica| {
@@ -300,19 +306,21 @@ impl Cluster {
                 p == n || self.nodes[p].durable.iter().flatten().any(|d| d.needs_repair || d.corrupt_at.is_some())
             })
         };
-        let minority = |set: &[Replica]| set.iter().filter(|r| has_lost_data(r)).count() * 2 < set.len().max(1);
-        let config_ok = |c: &Config| minority(&c.voters) && (c.voters_out.is_empty() || minority(&c.voters_out));
+        let only_minority_lost_data =
+            |set: &[Replica]| set.iter().filter(|r| has_lost_data(r)).count() * 2 < set.len().max(1);
+        let config_ok = |c: &Config| {
+            only_minority_lost_data(&c.voters) && (c.voters_out.is_empty() || only_minority_lost_data(&c.voters_out))
+        };
         let slot_ok = self.nodes.iter().filter_map(|x| x.groups[SLOT].as_ref()).all(|l| config_ok(l.raft.membership()));
-        let channels_ok = self
-            .nodes
-            .iter()
-            .flat_map(|x| x.slot.assignments.values())
-            .all(|a| minority(&a.voters) && (a.voters_out.is_empty() || minority(&a.voters_out)));
+        let channels_ok = self.nodes.iter().flat_map(|x| x.slot.assignments.values()).all(|a| {
+            only_minority_lost_data(&a.voters) && (a.voters_out.is_empty() || only_minority_lost_data(&a.voters_out))
+        });
         // A node that is down may hold an older config that the checks above do not see, so require all nodes to be
         // alive.
         slot_ok && channels_ok && self.nodes.iter().all(|x| x.alive) && self.has_target_voters()
     }
 
+    /// Crashes node `n` and keeps it down until a matching call of `bring_up`.
     fn take_down(&mut self, n: NodeNo) {
         self.nodes[n].down_faults += 1;
         self.crash(n);
@@ -346,6 +354,7 @@ impl Cluster {
                     let link = self.link_index(from, to);
                     let l = &mut self.links[link];
                     l.partitions = if enable { l.partitions + 1 } else { l.partitions - 1 };
+                    // When a partition starts, reset the link with a probability of 50%.
                     l.connection += u32::from(enable && self.net_rng.chance(500));
                 }
             }
@@ -370,6 +379,7 @@ impl Cluster {
         self.net_conditions = conditions;
     }
 
+    /// Takes node `n` down and erases its disk. The node gets a new store id.
     fn wipe(&mut self, n: NodeNo) {
         self.coverage.hit("disk wiped");
         self.take_down(n);
@@ -387,7 +397,8 @@ impl Cluster {
         node.wipes += 1;
         node.incarnation = 0;
         node.durable.iter_mut().for_each(|d| *d = None);
-        // The node knows the initial voters from its configuration. With its new store id, it is not one of them.
+        // The node still knows the initial voters from its configuration. It is not one of them, because it has a new
+        // store id.
         let initial_voters: Vec<Replica> = (0..self.plan.voters).map(|v| super::replica(v, 0)).collect();
         self.nodes[n].durable[SLOT] = Some(DurableState::new(0, Arc::new(Config::with_voters(initial_voters))));
     }
@@ -411,6 +422,7 @@ impl Cluster {
         }
     }
 
+    /// Returns a running, unpaused node that acts as slot leader, if there is one.
     fn slot_leader(&self) -> Option<NodeNo> {
         (0..self.plan.nodes).find(|n| {
             self.nodes[*n].alive && self.nodes[*n].controllers_active && self.nodes[*n].paused_until <= self.now
@@ -449,6 +461,7 @@ impl Cluster {
         self.drain_controller(n, g);
     }
 
+    /// Proposes the deletion of channel `g`. The operator later creates the channel again with a new generation.
     fn recreate_channel(&mut self, g: GroupNo) {
         let Some(n) = self.slot_leader() else { return };
         let Some(a) = self.nodes[n].slot.assignments.get(&g).cloned() else { return };
@@ -458,7 +471,7 @@ impl Cluster {
         self.propose_command(n, g, command);
     }
 
-    /// Takes a snapshot and compacts the log of each replica, on about 70% of the running nodes.
+    /// On about 70% of the running nodes, takes a snapshot of each replica and compacts its log.
     fn compact_logs(&mut self) {
         for n in 0..self.plan.nodes {
             if !self.nodes[n].alive || self.nodes[n].paused_until > self.now || self.choice_rng.chance(300) {
@@ -519,11 +532,11 @@ impl Cluster {
             })
     }
 
-    /// Runs the simulated operator, which moves each group one valid step toward its target voters and creates missing
-    /// channels.
+    /// Runs the simulated operator, which creates missing channels and moves each group one membership change closer to
+    /// its target voters.
     pub fn run_operator(&mut self) {
-        // Send the change to every node that believes it is the leader. A real operator cannot know whether a leader is
-        // stale or has committed anything in its epoch.
+        // Propose the slot's next config change on every node that believes it is the leader. A real operator cannot
+        // know whether a leader is stale, or whether it has committed anything in its epoch.
         for n in 0..self.plan.nodes {
             let is_leader = self.nodes[n].alive
                 && self.nodes[n].paused_until <= self.now
@@ -557,7 +570,7 @@ impl Cluster {
         self.drain_local_inputs();
     }
 
-    /// Proposes on node `n` the next config change that moves the slot toward its target voters.
+    /// Asks node `n` to propose the next config change that moves the slot toward its target voters.
     fn reconfigure_slot(&mut self, n: NodeNo) {
         let target_voters: Vec<Replica> = self.target_voters[SLOT].iter().map(|t| self.nodes[*t].me()).collect();
         if let Some(live) = self.nodes[n].groups[SLOT].as_ref() {

@@ -30,9 +30,9 @@ pub struct CommittedEntry {
 pub struct GroupGhost {
     /// The leader of each epoch.
     pub leaders: BTreeMap<u64, (Replica, Incarnation)>,
-    /// The epoch and content of the first entry created at each index.
+    /// For each index, the epoch and content of the first entry that was created at that index.
     first_entries: Vec<Option<(u64, u64)>>,
-    /// The content of all other entries, by epoch and index.
+    /// The content of the entries that were created later at the same index in a different epoch, by epoch and index.
     later_entries: BTreeMap<(u64, u64), u64>,
     /// The entries that have been visible to readers.
     pub visible: VisibleEntries,
@@ -46,15 +46,16 @@ pub struct GroupGhost {
     pub votes: BTreeMap<(Replica, u64), Replica>,
     /// The highest index that was acknowledged to a client.
     pub acked_index: u64,
-    /// The last index, epoch and operation id of each acknowledged proposal.
+    /// For each acknowledged proposal: the index of its last entry, its epoch and its operation id.
     pub acks: Vec<(u64, u64, u64)>,
     /// The highest epoch in which an entry or epoch marker was committed.
     pub commit_epoch: u64,
     /// The epochs whose leader reported that the epoch marker is committed.
     pub committed_epochs: BTreeSet<u64>,
-    /// The latest config version of the assignment that the oracle has checked.
+    /// The config version of the channel's assignment when the oracle last checked it.
     pub checked_config_version: u64,
-    /// The epochs whose leader fenced itself for a handover.
+    /// The epochs whose leader reported that it is ready to hand over. Such a leader must not commit anything more in
+    /// that epoch.
     pub handover_epochs: BTreeSet<u64>,
     /// The latest epoch for which the slot assigned a leader.
     pub assigned_epoch: u64,
@@ -75,12 +76,13 @@ pub struct Operation {
     pub is_read: bool,
     /// The highest acknowledged index when the operation started. A read must return at least this index.
     pub acked_at_start: u64,
-    /// Whether this is a lease read. The oracle checks a lease read against the highest committed epoch when it is
-    /// served.
+    /// Whether this is a lease read. When a lease read is served, the oracle checks that nothing has been committed in
+    /// a later epoch.
     pub is_lease_read: bool,
     /// Whether the operation has neither completed nor timed out.
     pub pending: bool,
-    /// The key of the first proposed entry. The other entries have consecutive keys.
+    /// The key of the first proposed entry. A key is a number that identifies a proposed entry. The other entries of
+    /// the proposal have consecutive keys.
     pub first_key: u64,
     /// Number of proposed entries. 0 for a read.
     pub entries: u64,

@@ -1,5 +1,8 @@
-//! Checks invariant I28: a node sends no message from an older incarnation after one from a newer incarnation, and no
-//! message from a wiped store.
+//! Checks invariant I28: once a node has sent a message in a newer incarnation, it sends none in an older one. A node
+//! also sends no message in the name of a wiped store.
+//!
+//! A *store* is a node's data directory, identified here by a [`Replica`]. Wiping the disk gives the node a new store,
+//! whose incarnation count starts again.
 
 use wukong_core::ids::Incarnation;
 use wukong_core::raft::config::Replica;
@@ -9,8 +12,8 @@ use wukong_core::raft::config::Replica;
 pub struct IncarnationTracker(Vec<(Option<Replica>, Incarnation)>);
 
 impl IncarnationTracker {
-    /// Checks and records a message that node `n` sends as `from` in `incarnation`. `store` is the node's current
-    /// identity.
+    /// Checks and records a message from node `n`. `from` and `incarnation` are the sender fields of the message.
+    /// `store` is the node's current store.
     ///
     /// # Errors
     /// Returns an error if `from` is not `store`, or if that store has already sent a message in a newer incarnation.

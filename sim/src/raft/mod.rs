@@ -1,8 +1,8 @@
 //! A deterministic simulator for the Raft layer.
 //!
-//! The simulated cluster has one elected group (the slot), whose state machine assigns the leaders of the channel
-//! groups. The simulator injects network, disk, clock and process faults, and oracles check the Raft invariants. See
-//! docs/internals/consensus.md for the properties that are tested.
+//! The simulated cluster has one Raft group for the slot and one for each channel. The slot elects its own leader, and
+//! its state machine assigns the leaders of the channels. The simulator injects network, disk, clock and process
+//! faults, and oracles check the Raft invariants. See docs/internals/consensus.md for the properties that are tested.
 
 pub mod cluster;
 pub mod coverage;

@@ -1,7 +1,7 @@
 //! The simulated network between nodes.
 //!
-//! A link is normally a FIFO stream that can be partitioned, stalled or reset. During a `LossyNet` episode, it also
-//! loses, duplicates and reorders messages, which the protocol must tolerate as well.
+//! A link is normally a FIFO stream that can be partitioned, stalled or reset. While a `LossyNet` fault is active,
+//! links also lose, duplicate and reorder messages. The Raft protocol must tolerate all of these faults.
 
 use wukong_check::rng::Rng;
 
@@ -10,11 +10,13 @@ use wukong_check::rng::Rng;
 pub struct Link {
     /// Number of active partitions that block this link.
     pub partitions: u32,
-    /// No message that is sent now arrives before this time, in nanoseconds.
+    /// The global time at which the current stall ends, in nanoseconds. A message that is sent during the stall does
+    /// not arrive before this time.
     pub stalled_until: u64,
-    /// Arrival time of the latest message. Later messages arrive after it, which keeps the FIFO order.
+    /// Arrival time of the last message that was sent in FIFO order. The next such message must arrive later.
     last_arrival: u64,
-    /// The connection number. A reset increments it, which drops all messages in flight.
+    /// The number of the link's current connection. A reset increments it. Each message carries the number with which
+    /// it was sent, and is dropped on arrival if the number has changed.
     pub connection: u32,
 }
 

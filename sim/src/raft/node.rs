@@ -1,4 +1,7 @@
 //! The state of a simulated node: its process, clock, disk and replicas.
+//!
+//! *Global time* is the simulator's clock, in nanoseconds. Each node also has a *local clock*, which drifts from global
+//! time. A *step* is the handling of one input by a replica.
 
 use super::disk::{Disk, DurableState, ItemLog};
 use super::slot::SlotState;
@@ -10,7 +13,7 @@ use wukong_core::raft::group::RaftGroup;
 use wukong_core::slot::control::Controller;
 use wukong_core::time::Instant;
 
-/// The in-memory state of a replica, with the data that the oracles track for it. It is lost in a crash.
+/// The in-memory state of a replica, with the data that the oracles track for it. All of this is lost in a crash.
 #[derive(Clone, Debug)]
 pub struct LiveReplica {
     /// The generation of the group. It increases when a channel is deleted and created again.
@@ -21,18 +24,19 @@ pub struct LiveReplica {
     pub items: ItemLog,
     /// The latest commit index that the oracle has checked.
     pub hw: u64,
-    /// The commit index before the current step. A follower may keep this value without validating its log (I15).
+    /// The commit index before the current step. A follower may keep this commit index even if its log is not known to
+    /// match the leader's log that far (invariant I15).
     pub hw_before_step: u64,
     /// The epoch that the replica led before the current step, or `None` if it was not the leader.
     pub leader_epoch_before_step: Option<wukong_core::ids::Epoch>,
-    /// The config before the current step. It is only tracked for the slot.
+    /// The membership config before the current step. It is tracked only for the slot group.
     pub config_before_step: std::sync::Arc<wukong_core::raft::config::Config>,
-    /// The time at which a periodic check first found this leader without an active quorum. `None` if it has a quorum
-    /// or is not the leader.
+    /// The global time at which a periodic check first found this replica to be a leader without an active quorum.
+    /// `None` if the replica had a quorum or was not the leader at the last check.
     pub quorum_lost_since: Option<u64>,
-    /// The index up to which the entries that readers see on this replica have been checked.
+    /// The highest index that `Cluster::check_visible` has checked for reads on this replica.
     pub checked_read_index: u64,
-    /// The epoch in which the replica last truncated its log, if it did.
+    /// The replica's epoch at its last log truncation, or `None` if it has not truncated its log since it started.
     pub last_truncate_epoch: Option<wukong_core::ids::Epoch>,
 }
 
@@ -41,11 +45,12 @@ pub struct LiveReplica {
 pub struct Node {
     /// The zero-based index of the node in the cluster.
     pub index: usize,
-    /// Number of times that the disk was wiped. It is part of the store id.
+    /// Number of times that the disk was wiped. This number is part of the store id, so a wiped node is a new replica.
     pub wipes: u32,
     /// Number of process starts on the current store. A wipe resets it to 0.
     pub incarnation: u64,
-    /// Number of crashes. Events that carry an older value belong to a previous process and are ignored.
+    /// Number of crashes of this node. A scheduled event that carries an older value belongs to a previous process and
+    /// is ignored.
     pub boot_id: u32,
     /// Whether the process is running. A paused process counts as running.
     pub alive: bool,
@@ -67,14 +72,15 @@ pub struct Node {
     pub timer_at: u64,
     /// The deadline of the armed timer on the local clock, or `Instant::NEVER` if no timer is armed.
     pub timer_local_at: Instant,
-    /// The slot's state machine, as far as this process has applied it.
+    /// The slot's state, with the log entries that this process has applied so far.
     pub slot: SlotState,
-    /// The controller of each channel. Empty unless this node is the slot leader.
+    /// The controller of each channel, which elects the channel's leader and changes its voters. Empty unless this node
+    /// is the slot leader.
     pub controllers: BTreeMap<GroupNo, Controller>,
     /// Whether this node is the slot leader and has started its controllers.
     pub controllers_active: bool,
-    /// The global time and incarnation of the last ping from each node. The slot leader uses it to detect failed
-    /// channel leaders.
+    /// For each node, the global time at which its last ping arrived, and the incarnation in that ping. The slot leader
+    /// uses these values to detect failed channel leaders.
     pub last_pings: Vec<(u64, u64)>,
 }
 

@@ -1,6 +1,11 @@
-//! The oracles of the Raft simulator, which check invariants I1 to I30 of cluster-and-raft 4.29.
+//! The oracles of the Raft simulator, which check invariants I1 to I30 (docs/spec/cluster-and-raft.md, section 4.29).
+//! I16 has no check of its own, and some invariants are checked in other modules, such as `workload`.
 //!
-//! The checks inspect the simulated disks and logs directly instead of trusting the content of messages.
+//! The checks do not trust the content of messages. They inspect the simulated disks and logs directly, and compare
+//! them with the *ghost state*, a global record of leaders and log entries that the replicas cannot see.
+//!
+//! Throughout this file, `n` is a node index and `g` is a group index. `hw` (high watermark) is the commit index, and
+//! an epoch is a Raft term.
 
 use super::cluster::Cluster;
 use super::ghost::{CommittedEntry, GroupId};
@@ -19,11 +24,13 @@ use wukong_core::tables::assignment::AssignCommand;
 fn content_id(e: &Entry) -> u64 {
     match &e.body {
         Body::Data(b) => u64::from_be_bytes(b.as_ref().try_into().unwrap_or([255; 8])),
+        // The top two bits distinguish a config (3) from a client's entry (0) and a slot command (1).
         Body::Config(c) => 3 << 62 | c.version,
     }
 }
 
-/// Returns `true` if a client proposed the entry. The content of such an entry is its unique key.
+/// Returns `true` if a client proposed the entry. The content of such an entry is a key that is unique within the run
+/// (see `Payload::Op`).
 fn is_keyed(e: &Entry) -> bool {
     matches!(&e.body, Body::Data(b) if b.first().is_some_and(|tag| tag >> 6 == 0))
 }
@@ -51,13 +58,16 @@ impl Cluster {
             },
             Output::Report(r) => self.track_report(id, r),
             Output::Alarm(Alarm::AckedEntriesLost) => {
-                // This alarm is expected after disk corruption, so it is not reported as a violation.
+                // This alarm is expected after disk corruption, so it is not reported as a violation. It is also
+                // ignored in runs without corruption (KI-199).
             }
             Output::Alarm(alarm) => self.report_violation("alarm", format!("n{n} g{g}: {alarm:?}")),
             _ => {}
         }
     }
 
+    /// Records in the ghost state which epochs have committed their marker or were handed over, and updates the
+    /// coverage counters.
     fn track_report(&mut self, id: GroupId, report: &Report) {
         let ghost = self.ghost.group(id);
         match report {
@@ -106,8 +116,10 @@ impl Cluster {
         }
     }
 
-    /// Checks that the epoch, vote and log position in a message are durable on the sender when it is sent (I2, I3,
-    /// I12, I16).
+    /// Checks a message that a replica sends.
+    ///
+    /// The sender must not be an outdated incarnation (I28). The epoch, vote and log position that the message reports
+    /// must already be durable on the sender (I2, I3, I12, I18).
     fn check_send(&mut self, n: NodeNo, g: GroupNo, m: &Envelope) {
         let id = self.group_id(n, g);
         let me = self.nodes[n].me();
@@ -180,8 +192,8 @@ impl Cluster {
         }
     }
 
-    /// Checks that a fetch from a removed replica is not rejected before the replica has received the config entry that
-    /// removed it (cluster-and-raft 4.16).
+    /// Called when a replica rejects a fetch from `to` because `to` was removed from the group. Checks that `to` has
+    /// already received the config entry that removed it (cluster-and-raft 4.16).
     fn check_removed(&mut self, n: NodeNo, g: GroupNo, to: Replica) {
         let Some(removal_index) = self.nodes[n].groups[g].as_ref().map(|l| l.raft.config_index()) else { return };
         let misses_removal =
@@ -195,7 +207,8 @@ impl Cluster {
         }
     }
 
-    /// Checks the committed entries up to `index` that a reader on node `n` sees against those seen earlier (I25).
+    /// Checks the committed entries up to `index` that a read on node `n` makes visible. They must match the entries
+    /// that were visible earlier on any node (I25).
     pub fn check_visible(&mut self, n: NodeNo, g: GroupNo, index: u64) {
         let id = self.group_id(n, g);
         let Some(live) = self.nodes[n].groups[g].as_mut() else { return };
@@ -227,8 +240,8 @@ impl Cluster {
         }
     }
 
-    /// Checks that all entries with the same epoch and index have the same content, and that each epoch has one marker
-    /// position (I4).
+    /// Checks that all entries with the same epoch and index have the same content, and that the marker of an epoch is
+    /// always at the same position (I4). `action` is the verb for the violation message, such as "sends".
     fn check_items(&mut self, id: GroupId, items: &[Item], action: &str) {
         let mut violation = None;
         let ghost = self.ghost.groups.entry(id).or_default();
@@ -258,7 +271,7 @@ impl Cluster {
         }
     }
 
-    /// Checks that the operations of a write are valid for the current log (I4, I6, I7, I10, I20).
+    /// Checks that the operations of a disk write are valid for the current log (I4, I6, I7, I10, I27).
     fn check_persist(&mut self, n: NodeNo, g: GroupNo, ops: &[Op]) {
         let id = self.group_id(n, g);
         for op in ops {
@@ -301,8 +314,8 @@ impl Cluster {
         }
     }
 
-    /// Checks that appended items continue the log without gaps, and that config changes are valid. All violations are
-    /// reported as I6.
+    /// Checks that appended items continue the log without gaps (I6), and that config changes are valid (I19, I20). All
+    /// of these violations are reported with the label I6.
     fn check_append(&mut self, n: NodeNo, g: GroupNo, items: &[Item]) {
         let Some(live) = self.nodes[n].groups[g].as_ref() else { return };
         let mut end = live.items.log.end();
@@ -353,6 +366,8 @@ impl Cluster {
         let previous = Arc::clone(&live.config_before_step);
         let count_missing = |a: &[Replica], b: &[Replica]| a.iter().filter(|r| !b.contains(r)).count();
         let changed = count_missing(&c.voters, &previous.voters) + count_missing(&previous.voters, &c.voters);
+        // Leaving a joint config must keep the voters. Entering one must keep the previous voters as `voters_out`.
+        // Without a joint config, at most one voter may change.
         let legal = match (previous.is_joint(), c.is_joint()) {
             (true, _) => changed == 0,
             (false, true) => {
@@ -375,8 +390,11 @@ impl Cluster {
         self.nodes[n].groups[g].as_ref().map(|l| Arc::clone(l.raft.membership()))
     }
 
-    /// Checks a new commit index: it must not decrease, and the entries that it covers must be safely committed and
-    /// never change (I9, I10, I11, I15).
+    /// Checks a new commit index.
+    ///
+    /// The index must not decrease (I10). The newly committed entries must continue the committed log in the ghost
+    /// state, or match it (I9, I24, I25). A leader must have a quorum (I11) and must not commit after a handover (I18).
+    /// A follower must not commit beyond the index up to which its log is known to match the leader's (I15).
     fn check_commit(&mut self, n: NodeNo, g: GroupNo, hw: u64) {
         let id = self.group_id(n, g);
         let Some(live) = self.nodes[n].groups[g].as_mut() else { return };
@@ -444,8 +462,8 @@ impl Cluster {
             self.check_quorum(n, g, epoch, hw);
         } else if let Some(live) = self.nodes[n].groups[g].as_ref() {
             let validated = live.raft.validated().map_or(0, |v| v.index).max(live.hw_before_step);
-            let restored = live.items.log.base.index;
-            if hw > validated.max(restored) {
+            let log_base = live.items.log.base.index;
+            if hw > validated.max(log_base) {
                 self.report_violation(
                     "I15",
                     format!(
@@ -470,8 +488,8 @@ impl Cluster {
                 *wiped_generation == generation && end.epoch >= epoch && end.index >= hw
             })
         };
-        // If the channel was recreated, replicas of the old generation were deleted with the entries that they had
-        // acknowledged.
+        // If the channel was deleted and created again, some replicas of the old generation may be gone, together with
+        // the entries that they had acknowledged. The quorum cannot be verified in that case.
         let recreated = self.nodes.iter().filter_map(|x| x.durable[g].as_ref()).any(|d| d.generation > generation);
         if !config.has_quorum(has_entry) && !recreated {
             let ends: Vec<_> = config
@@ -505,10 +523,10 @@ impl Cluster {
         }
     }
 
-    /// Checks the assignment `a` of channel `g` after `command` was applied.
+    /// Checks the assignment `a` (leader and members) of channel `g` after the slot has applied `command`.
     ///
-    /// Leaders must be assigned in increasing epochs (I17), and only after a quorum is fenced (I18). A joint config may
-    /// be left only after its epoch marker is committed (I20).
+    /// Leaders must be assigned in increasing epochs (I17), and only after a quorum is fenced (I18). The channel may
+    /// leave a joint config only after the marker of the joint config's epoch is committed (I20).
     pub fn check_assignment(&mut self, g: GroupNo, a: Option<&Assignment>, command: &AssignCommand) {
         let Some(a) = a.filter(|a| !a.deleted) else { return };
         let ghost = self.ghost.groups.entry((g, a.generation)).or_default();
@@ -525,6 +543,7 @@ impl Cluster {
         }
         ghost.checked_config_version = a.config_version;
         let AssignCommand::SetLeader { generation, epoch, leader, .. } = command else { return };
+        // Skip a command that had no effect, or whose epoch was already checked.
         if (*generation, *epoch, Some(*leader)) != (a.generation, a.epoch, a.leader.map(|(r, _)| r))
             || a.epoch.0 == ghost.assigned_epoch
         {
@@ -556,8 +575,8 @@ impl Cluster {
 
     /// Checks after each input that a quiesced leader has no deadline (I30).
     ///
-    /// Also records when the slot's epoch marker is committed. The lease check (I22) needs this, because the marker
-    /// commits before any entry of its epoch.
+    /// Also updates `commit_epoch` in the ghost state as soon as the slot's epoch marker is committed. The lease check
+    /// (I22) must know about a new epoch at that point, which is before any entry of the epoch is committed.
     pub fn check_step(&mut self, n: NodeNo, g: GroupNo) {
         let Some(live) = self.nodes[n].groups[g].as_ref() else { return };
         if self.plan.lease && g == SLOT && live.raft.is_epoch_committed() {
@@ -573,7 +592,8 @@ impl Cluster {
         }
     }
 
-    /// Checks that a tick moved the replica's deadline into the future. Otherwise, a real driver would spin.
+    /// Checks that a tick moved the replica's deadline into the future. Otherwise, the production runtime would tick
+    /// the replica in a busy loop.
     pub fn check_deadline(&mut self, n: NodeNo, g: GroupNo, local_now: wukong_core::time::Instant) {
         let Some(live) = self.nodes[n].groups[g].as_ref() else { return };
         if live.raft.deadline() <= local_now {
@@ -587,7 +607,7 @@ impl Cluster {
     }
 
     /// Runs the periodic checks over all replicas: log matching (I5), durability of acknowledged entries (I14),
-    /// resource limits (I29) and check-quorum.
+    /// resource limits (I29), and that a slot leader without a quorum steps down.
     pub fn check_all(&mut self) {
         if !self.options.oracles {
             return;
@@ -618,7 +638,8 @@ impl Cluster {
         }
     }
 
-    /// Runs the time-independent checks of [`Self::check_all`] for one group.
+    /// Runs the log matching (I5) and durability (I14) checks of [`Self::check_all`] for one group. These checks do not
+    /// depend on time.
     pub fn check_group(&mut self, g: GroupNo) {
         self.check_log_matching(g);
         let ids: Vec<GroupId> = self.ghost.groups.keys().copied().filter(|id| id.0 == g).collect();
@@ -629,6 +650,7 @@ impl Cluster {
 
     /// Checks that a slot leader without an active quorum steps down within 2.5 s.
     fn check_leader_steps_down(&mut self, n: NodeNo) {
+        // A paused node cannot step down, so it is exempt until 500 ms after the pause.
         let (now, paused) = (self.now, self.nodes[n].paused_until + 500 * MS > self.now);
         let Some(live) = self.nodes[n].groups[SLOT].as_mut() else { return };
         let quorum_lost = live.raft.is_leader() && !live.raft.has_active_quorum() && !paused;
@@ -656,8 +678,8 @@ impl Cluster {
                 let (x, y) = (&x.items, &y.items);
                 let low = x.log.base.index.max(y.log.base.index);
                 let high = x.log.end().index.min(y.log.end().index);
-                // Find the last index at which the epochs match. The entries before it must match too; only the last
-                // 200 are compared.
+                // Find the last index at which the epochs match. All entries up to that index must be equal. To save
+                // time, only the last 200 of them are compared.
                 let same_epoch = |i: u64| x.get(i).zip(y.get(i)).is_some_and(|(p, q)| p.epoch == q.epoch);
                 let Some(last_match) = (low + 1..=high).rev().find(|i| same_epoch(*i)) else { continue };
                 let from = last_match.saturating_sub(200).max(low) + 1;
@@ -674,7 +696,8 @@ impl Cluster {
         }
     }
 
-    /// Checks that every quorum of intact voters has at least one copy of each recently acknowledged entry (I14).
+    /// Checks that no recently acknowledged entry can be lost (I14): every quorum of voters that are neither wiped nor
+    /// corrupt must have at least one copy on disk. Only the last 64 acknowledged proposals are checked.
     fn check_acks(&mut self, id: GroupId) {
         let (g, generation) = id;
         let Some(ghost) = self.ghost.groups.get(&id) else { return };

@@ -1,7 +1,8 @@
-//! The plan of a run: the cluster size, the workload, and the faults to inject.
+//! The plan of a Raft simulator run: the cluster size, the workload, and the faults to inject.
 //!
-//! A plan is plain data, so it can be saved, edited and shrunk. Each fault is an [`Episode`] with a start time and a
-//! duration.
+//! A plan is plain data, so it can be saved, edited, and shrunk to a smaller plan that still fails. Each fault is an
+//! [`Episode`] with a start time and a duration. A run has a *fault phase*, which contains all episodes, and then a
+//! fault-free *recovery phase*.
 
 use super::NodeNo;
 use wukong_check::rng::Rng;
@@ -22,9 +23,10 @@ pub enum FaultKind {
     /// Resets all connections of a node, which drops the messages in flight. The connections are reestablished
     /// immediately.
     Reset(NodeNo),
-    /// Multiplies the network latency by this factor, up to a latency of 300 ms.
+    /// Multiplies the network latency by this factor. The resulting typical latency is limited to 300 ms.
     SlowNet(u64),
-    /// Loses messages with this probability (per mille), duplicates them with half of it, and reorders them.
+    /// Loses, duplicates and reorders messages. The value is the loss probability, per mille. The duplication
+    /// probability is half of that value.
     LossyNet(u32),
     /// Crashes a node. It restarts when the episode ends.
     Crash(NodeNo),
@@ -36,8 +38,8 @@ pub enum FaultKind {
     SlowDisk(NodeNo, u64),
     /// Makes the next disk sync of a node fail.
     FailSync(NodeNo),
-    /// Makes the log reads of a node fail with this probability (per mille). Some snapshots that the node receives also
-    /// fail.
+    /// Makes the log reads of a node fail with this probability (per mille). The node also fails to store some of the
+    /// snapshots that it receives.
     ReadFaults(NodeNo, u32),
     /// Crashes a node and erases its disk. It restarts with a new, empty store when the episode ends.
     Wipe(NodeNo),
@@ -51,11 +53,12 @@ pub enum FaultKind {
     ChannelVotersWithout(usize, NodeNo),
     /// Hands over the leadership of a channel (first field) to a node (second field).
     Handover(usize, NodeNo),
-    /// Like [`Self::Handover`], but isolates the old leader when it is ready to hand over, so that its report is lost.
+    /// Like [`Self::Handover`], but isolates the old leader as soon as it is ready to hand over. The slot leader then
+    /// never receives the `HandoverReady` report, and must start an election.
     IsolatedHandover(usize, NodeNo),
     /// Forces an election in this channel, even if its leader is healthy.
     Elect(usize),
-    /// Deletes this channel. The operator then creates it again with a new generation.
+    /// Deletes this channel. The simulated operator then creates it again with a new generation.
     Recreate(usize),
     /// Makes a random subset of the nodes take snapshots and compact their logs.
     Compact,
@@ -77,7 +80,7 @@ pub struct Episode {
 /// A point from which a run continues with different random choices and additional faults.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Branch {
-    /// Number of handled inputs after which the branch is taken.
+    /// The branch is taken when the replicas have handled this many inputs.
     pub event: u64,
     /// The new seed of all random streams.
     pub seed: u64,
@@ -108,7 +111,7 @@ pub struct Plan {
     pub notify_peer_down: bool,
     /// Maximum number of entries in one proposal.
     pub batch: u64,
-    /// Limit on the number of proposals that a client sends without waiting for a result. 1 disables pipelining.
+    /// Approximate maximum number of proposals that a client sends without waiting for a result. 1 disables pipelining.
     pub pipeline: u64,
     /// Typical one-way message latency, in microseconds.
     pub latency_us: u64,
@@ -126,7 +129,8 @@ pub struct Plan {
     pub branches: Vec<Branch>,
 }
 
-/// Number of fault families in `generate_fault`. Each plan enables about half of them.
+/// Number of fault families, which are the groups of related faults in `generate_fault`. Each plan enables about half
+/// of the families.
 const FAULT_FAMILIES: usize = 9;
 
 impl Plan {
@@ -151,6 +155,7 @@ impl Plan {
             // Make disks slower than links in most plans, so that one sync covers several appends.
             latency_us: *rng.pick(&[50, 50, 50, 50, 200, 200, 200, 200, 500, 2_000]),
             sync_us: *rng.pick(&[50, 2_000, 5_000, 5_000, 10_000, 10_000, 10_000, 10_000, 10_000, 20_000]),
+            // A lease tolerates a difference of 2% between two clocks, so each clock must drift by less than 1%.
             drift_ppm: if lease { rng.below(9_000) } else { rng.below(50_000) },
             quiesce_after_ms: *rng.pick(&[300, 1_000, 10_000]),
             duration_ms,
@@ -160,6 +165,7 @@ impl Plan {
         // Proposals per second, summed over all clients.
         let proposal_rate = if plan.pipeline > 1 { rng.between(1_300, 2_400) } else { rng.between(60, 150) };
         plan.think_ms = (plan.clients as u64 * plan.pipeline.div_ceil(2) * 1_000 / proposal_rate).max(5);
+        // The first fault starts after 1.5 s.
         plan.episodes = plan.generate_episodes(1_500, duration_ms, &mut rng);
         plan
     }
@@ -176,6 +182,7 @@ impl Plan {
         while at_ms < until {
             let family = *rng.pick(&families);
             let kind = match self.generate_fault(family, rng) {
+                // Turn about half of the handovers into isolated ones.
                 FaultKind::Handover(c, n) if at_ms.is_multiple_of(2) => FaultKind::IsolatedHandover(c, n),
                 kind => kind,
             };

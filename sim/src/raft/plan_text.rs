@@ -41,7 +41,8 @@ impl Plan {
         out
     }
 
-    /// Parses a plan from text. A `#` starts a comment. Omitted settings get default values.
+    /// Parses a plan from text. A `#` starts a comment. An omitted setting gets its value from the generated plan of
+    /// seed 0, except that `duration` is 0 and pipelining and `notify-peer-down` are off.
     ///
     /// # Errors
     /// Returns an error if the header is missing, a line is invalid, the cluster size is out of range, or a fault
@@ -107,6 +108,8 @@ impl Plan {
                     return Err(format!("expected `at MS for MS {}`", format_fault(kind)));
                 }
                 let episode = Episode { at_ms: v, duration_ms: number(3)?, kind };
+                // An episode belongs to the last `branch` line above it, or to the plan itself if there is no such
+                // line.
                 self.branches.last_mut().map_or(&mut self.episodes, |b| &mut b.episodes).push(episode);
             }
             "branch" => self.branches.push(Branch { event: v, seed: number(2)?, episodes: Vec::new() }),
@@ -187,7 +190,8 @@ fn arg_types(kind: FaultKind) -> std::str::Chars<'static> {
     .chars()
 }
 
-/// Returns the nodes that a fault affects, or `None` if it is not limited to specific nodes.
+/// Returns the nodes that a fault names in its arguments. Returns `None` if it names no node, and for `Split`, which
+/// affects all nodes.
 #[must_use]
 pub fn affected_nodes(kind: FaultKind) -> Option<Vec<usize>> {
     let node_args = fault_args(kind).into_iter().zip(arg_types(kind)).filter(|(_, arg_type)| *arg_type == 'n');
@@ -204,6 +208,8 @@ pub fn format_fault(kind: FaultKind) -> String {
     })
 }
 
+/// Returns the fault with the keyword `word` and the arguments `x` and `y`, or `None` if the keyword is unknown.
+/// Arguments that the fault does not take are ignored.
 fn parse_fault(word: &str, x: u64, y: u64) -> Option<FaultKind> {
     let (a, b) = (x as usize, y as usize);
     let all = [

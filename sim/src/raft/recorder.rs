@@ -1,7 +1,8 @@
-//! Records the events of a run as facts, each with its changes and its causes.
+//! Records the events of a run as a graph of causes and effects.
 //!
-//! [`super::explain`] uses the facts to explain a violation. If recording is disabled, the methods in this module
-//! record nothing.
+//! Each recorded event is a [`Fact`], which lists the state changes that the event made and the earlier facts that
+//! caused it. [`super::explain`] follows these causes to explain a violation. If recording is disabled, the methods in
+//! this module record nothing.
 
 use super::cluster::Cluster;
 use super::ghost::GroupId;
@@ -17,7 +18,7 @@ use wukong_core::time::Instant;
 
 /// The index of a fact in [`Recorder::facts`]. Later facts have higher ids.
 pub type FactId = u32;
-/// The id that stands for no fact.
+/// A placeholder id that means "no fact".
 pub const NO_FACT: FactId = u32::MAX;
 
 /// The relation between a cause (an earlier fact) and its effect (a later fact).
@@ -47,9 +48,9 @@ pub enum CauseKind {
     HardStateChange,
     /// The cause is the last change to the replica's commit index.
     CommitIndexChange,
-    /// The fact is one that the violation contradicts. The text describes it.
+    /// Not a cause: marks an earlier fact that a violation contradicts. The text says what happened in that fact.
     Contradicts(&'static str),
-    /// The fact is the one being explained, usually the one in which the violation was detected.
+    /// Not a cause: marks the fact to explain. This is usually the fact in which the violation was detected.
     Failure,
 }
 
@@ -68,7 +69,8 @@ pub struct Fact {
     pub changes: String,
     /// The earlier facts that caused this one.
     pub causes: Vec<(FactId, CauseKind)>,
-    /// Whether the event changed relevant state, such as the role, log or commit index, and not only a timer.
+    /// Whether the event matters for an explanation. This is `true` for a cluster-wide event and for a change of the
+    /// role, log or commit index, but not for an event that only moves a timer.
     pub significant: bool,
 }
 
@@ -77,11 +79,11 @@ pub struct Fact {
 pub enum FactKind {
     /// A replica became the leader of this group in this epoch.
     LeaderElected(GroupId, u64),
-    /// A commit index of this group first covered the entry at this index.
+    /// A replica of this group was the first to commit the entry at this index.
     EntryCommitted(GroupId, u64),
     /// The entry at this index of this group was acknowledged to a client.
     EntryAcked(GroupId, u64),
-    /// The last significant change of the replica on this node in this group.
+    /// The last significant change of this node's replica of this group.
     LastChange(NodeNo, GroupNo),
 }
 
@@ -94,7 +96,7 @@ struct LastChanges {
     role: FactId,
     commit_index: FactId,
     timer: FactId,
-    /// The last significant fact of any kind.
+    /// The replica's last significant fact, regardless of what it changed.
     last: FactId,
 }
 
@@ -112,7 +114,7 @@ impl Default for LastChanges {
     }
 }
 
-/// The observable state of a replica. It is compared before and after a step to find the changes.
+/// The observable state of a replica. The recorder compares it before and after each input to find the changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ReplicaStatus {
     epoch: Epoch,
@@ -124,7 +126,7 @@ struct ReplicaStatus {
     hw: u64,
     deadline: Instant,
     quiesced: bool,
-    /// The durable position of the current message's sender, as known to this replica if it is the leader.
+    /// The durable log position that this replica, as the leader, has recorded for the sender of the current message.
     peer_durable: Option<Position>,
 }
 
@@ -133,19 +135,20 @@ struct ReplicaStatus {
 pub struct Recorder {
     /// All facts in chronological order, indexed by [`FactId`].
     pub facts: Vec<Fact>,
-    /// The fact that is being handled. It becomes the cause of the next fact.
+    /// The fact of the event that is being handled. It becomes a cause of the next recorded fact.
     current: FactId,
     last_changes: BTreeMap<(NodeNo, GroupNo), LastChanges>,
     /// The fact that started each write.
     writes: BTreeMap<(NodeNo, GroupNo, WriteToken), FactId>,
-    /// The latest acknowledgment, by leader, group and follower.
+    /// The fact in which a leader last received an acknowledgment from a follower, by leader, group and follower.
     acks: BTreeMap<(NodeNo, GroupNo, NodeNo), FactId>,
-    /// The granted votes, by candidate, group and voter.
+    /// The fact in which a candidate received a granted vote, by candidate, group and voter.
     votes: BTreeMap<(NodeNo, GroupNo, NodeNo), FactId>,
     by_kind: BTreeMap<FactKind, FactId>,
     /// The latest crash of each node.
     crashes: BTreeMap<NodeNo, FactId>,
-    /// One entry per violation, with the fact in which it was detected and the facts that it contradicts.
+    /// One element per violation. Each lists the fact in which the violation was detected, and the facts that the
+    /// violation contradicts.
     pub failures: Vec<Vec<(FactId, CauseKind)>>,
     /// The status of the replica before the current step.
     status_before: Option<ReplicaStatus>,
@@ -214,7 +217,8 @@ impl Recorder {
         self.last_changes.entry((n, g)).or_default()
     }
 
-    /// Adds the latest acknowledgment from each follower of the leader on node `n` as a cause of the current fact.
+    /// Adds causes to the current fact: the latest acknowledgment that the leader on node `n` received from each
+    /// follower.
     fn add_ack_causes(&mut self, n: NodeNo, g: GroupNo) {
         let acks: Vec<_> = self.acks.range((n, g, 0)..=(n, g, NodeNo::MAX)).map(|(k, f)| (k.2, *f)).collect();
         for (peer, fact) in acks {
@@ -254,7 +258,7 @@ pub fn describe_message(m: &Envelope) -> String {
     format!("{description} in epoch {}", m.epoch)
 }
 
-/// Returns a one-line summary of an input, and its relation to the fact that caused it.
+/// Returns a one-line summary of an input, and the relation between the input and the fact that caused it.
 fn describe_input(input: &Input) -> (String, CauseKind) {
     match input {
         Input::Message(m) => (format!("<- n{} {}", node_of(m.from), describe_message(m)), CauseKind::MessageSent),
@@ -301,7 +305,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the fact that is being handled, or [`NO_FACT`] if there is none or the run is not recorded.
+    /// Returns the fact of the event that is being handled, or [`NO_FACT`] if there is none or recording is disabled.
     #[must_use]
     pub fn current_cause(&self) -> FactId {
         self.recorder.as_ref().map_or(NO_FACT, |r| r.current)
@@ -559,7 +563,7 @@ impl Cluster {
         }
     }
 
-    /// Records that the controller of channel `g` on the slot leader `n` received `value`.
+    /// Records that the slot leader on node `n` received `value`, a message for its controller of channel `g`.
     pub fn record_control(&mut self, n: NodeNo, g: GroupNo, value: &dyn Debug) {
         if self.recorder.is_some() {
             self.record(
@@ -571,8 +575,8 @@ impl Cluster {
         }
     }
 
-    /// Records that a violation was detected in the current fact. `related` names the earlier facts that it
-    /// contradicts.
+    /// Records that a violation was detected in the current fact. `related` identifies the earlier facts that the
+    /// violation contradicts.
     pub fn record_failure(&mut self, related: &[FactKind]) {
         let Some(r) = self.recorder.as_mut() else { return };
         let mut roots: Vec<(FactId, CauseKind)> = Vec::new();

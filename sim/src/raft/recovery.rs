@@ -6,19 +6,21 @@ use super::recorder::FactKind;
 use super::{GroupNo, MS, SLOT};
 use wukong_core::raft::group::Role;
 
-/// Time limit for each of the two recovery steps. It is 20 times the minimum election timeout.
+/// Time limit for each of the two steps of `run_recovery`. The limit is 20 times the minimum election timeout.
 const RECOVERY_TIMEOUT_MS: u64 = 20_000;
 
 impl Cluster {
     /// Runs the recovery phase and checks liveness.
     ///
-    /// First, every group must commit new proposals within the timeout. Then the clients stop, and the replicas of each
-    /// group must converge within another timeout.
+    /// First, the cluster must become healthy within `RECOVERY_TIMEOUT_MS`: all nodes are running, and every group
+    /// commits new proposals and has its target voters. Then the clients stop, and the replicas of each group must
+    /// converge within the same time limit.
     pub fn run_recovery(&mut self) {
         self.recovering = true;
         let acked_before: Vec<u64> = (0..=self.plan.channels).map(|g| self.ack_count(g)).collect();
         let deadline = self.now + RECOVERY_TIMEOUT_MS * MS;
         let (mut reason, mut group) = (String::new(), None);
+        // The cluster must be healthy in two consecutive checks, 500 ms apart.
         let mut healthy_checks = 0;
         while self.now < deadline && self.violations.is_empty() {
             self.run_to(self.now + 500 * MS);
@@ -55,7 +57,8 @@ impl Cluster {
         self.check_all();
     }
 
-    /// Returns the keys of the last change of each replica of `group`, or of all groups if `None`.
+    /// Returns the keys with which the recorder finds the last change of each replica of `group`. If `group` is `None`,
+    /// returns the keys for all groups.
     fn replica_facts(&self, group: Option<GroupNo>) -> Vec<FactKind> {
         let groups = group.map_or(0..=self.plan.channels, |g| g..=g);
         groups.flat_map(|g| (0..self.nodes.len()).map(move |n| FactKind::LastChange(n, g))).collect()
@@ -67,6 +70,9 @@ impl Cluster {
 
     /// Returns the first reason why the cluster is not healthy yet, with the affected group if there is one. Returns
     /// `None` if the cluster is healthy.
+    ///
+    /// `acked_before` holds the number of acknowledged proposals of each group at the start of the recovery phase. A
+    /// healthy group has acknowledged at least three more.
     fn find_liveness_problem(&self, acked_before: &[u64]) -> Option<(Option<GroupNo>, String)> {
         if let Some(n) = self.nodes.iter().find(|n| !n.alive) {
             return Some((None, format!("n{} is down", n.index)));
@@ -82,10 +88,12 @@ impl Cluster {
                 let controller = slot_leader
                     .and_then(|n| n.controllers.get(&g))
                     .map(|c| (c.debug_state(), c.deadline(), &c.assignment));
-                let stored = self.ack_count(g) - acked_before;
+                let newly_acked = self.ack_count(g) - acked_before;
                 return Some((
                     Some(g),
-                    format!("g{g} acked only {stored} proposals in the recovery phase; controller: {controller:?}"),
+                    format!(
+                        "g{g} acked only {newly_acked} proposals in the recovery phase; controller: {controller:?}"
+                    ),
                 ));
             }
             if let Some(n) = corrupt_member(g) {
@@ -94,14 +102,15 @@ impl Cluster {
         }
         if !self.has_target_voters() {
             let slot_leader = self.nodes.iter().find(|n| n.controllers_active);
-            let table = slot_leader.map(|n| {
+            let channel_members = slot_leader.map(|n| {
                 n.slot.assignments.values().map(|a| (&a.voters, &a.voters_out, &a.learners)).collect::<Vec<_>>()
             });
-            let desired_states =
+            let controller_states =
                 slot_leader.map(|n| n.controllers.values().map(|c| c.debug_state()).collect::<Vec<_>>());
             let members = slot_leader.and_then(|n| n.groups[SLOT].as_ref()).map(|l| l.raft.membership());
             let message = format!(
-                "voters are not {:?} yet; controllers: {desired_states:?}; slot: {members:?}; channels: {table:?}",
+                "voters are not {:?} yet; controllers: {controller_states:?}; slot: {members:?}; channels: \
+                 {channel_members:?}",
                 self.target_voters
             );
             return Some((Some(SLOT), message));
@@ -109,6 +118,7 @@ impl Cluster {
         None
     }
 
+    /// Returns `true` if node `n` belongs to group `g` according to the slot leader. For a channel, only voters count.
     fn is_member(&self, n: usize, g: GroupNo) -> bool {
         let me = self.nodes[n].me();
         if g == SLOT {

@@ -24,11 +24,11 @@ pub struct Outcome {
     pub episodes: u64,
     /// Simulated duration of the run, in nanoseconds.
     pub simulated_ns: u64,
-    /// The trace hash. Two runs of the same plan have the same hash.
+    /// A hash of the run's events, for checking determinism. Two runs of the same plan have the same hash.
     pub trace: u64,
     /// Number of replica outputs that the oracles checked.
     pub checks: u64,
-    /// Hit counts of the states that the run reached.
+    /// How often the run reached each state of interest, such as "log truncated".
     pub coverage: Coverage,
 }
 

@@ -16,8 +16,8 @@ pub enum Payload {
     Command(u64),
 }
 
-/// The encodings of the first 65,536 keys. Payloads that point into this table need no allocation and are cheap to
-/// clone.
+/// The precomputed encodings of `Payload::Op` for the first 65,536 keys. A `Bytes` that points into this table needs no
+/// allocation and is cheap to clone.
 static ENCODED_KEYS: [[u8; 8]; 1 << 16] = {
     let mut keys = [[0; 8]; 1 << 16];
     let mut n = 0;
@@ -75,6 +75,7 @@ impl SlotState {
         assert_eq!(index, self.applied + 1, "entries must be applied in order");
         self.applied = index;
         let Some(payload) = payload else {
+            // The low two bits identify the type of the entry: 0 for `Op`, 1 for `Command` and 3 for a config.
             self.update_hash(3);
             return None;
         };

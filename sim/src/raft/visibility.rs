@@ -1,20 +1,21 @@
-//! Checks invariant I25: once an entry is visible to readers, the content at its index never changes, and its key never
-//! appears at another index.
+//! Checks invariant I25 (cluster-and-raft 4.29): once an entry is visible to readers, the content at its index never
+//! changes. In addition, each entry that a client proposes has a unique key, which must never be visible at two
+//! indexes.
 
 use std::collections::BTreeMap;
 
 /// The entries of one group that have been visible to readers.
 #[derive(Clone, Debug, Default)]
 pub struct VisibleEntries {
-    /// The content that was first seen at each index.
+    /// The content that was first seen at each log index, or `None` if the index was not seen yet.
     entries: Vec<Option<u64>>,
     /// The index at which each client key was first seen.
     index_by_key: BTreeMap<u64, u64>,
 }
 
 impl VisibleEntries {
-    /// Records that `content` is visible at `index`, which starts at 1. `keyed` is `true` for a client's entry, whose
-    /// content is its unique key.
+    /// Records that `content` is visible at `index`. Indexes start at 1. `keyed` is `true` if a client proposed the
+    /// entry, in which case `content` is the entry's unique key.
     ///
     /// # Errors
     /// Returns an error if different content was seen at `index`, or if the same key was seen at another index.

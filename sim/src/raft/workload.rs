@@ -1,7 +1,8 @@
-//! The simulated clients.
+//! The simulated clients, and the proposals of slot commands.
 //!
-//! Each client sends proposals and reads to the node that it believes to be the leader. The results are checked against
-//! the ghost state and recorded in it.
+//! Each client sends operations (proposals and reads) to the node that it believes to be the leader. The results are
+//! recorded in the *ghost state*, the simulator's global record of leaders and log entries, and are checked against it.
+//! Labels such as I13 name the invariants in cluster-and-raft 4.29.
 
 use super::cluster::{Cluster, Event};
 use super::ghost::Operation;
@@ -12,8 +13,9 @@ use wukong_check::rng::Rng;
 use wukong_core::raft::group::{Input, Outcome};
 use wukong_core::tables::assignment::AssignCommand;
 
-/// The first `ctx` value for slot commands. The operator's requests use the two values just below it, and client
-/// operations count up from 0.
+/// The first `ctx` value for slot commands. `ctx` is the request id that a replica returns with the result.
+///
+/// Client operations count up from 0, and the simulated operator uses the two values just below this one.
 pub const COMMAND_CTX_BASE: u64 = 1 << 40;
 
 /// A simulated client.
@@ -54,11 +56,12 @@ impl Cluster {
     pub fn step_client(&mut self, c: usize) {
         let pipeline = self.clients[c].pipeline.take().filter(|_| self.client_pauses == 0);
         if pipeline.is_some_and(|t| t.remaining > 1) {
+            // Within a pipeline, proposals are about six network latencies apart.
             let next = self.now + self.clients[c].rng.around(self.plan.latency_us * 6_000);
             self.heap.push(next, Event::Client(c as u32));
         } else {
-            let think = if self.recovering { self.plan.think_ms.clamp(20, 100) } else { self.plan.think_ms };
-            let next = self.now + self.clients[c].rng.around(think * MS);
+            let think_ms = if self.recovering { self.plan.think_ms.clamp(20, 100) } else { self.plan.think_ms };
+            let next = self.now + self.clients[c].rng.around(think_ms * MS);
             self.heap.push(next, Event::Client(c as u32));
         }
         if self.client_pauses > 0 {
@@ -76,16 +79,17 @@ impl Cluster {
             self.clients[c].pending = None;
         }
         let groups = self.plan.channels + 1;
-        let (nodes, reads, lease) = (self.plan.nodes, self.plan.read_share, self.plan.lease);
+        let (nodes, read_share, lease) = (self.plan.nodes, self.plan.read_share, self.plan.lease);
         let batch = self.plan.batch;
         let client = &mut self.clients[c];
         client.leader_hints.resize(groups, 0);
         let g = client.rng.index(groups);
+        // For 3% of the operations, try a random node, so that followers and stale leaders also receive requests.
         if client.rng.chance(30) {
             client.leader_hints[g] = client.rng.index(nodes);
         }
         let node = client.leader_hints[g];
-        let is_read = client.rng.chance(reads);
+        let is_read = client.rng.chance(read_share);
         let is_lease_read = lease && g == SLOT && is_read && client.rng.chance(500);
         let entries = if is_read { 0 } else { 1 + client.rng.below(batch) };
         let pipeline_len = if is_read || self.recovering { 0 } else { client.rng.below(self.plan.pipeline) };
@@ -116,8 +120,8 @@ impl Cluster {
         self.arm_timer(node);
     }
 
-    /// Sends the next proposal of a pipeline. `on_outcome` cancels the pipeline after a rejection, so that the client
-    /// tries another node.
+    /// Sends the next proposal of a pipeline. If a proposal is rejected, `on_outcome` cancels the pipeline, so that the
+    /// client can try another node.
     fn continue_pipeline(&mut self, c: usize, pipeline: Pipeline) {
         let Pipeline { node, group, remaining } = pipeline;
         if self.has_replica(node, group) && self.nodes[node].paused_until <= self.now {
@@ -177,6 +181,7 @@ impl Cluster {
     /// Handles the outcome of a proposal. Checks that the acknowledged entries are committed (I13) and that the outcome
     /// matches the proposal (I26).
     pub fn on_outcome(&mut self, n: NodeNo, g: GroupNo, ctx: u64, outcome: Outcome) {
+        // No client waits for the outcome of a slot command.
         if ctx >= COMMAND_CTX_BASE {
             return;
         }
@@ -226,8 +231,8 @@ impl Cluster {
 
     /// Handles the result of a read.
     ///
-    /// Checks that the read covers all entries acknowledged before it started (I21), and that no newer epoch has
-    /// committed before a lease read (I22).
+    /// Checks that the read covers all entries that were acknowledged before the read started (I21). For a lease read,
+    /// also checks that no leader of a newer epoch has committed anything yet (I22).
     pub fn on_read_ready(&mut self, n: NodeNo, g: GroupNo, ctx: u64, index: Result<u64, ()>) {
         let Some(op) = self.finish_operation(ctx) else { return };
         let Ok(index) = index else {

@@ -1,9 +1,10 @@
-//! Runs a `sim` scenario against the production runtime.
+//! Runs a `sim` scenario against the production runtime, on the deterministic executor madsim.
 //!
-//! The simulator's `World` provides the clients, faults, disks and oracles, while production reactors run the shards.
-//! `World` is behind a mutex that is only held briefly. One task advances its event heap to the current simulated time
-//! and executes the commands that it queues. The nodes report to `World` through `ObservedShard` (shard inputs and
-//! outputs) and `DiskHandle` (disk operations).
+//! The simulator's `World` provides the clients, faults, disks and oracles, while production reactors (event loops) run
+//! the shards. `World` is behind a mutex that is only held briefly. One task, the bridge's event loop, advances `World`
+//! to the current simulated time. The same task executes the `RuntimeCommand`s that `World` queues, such as killing a
+//! node or opening a connection. The nodes report to `World` through `ObservedShard` (shard inputs and outputs) and
+//! `DiskHandle` (disk operations).
 
 use super::cluster::{self, Outcome};
 use super::store::{DiskBackend, lock};
@@ -34,7 +35,8 @@ use wukong_net::inbox::{Control, PendingCall};
 /// Minimum delay between the exit of a process and its restart.
 const RESTART_DELAY_MIN: Duration = Duration::from_millis(5);
 
-/// The simulator's `World`, with mirrors in place of the shards, because the production runtime executes the real ones.
+/// The simulator's `World` without real shards. The production runtime executes the shards, and `World` holds only a
+/// copy of each shard's status (a `ShardMirror`).
 pub type World = crate::world::World<ShardMirror>;
 
 /// Shared handle through which the madsim tasks of a run access its `World`.
@@ -46,7 +48,7 @@ pub struct Bridge {
     wakeup: Notify,
     /// Queue of client-to-server bytes for each open client connection.
     conn_senders: Mutex<BTreeMap<ConnIx, mpsc::UnboundedSender<Bytes>>>,
-    /// Client connections by their local address. Entries are never removed.
+    /// Client connections by the address of the client's socket. Entries are never removed.
     conns_by_address: Mutex<BTreeMap<SocketAddr, ConnIx>>,
 }
 
@@ -63,7 +65,8 @@ impl Bridge {
         })
     }
 
-    /// Advances `World` to the current simulated time and calls `f` on it. Wakes the event loop if it has new work.
+    /// Advances `World` to the current simulated time and calls `f` on it. Wakes the event loop if a command is queued,
+    /// or if `f` scheduled an event before the one that the loop is waiting for.
     pub fn with_world<T>(&self, f: impl FnOnce(&mut World) -> T) -> T {
         let mut world = lock(&self.world);
         world.run_until(self.start.elapsed().as_nanos() as u64);
@@ -76,13 +79,14 @@ impl Bridge {
         result
     }
 
-    /// Returns the client connection that was the first to use the address `peer`, if any.
+    /// Returns the client connection whose socket has or had the address `peer`, if any. An address is never assigned
+    /// to a second connection.
     #[must_use]
     pub fn conn_for_address(&self, peer: SocketAddr) -> Option<ConnIx> {
         lock(&self.conns_by_address).get(&peer).copied()
     }
 
-    /// Returns `true` if the client connection that was the first to use the address `peer` is still open.
+    /// Returns `true` if the client connection with the address `peer` is still open.
     #[must_use]
     pub fn is_conn_open(&self, peer: SocketAddr) -> bool {
         self.conn_for_address(peer).is_some_and(|conn| lock(&self.conn_senders).contains_key(&conn))
@@ -92,7 +96,7 @@ impl Bridge {
         self.start + Duration::from_nanos(ns)
     }
 
-    /// Processes the events of `World` and executes its commands until the run is finished.
+    /// Processes the events of `World` and executes the commands that `World` queues, until the run is finished.
     async fn run_event_loop(self: Arc<Self>, cluster: Arc<cluster::Cluster>, client_host: NodeHandle) {
         loop {
             let (commands, next, finished) = self.with_world(|w| {
@@ -181,12 +185,13 @@ impl Bridge {
         }
     }
 
-    /// Restarts the process of `node` after `RESTART_DELAY_MIN`, unless `World` has killed or replaced it in the
-    /// meantime.
+    /// Restarts the process of `node` after `RESTART_DELAY_MIN`. Does nothing if `World` kills the node or starts a
+    /// newer incarnation during that delay.
     async fn start_process(&self, node: usize, cluster: &cluster::Cluster) {
         let running_incarnation = |w: &mut World| w.is_up(node).then(|| w.incarnation(node));
         let expected = self.with_world(running_incarnation);
-        // The first incarnation starts automatically when madsim creates the host.
+        // `None` means that the node is down again. The first incarnation needs no restart, because madsim starts it
+        // when the host is created.
         if expected <= Some(1) {
             return;
         }
@@ -210,9 +215,9 @@ impl Bridge {
         addr: SocketAddr,
         mut outgoing: mpsc::UnboundedReceiver<Bytes>,
     ) -> std::io::Result<()> {
-        // Each local address must identify one connection for the whole run, because a stalled server may accept an old
-        // connection much later. If madsim reuses an address, keep that socket open and connect again until the address
-        // is new.
+        // Each client address must identify one connection for the whole run, because a stalled server may accept an
+        // old connection much later. If madsim assigns an address that was already used, connect again. The duplicate
+        // sockets stay open meanwhile, so that madsim must choose a different address.
         let mut duplicates = Vec::new();
         let mut stream = loop {
             let stream = TcpStream::connect(addr).await?;
@@ -272,8 +277,8 @@ pub struct DiskHandle {
 }
 
 impl DiskHandle {
-    /// Calls `f` if this process is still running, and returns `default` otherwise. The tasks of a killed process may
-    /// still be polled within the same simulated instant, and must have no effect.
+    /// Calls `f` if this process is still running, and returns `default` otherwise. madsim may still poll the tasks of
+    /// a killed process within the same simulated instant, and those tasks must not affect the disk.
     fn with_world_or<T>(&self, default: T, f: impl FnOnce(&mut World) -> T) -> T {
         self.bridge.with_world(|w| if w.is_running(self.node, self.incarnation) { f(w) } else { default })
     }

@@ -1,8 +1,9 @@
-//! Chat workload for generated plans: users connect over the simulated network with the real codec and real encryption.
+//! The chat workload of plans that have no scenario. Users connect over the simulated network with the real codec and
+//! real encryption.
 //!
 //! Each user sends numbered messages to random other users, resends its unacknowledged messages on every new
-//! connection, and acknowledges the messages that it receives. When a node fails to serve a user, the user picks a node
-//! at random.
+//! connection, and acknowledges the messages that it receives. If a node fails to serve a user, the user reconnects to
+//! a random node.
 
 use super::cluster::Cluster;
 use super::plan::Plan;
@@ -23,12 +24,12 @@ use wukong_client::session::{Event, Login, OutgoingMessage, Session};
 use wukong_proto::{Flags, ReasonCode, Recv, SendAck, Text};
 
 const PROTOCOL_VERSION: u8 = 5;
-/// A user reconnects if an expected CONNACK or SENDACK does not arrive within this time.
+/// A user reconnects if the TCP connection, an expected CONNACK or an expected SENDACK takes longer than this.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
-/// A user sends no new messages while it has at least this many without a SENDACK.
+/// A user sends no new messages while at least this many of its messages have no successful SENDACK.
 const UNACKED_MAX: usize = 12;
 
-/// A message that a user has sent, and resends until it is acknowledged.
+/// A message that a user has sent. The user resends it on each new connection until it is acknowledged.
 #[derive(Clone, Debug)]
 pub struct Intent {
     /// Index of the sending user.
@@ -37,7 +38,7 @@ pub struct Intent {
     pub to: usize,
     /// Per-sender message number, starting at 1. Together with the sender, it forms the `client_msg_no`.
     pub client_seq: u32,
-    /// Number of the sender's connection on which the message was first sent.
+    /// The sender's `conn_no` when the message was first sent.
     first_conn_no: u64,
     /// `(message_seq, message_id)` from the successful SENDACK, or `None` if there was none yet.
     pub acked: Option<(u64, i64)>,
@@ -133,8 +134,8 @@ struct User {
     keys: KeyPair,
     /// Index of the node to connect to next.
     host_index: usize,
-    /// `true` if the login succeeded on the current connection and no SEND was rejected. The user then reconnects to
-    /// the same node.
+    /// `true` if the login succeeded on the current connection and no SEND was rejected. When a healthy connection
+    /// ends, the user reconnects to the same node instead of a random one.
     conn_healthy: bool,
     /// Number of the current connection, starting at 1.
     conn_no: u64,
@@ -234,6 +235,7 @@ impl User {
         std::io::ErrorKind::InvalidData.into()
     }
 
+    /// Sends a burst of one to four new messages, unless the user is not logged in or must not send now.
     fn send_messages(&mut self, conn: &Connection, out: &mut BytesMut) {
         if !conn.session.is_open() {
             return;
@@ -273,6 +275,8 @@ impl User {
         self.waiting_since = (!unacked.is_empty()).then(Instant::now);
     }
 
+    /// Checks and records a SENDACK. Returns `false` if the SEND was rejected, in which case the connection should be
+    /// closed.
     fn on_send_ack(&mut self, ack: &SendAck) -> bool {
         let chat = &self.cluster.chat;
         if ack.reason != ReasonCode::SUCCESS {
@@ -305,12 +309,14 @@ impl User {
         true
     }
 
+    /// Acknowledges a received message, and checks that it matches a message that was sent.
     fn on_recv(&mut self, conn: &Connection, recv: &Recv, out: &mut BytesMut) {
         let chat = &self.cluster.chat;
         chat.received.fetch_add(1, Ordering::Relaxed);
         let _ = conn.session.recv_ack(recv, out);
         let intents = lock(&chat.intents);
-        // A redelivery after a crash goes to all open connections, including a newer connection of the sender.
+        // The sender may also receive its own message. After a crash, the server redelivers a message to all open
+        // connections, including one that the sender opened after it first sent the message.
         let is_for_user = |i: &&Intent| i.to == self.index || i.from == self.index && i.first_conn_no < self.conn_no;
         let intent = intents.iter().filter(is_for_user).find(|i| i.msg_no() == *recv.client_msg_no);
         let is_valid = intent.is_some_and(|i| {

@@ -1,5 +1,5 @@
-//! Final checks for generated plans, run after all faults have ended: message integrity, replica convergence and link
-//! recovery.
+//! The final checks of plans that have no scenario: message integrity, replica convergence and link recovery. They run
+//! after all faults have ended.
 
 use super::chat::{Intent, uid};
 use super::cluster::Cluster;
@@ -24,18 +24,19 @@ use wukong_proto::Text;
 
 /// Time limit for each recovery step: acknowledging all messages, reading a channel, and converging the replicas.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time limit for all links to come up. It covers the idle timeout of a broken link, the maximum reconnect backoff, and
-/// a margin for network retransmissions.
+/// Time limit for all links between nodes to come up. It covers the idle timeout that detects a broken link, the
+/// maximum reconnect backoff, and a margin for network retransmissions.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time for which the links are observed after they are all up.
 const LINK_OBSERVE_TIME: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval between replica comparisons. It is long because each comparison copies all logs.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(2);
+/// Maximum number of messages per request when a channel is read.
 const PAGE_SIZE: i64 = 1_000;
 
-/// Waits until every message is acknowledged and then simulates a power loss on each node. Checks that each message is
-/// stored exactly once, with the seq and ID from its SENDACK, and that the replicas converge.
+/// Waits until every message is acknowledged, and then simulates a power loss on one node after another. Checks that
+/// each message is stored exactly once, with the seq and ID from its SENDACK, and that the replicas converge.
 pub async fn check_chat(cluster: &Arc<Cluster>, user_tasks: Vec<JoinHandle<()>>) {
     cluster.chat.stop_sending.store(true, Ordering::Relaxed);
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
@@ -70,7 +71,8 @@ pub async fn check_chat(cluster: &Arc<Cluster>, user_tasks: Vec<JoinHandle<()>>)
     check_replicas(cluster).await;
 }
 
-/// Checks that all replicas of each channel eventually have the same log and index rows (INV-2).
+/// Checks that all replicas of each channel eventually have the same log and index rows (INV-2). A node that does not
+/// store a channel at all is left out of the comparison for that channel.
 async fn check_replicas(cluster: &Cluster) {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     loop {
@@ -92,8 +94,10 @@ async fn check_replicas(cluster: &Cluster) {
     }
 }
 
-/// The log and index rows of one channel as `(table, key, value)`. Keys omit the prefix with the channel number, which
-/// differs between nodes. Log rows use table 0.
+/// The log and index rows of one channel as `(table, key, value)`. Log rows use table 0.
+///
+/// Each key omits its prefix, because the prefix contains the channel number, which differs between nodes. The prefix
+/// has 10 bytes in a log key (slot, channel number) and 11 bytes in an index key (slot, table, channel number).
 type Rows = Vec<(u8, Vec<u8>, Vec<u8>)>;
 
 fn read_channels(disk: &Disk, slots: u16) -> BTreeMap<ChannelKey, Rows> {
@@ -123,6 +127,8 @@ fn read_slot_channels(disk: &Disk, slot: SlotId) -> BTreeMap<ChannelKey, Rows> {
     channels
 }
 
+/// Checks the stored messages (`records`) of the channel between users `a` and `b` against the messages that the two
+/// users sent (`intents`).
 fn check_channel(cluster: &Cluster, (a, b): (usize, usize), intents: &[&Intent], records: &[Record]) {
     let report_violation =
         |message: String| cluster.recorder.report_violation(format!("{message} in the channel of u{a} and u{b}"));
@@ -206,8 +212,8 @@ async fn call_api(cluster: &Cluster, node: usize, request: ApiRequest) -> Option
     timeout(RECOVERY_TIMEOUT, response_rx).await.ok()?.ok()
 }
 
-/// Checks that every node has a stable link to the current incarnation of every other node, that frames arrive, and
-/// that no link has dropped frames or seen a protocol violation.
+/// Checks that every node has a stable link to the current incarnation of every other node, and that frames arrive.
+/// Also checks that no running process has dropped frames or seen a protocol violation on its links.
 pub async fn check_links(cluster: &Arc<Cluster>) {
     let deadline = Instant::now() + RECONNECT_TIMEOUT;
     while let Some(missing) = find_missing_link(cluster) {

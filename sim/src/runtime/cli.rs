@@ -1,5 +1,7 @@
-//! Command line of `sim-runtime`: runs generated plans or `sim` scenarios on several threads, and repeats some runs to
-//! check that they are deterministic.
+//! Command line of `sim-runtime`. It runs generated plans or `sim` scenarios on several threads, and repeats some runs
+//! to check that they are deterministic.
+//!
+//! A *sweep* runs the generated plans of a range of seeds. It is the default command.
 
 use super::cluster::{Outcome, run_plan};
 use super::compare::{self, CompareArgs};
@@ -113,8 +115,8 @@ fn run_sweep_command(args: &SweepArgs) -> bool {
 #[must_use]
 pub fn run(plan: Plan, print: bool) -> Outcome {
     let seed = plan.seed;
-    // Use a new thread: std seeds the hash maps once per thread, and inside madsim that seed derives from the
-    // simulation seed.
+    // Use a new thread, so that the iteration order of hash maps is deterministic. The standard library seeds its hash
+    // maps once per thread, and inside madsim that seed is derived from the simulation seed.
     let handle = thread::spawn(move || {
         let runtime = Runtime::with_seed_and_config(seed, Config::default());
         runtime.block_on(run_plan(plan, print))
@@ -199,6 +201,7 @@ fn run_scenarios(args: &RunArgs) -> bool {
     }
     // When printing, run one scenario at a time so that the events do not interleave.
     let jobs = if args.print { 1 } else { args.jobs };
+    // `&` does not short-circuit, so the generated scenarios run even if a file fails.
     run_scenario_files(args, jobs) & run_generated_scenarios(args, jobs)
 }
 

@@ -1,4 +1,7 @@
 //! Executes one plan: creates the simulated hosts, starts the clients, injects the faults and runs the final checks.
+//!
+//! A plan runs one of three workloads: chat users, link testers (which replace the shards to test the links between
+//! nodes), or a `sim` scenario. A scenario brings its own clients, faults and checks, and runs through the `Bridge`.
 
 use super::bridge::{self, Bridge};
 use super::chat::ChatState;
@@ -24,7 +27,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
 /// Minimum delay between the exit of a process and its restart.
 const RESTART_DELAY_MIN: Duration = Duration::from_millis(5);
 
-/// State of one run that survives process crashes.
+/// The state of one run. It survives the crashes of simulated processes.
 pub struct Cluster {
     /// The plan that is being executed.
     pub plan: Plan,
@@ -116,7 +119,8 @@ pub async fn run_plan(plan: Plan, print: bool) -> Outcome {
 }
 
 impl Cluster {
-    /// Stops recording and returns the outcome, without the fields that only a scenario fills.
+    /// Stops recording and returns the outcome. `checks`, `coverage` and `external` are left empty, because only a
+    /// scenario provides them.
     #[must_use]
     pub fn finish(&self) -> Outcome {
         let simulated = self.recorder.elapsed();

@@ -1,6 +1,7 @@
 //! Differential test of the runtime (`sim-runtime compare`).
 //!
-//! A fault-free scripted scenario must produce the same externally visible history in `sim` and in `sim-runtime`. Both
+//! In a *scripted* scenario, each user sends a fixed sequence of messages that does not depend on timing. Without
+//! faults, the clients of such a scenario must observe the same history in `sim` and in `sim-runtime`. Both simulators
 //! run the same core, so a difference indicates a bug in the runtime.
 
 use super::cli::run;
@@ -82,7 +83,7 @@ pub fn main(args: &CompareArgs) -> bool {
 /// `adjust_plan` can modify the `sim-runtime` plan, for example to enable a mutant.
 ///
 /// # Errors
-/// Returns a description if the scenario has no scripted users, if either run has a violation, or if the results
+/// Returns an error message if the scenario has no scripted users, if either run has a violation, or if the results
 /// differ.
 pub fn compare(scenario: &Scenario, adjust_plan: impl FnOnce(&mut Plan)) -> CompareResult {
     if scenario.populations.iter().all(|p| p.scripted_sends == 0) {
@@ -92,7 +93,8 @@ pub fn compare(scenario: &Scenario, adjust_plan: impl FnOnce(&mut Plan)) -> Comp
     let mut plan = Plan::from_scenario(scenario.clone());
     adjust_plan(&mut plan);
     let runtime_outcome = run(plan, false);
-    // The difference is listed before a `sim-runtime` violation, because it is usually closer to the cause.
+    // If there is both a difference and a `sim-runtime` violation, the message lists the difference first, because it
+    // is usually closer to the cause.
     let difference = ExternalView::first_difference(&sim_outcome.external, &runtime_outcome.external, SIMULATOR_NAMES);
     if let Some(v) = sim_outcome.violations.first() {
         return Err(format!("sim failed: {v}"));

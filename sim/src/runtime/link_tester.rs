@@ -1,8 +1,9 @@
 //! A state machine that replaces the shard in order to test the links between nodes.
 //!
-//! It sends numbered frames on every stream and checks these properties:
+//! The tester sends numbered frames of every `LinkClass` to every shard of every connected node. It checks these
+//! properties:
 //!
-//! - Within one link, no frame is lost, duplicated or reordered.
+//! - While a link stays up, no frame is lost, duplicated or reordered.
 //! - `PeerUp` and `PeerDown` alternate for each peer.
 //! - The incarnation of a peer never decreases.
 
@@ -20,7 +21,8 @@ use wukong_core::{Input, Output};
 
 /// Minimum and maximum time between two rounds of frames, in milliseconds.
 const SEND_INTERVAL_MS: (u64, u64) = (2, 60);
-/// Size of a test frame without its padding: the routing header, two incarnations and a sequence number.
+/// Size of a test frame without its padding: a 4-byte routing header, the incarnations of the sending and the receiving
+/// process, and a sequence number.
 const HEADER_BYTES: usize = 4 + 3 * 8;
 
 /// Counters summed over all link testers of a run.
@@ -34,7 +36,7 @@ pub struct LinkStats {
     pub frames_sent: u64,
     /// Number of frames received.
     pub frames_arrived: u64,
-    /// Number of received frames that were addressed to an earlier incarnation of the receiver.
+    /// Number of received frames that were addressed to an earlier incarnation of the receiving node.
     pub stale_frames: u64,
 }
 
@@ -52,7 +54,8 @@ impl LinkStats {
 /// Receive state of a link that is up.
 struct Link {
     process: PeerProcess,
-    /// Next expected sequence number, by link class and sending shard.
+    /// Next expected sequence number, by link class and sending shard. The first frame may have any number, because
+    /// frames can be lost when the previous link goes down.
     expected: BTreeMap<(LinkClass, u8), u64>,
 }
 
@@ -73,8 +76,8 @@ pub struct LinkTester {
 }
 
 impl LinkTester {
-    /// Creates a tester for the shard at `location`. With `swap_frames`, it reorders frames on purpose, to test the
-    /// checks.
+    /// Creates a tester for the shard at `location`. If `swap_frames` is `true`, the tester reorders its frames on
+    /// purpose, to verify that the checks detect this.
     #[must_use]
     pub fn new(
         location: ShardLocation,
@@ -139,6 +142,7 @@ impl LinkTester {
             return self
                 .report_violation(format_args!("received a frame from {node}.{incarnation}, which has no link"));
         };
+        // The routing header holds the link class, the receiving shard and the sending shard in bytes 1 to 3.
         let (class, to, from) = (LinkClass::from_u8(frame[1]), frame[2], frame[3]);
         frame.advance(4);
         let (sender_incarnation, receiver_incarnation, seq) = (frame.get_u64(), frame.get_u64(), frame.get_u64());

@@ -1,5 +1,5 @@
-//! Runs the production runtime (reactors, inboxes, links between nodes) on the madsim executor, with the simulator's
-//! disk.
+//! Runs the production runtime (reactors, inboxes, links between nodes) with the simulator's disk on madsim, a
+//! deterministic replacement for tokio.
 //!
 //! This module is compiled only with `--cfg madsim`. See docs/internals/simulation.md for how to run it and what it can
 //! detect.

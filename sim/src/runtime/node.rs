@@ -1,5 +1,5 @@
-//! Simulated hosts and process startup: connects the production reactors and peer links to the simulated disk and
-//! network.
+//! Simulated hosts and process startup. This module connects the production reactors (the event loops of the shards)
+//! and peer links to the simulated disk and network.
 
 use super::bridge::DiskHandle;
 use super::cluster::Cluster;
@@ -38,7 +38,8 @@ pub struct Host {
     pub id: u16,
     /// Number of shards that each process runs.
     pub shards: u8,
-    /// The host's disk. In a scenario, `World` holds the disk contents and only the incarnation is used here.
+    /// The host's disk. In a scenario, `World` holds the disk contents instead, and only the `incarnation` field of
+    /// this disk is used.
     pub disk: Arc<HostDisk>,
     /// The running process, or `None` while the node is down.
     pub process: Mutex<Option<Process>>,
@@ -47,7 +48,7 @@ pub struct Host {
 /// Handles to a running process.
 #[derive(Clone)]
 pub struct Process {
-    /// Number of this process among the starts of its node, starting at 1.
+    /// Number of times that the node has started, including the start of this process.
     pub incarnation: u64,
     /// The inbox of each shard.
     pub inboxes: Vec<Arc<Inbox>>,
@@ -70,7 +71,8 @@ impl Host {
         IpAddr::V4(Ipv4Addr::new(10, 0, 0, self.id as u8))
     }
 
-    /// Returns the client address of `shard`. Each shard has its own port, because a madsim listener cannot be shared.
+    /// Returns the address on which `shard` accepts TCP clients. Each shard has its own port, because shards cannot
+    /// share a madsim listener.
     #[must_use]
     pub fn tcp_addr(&self, shard: u8) -> SocketAddr {
         (self.ip(), TCP_PORT + u16::from(shard)).into()
@@ -88,7 +90,7 @@ pub async fn run_process(cluster: Arc<Cluster>, index: usize) {
     host.disk.incarnation.store(incarnation, Ordering::Relaxed);
     cluster.recorder.record_message(format_args!("n{}.{incarnation} starts", host.id));
     let fork = |name: &str| Rng::fork(cluster.plan.seed, name, u64::from(host.id) << 32 | incarnation);
-    let mut secrets = fork("secrets");
+    let mut secret_rng = fork("secrets");
     let inboxes: Vec<Arc<Inbox>> = (0..host.shards).map(|_| Arc::default()).collect();
     let disk: Arc<dyn DiskBackend> = match cluster.bridge.clone() {
         Some(bridge) => Arc::new(DiskHandle { bridge, node: index, incarnation }),
@@ -101,7 +103,7 @@ pub async fn run_process(cluster: Arc<Cluster>, index: usize) {
     let mut peers = None;
     if cluster.hosts.len() > 1 {
         let listener = TcpListener::bind((host.ip(), PEER_PORT)).await.expect("the port is free");
-        let links = Peers::new(peers_config(&cluster, index, incarnation, secrets.bytes32()), inboxes.clone());
+        let links = Peers::new(peers_config(&cluster, index, incarnation, secret_rng.bytes32()), inboxes.clone());
         tokio::spawn(peers::run(links.clone(), listener, shutdown_rx));
         peers = Some(links);
     }
@@ -138,7 +140,7 @@ pub async fn run_process(cluster: Arc<Cluster>, index: usize) {
         };
         match cluster.plan.machine_kind {
             MachineKind::Shard => {
-                let seed = Seed { keys: secrets.bytes32(), jitter: secrets.bytes32() };
+                let seed = Seed { keys: secret_rng.bytes32(), jitter: secret_rng.bytes32() };
                 let config = match &cluster.bridge {
                     Some(bridge) => bridge.with_world(|w| w.shard_config(index, shard.0)),
                     None => cluster.shard_config(index, shard),
@@ -164,6 +166,8 @@ pub async fn run_process(cluster: Arc<Cluster>, index: usize) {
         }
     }
     *lock(&host.process) = Some(Process { incarnation, inboxes, states, peers });
+    // Wait until madsim kills the process. `shutdown_tx` must stay alive until then, so that the peer links keep
+    // running.
     std::future::pending::<()>().await;
     drop(shutdown_tx);
 }
@@ -201,10 +205,10 @@ impl Cluster {
     }
 }
 
-/// Returns the callback for a shard that halts after a storage failure.
+/// Returns the callback that runs when a shard halts after a storage failure.
 ///
-/// A scenario can inject disk failures, so there the process exits and is restarted. In a generated plan, a halt is a
-/// violation.
+/// A scenario can inject disk failures, so a halt is expected in a scenario: the process exits and is restarted. A
+/// generated plan injects no disk failures, so a halt is a violation.
 fn halt_callback(cluster: &Arc<Cluster>, index: usize) -> HaltCallback {
     let cluster = cluster.clone();
     Arc::new(move |shard, fault| match &cluster.bridge {

@@ -1,5 +1,5 @@
-//! Wraps a real shard during a scenario, so that `World` sees each input and output at the moment it occurs and can
-//! crash the process between any two outputs.
+//! Wraps a real shard during a scenario. The wrapper lets the simulator's `World` see each input and output at the
+//! moment it occurs, and crash the process between any two outputs.
 
 use super::bridge::Bridge;
 use super::plan::RuntimeMutant;
@@ -15,7 +15,7 @@ use wukong_core::time::{Instant, Now, WallTime};
 use wukong_core::{Input, Output, Shard};
 use wukong_proto::{Frame, ReasonCode, SendAck, decode_one, encode_send_ack};
 
-/// A mutant affects one in this many eligible writes.
+/// A mutant affects one in this many of the client writes to which it applies.
 const MUTATE_ONE_IN: u64 = 10;
 
 /// A shard that reports its inputs and outputs to a `Bridge`.
@@ -27,14 +27,15 @@ pub struct ObservedShard {
     shard_id: ShardId,
     /// Client address of each open connection.
     addresses: BTreeMap<ConnId, SocketAddr>,
-    /// Index in `World` of each connection that has been identified.
+    /// The index in `World` of each connection that has been matched to a simulated client.
     conns: BTreeMap<ConnId, ConnIx>,
-    /// The output most recently returned to the reactor. The reactor has executed it by the time of its next call.
+    /// The output most recently returned to the reactor. The reactor executes that output before it calls `handle` or
+    /// `poll_output` again.
     last_output: Option<Output>,
     /// `true` once `World` has killed this process.
     dead: bool,
     mutant: Option<RuntimeMutant>,
-    /// Number of writes so far that the mutant could have affected.
+    /// Number of client writes so far that the mutant could have affected.
     eligible_writes: u64,
 }
 
@@ -64,8 +65,8 @@ impl ObservedShard {
         }
     }
 
-    /// Reports the last output as executed, which may trigger a crash, and returns `true` if the process is dead. A
-    /// dead process accepts no input and produces no output.
+    /// Tells `World` that the reactor has executed `last_output`, which may make `World` crash the process. Returns
+    /// `true` if the process is dead. A dead process accepts no input and produces no output.
     fn check_dead(&mut self) -> bool {
         let (n, incarnation, last_output) = (self.node, self.incarnation, self.last_output.take());
         self.dead = self.dead
@@ -78,6 +79,8 @@ impl ObservedShard {
         self.dead
     }
 
+    /// Matches a connection of the shard to a simulated client by its address, and caches the result. Returns the index
+    /// of the connection in `World`, or `None` if the address is unknown.
     fn resolve_conn(&mut self, conn_id: ConnId) -> Option<ConnIx> {
         if let Some(conn) = self.conns.get(&conn_id) {
             return Some(*conn);
@@ -87,9 +90,11 @@ impl ObservedShard {
         Some(conn)
     }
 
-    /// Returns `true` if the connection can be attributed to a client. A connection that has sent no data, from an
-    /// address whose client connection is closed, may be one of the duplicates that `Bridge::connect_and_relay`
-    /// discards.
+    /// Returns `true` if the connection certainly belongs to a simulated client: it is already matched, or the client
+    /// connection with its address is still open.
+    ///
+    /// Any other connection may be one of the sockets that `Bridge::connect_and_relay` discards because they reuse the
+    /// address of an earlier client connection.
     fn is_known(&self, conn_id: ConnId) -> bool {
         self.conns.contains_key(&conn_id)
             || self.addresses.get(&conn_id).is_some_and(|peer| self.bridge.is_conn_open(*peer))
@@ -99,7 +104,8 @@ impl ObservedShard {
         if let Input::ConnOpened { conn: conn_id, peer, .. } = input {
             self.addresses.insert(*conn_id, *peer);
         }
-        // An input identifies its connection only once the connection has sent data (see `is_known`).
+        // Match a connection to a client only when it sends data, because a discarded socket never does (see
+        // `is_known`).
         let has_data = matches!(input, Input::ConnReceived { .. });
         let conn =
             conn_of(input).and_then(|c| if has_data { self.resolve_conn(c) } else { self.conns.get(&c).copied() });
@@ -162,6 +168,7 @@ impl StateMachine for ObservedShard {
             return;
         }
         self.report_input(&input);
+        // Use the wall clock of `World`, which the scenario controls.
         let now = Now { wall: WallTime(self.bridge.with_world(|w| w.wall_ms(self.node))), ..now };
         self.shard.handle(now, input);
     }
@@ -182,6 +189,7 @@ impl StateMachine for ObservedShard {
                 self.bridge.with_world(|w| w.coverage.hit("stored message refused"));
             }
             self.report_output(&output);
+            // The `LoseWrite` mutant drops the write after `World` has seen it, and continues with the next output.
             if active_mutant != Some(RuntimeMutant::LoseWrite) {
                 self.last_output = Some(output.clone());
                 return Some(output);

@@ -27,13 +27,13 @@ pub enum CrashSurvival {
 /// A deliberate bug that the checks must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuntimeMutant {
-    /// The storage task completes persists before they are synced.
+    /// The storage task reports writes as complete before they are synced.
     CompleteBeforeSync,
     /// A link tester swaps two consecutive frames.
     OutOfOrder,
-    /// The runtime occasionally drops a write from a shard to a client. Scenarios only.
+    /// The runtime occasionally drops a write from a shard to a client. This mutant takes effect only in a scenario.
     LoseWrite,
-    /// A stored message occasionally gets an error SENDACK. Scenarios only.
+    /// A stored message occasionally gets an error SENDACK. This mutant takes effect only in a scenario.
     RefuseStored,
 }
 
@@ -100,7 +100,8 @@ pub struct Plan {
     pub shards_per_node: Vec<u8>,
     /// Number of slots in the cluster.
     pub slots: u16,
-    /// Number of chat users. Each connects to one node at a time, and picks a node at random if that one fails.
+    /// Number of chat users. Each user connects to one node at a time, and picks a random node if the current one
+    /// fails.
     pub users: usize,
     /// Mean time between two bursts of messages from a user, in milliseconds.
     pub think_ms: u64,
@@ -146,16 +147,17 @@ impl Plan {
         plan
     }
 
-    /// Creates a plan that runs a `sim` scenario, with the features disabled that the production runtime or madsim
-    /// cannot reproduce.
+    /// Creates a plan that runs a `sim` scenario. Disables the features of the scenario that the production runtime or
+    /// madsim cannot reproduce.
     #[must_use]
     pub fn from_scenario(mut scenario: Scenario) -> Self {
-        // All madsim hosts share one clock, so there is no drift. All clients share one IP address, so impostors would
-        // exhaust its login limit.
+        // All madsim hosts share one clock, so clocks cannot drift. Impostors (devices that log in without the correct
+        // token) are disabled because all clients share one IP address. Their failed logins would exhaust the login
+        // limit of that address for all clients.
         scenario.run.drift = 0;
         scenario.populations.iter_mut().for_each(|p| p.impostors = 0);
-        // The runtime passes all available input to a shard at once, and the responses would overflow small output
-        // buffers.
+        // Use large output buffers. The runtime passes all available input to a shard at once, and the responses would
+        // overflow small buffers.
         (scenario.node.output_buffer, scenario.node.shard_output_buffer) = (Size::Large, Size::Large);
         let link_latency_us = scenario.time.link.0 / US;
         Self {

@@ -1,4 +1,7 @@
-//! Records a run: a hash of all inputs and outputs of the state machines, and the list of violations.
+//! Records a run: its violations, and its *trace hash*.
+//!
+//! The trace hash covers all inputs and outputs of the state machines (shards or link testers). Two runs of the same
+//! plan must have the same hash, which shows that the simulation is deterministic.
 
 use super::store::lock;
 use crate::hash::TraceHash;
@@ -53,7 +56,8 @@ impl TraceRecorder {
         self.start.elapsed()
     }
 
-    /// Records a violation, prefixed with the current simulated time. `message` must start with the invariant label.
+    /// Records a violation, prefixed with the current simulated time. `message` must start with the label of the
+    /// violated invariant, such as `INV-9` or `LIVENESS`.
     pub fn report_violation(&self, message: impl Into<String>) {
         let message = format!("{:.6} s: {}", self.elapsed().as_secs_f64(), message.into());
         if self.print {
@@ -118,7 +122,8 @@ pub struct RecordedMachine<M> {
     pub recorder: Arc<TraceRecorder>,
     /// The shard that the recorded events are attributed to.
     pub location: ShardLocation,
-    /// Time of the last input, and the number of consecutive `Deadline` inputs that followed at that same time.
+    /// The time of the last input, and the number of consecutive `Deadline` inputs that arrived without time advancing.
+    /// Used to detect a busy loop.
     pub spins: (wukong_core::time::Instant, u32),
 }
 

@@ -1,7 +1,10 @@
 //! Implements the production `Store` contract on the simulated disk. One task per process replaces the storage thread.
 //!
-//! All shards share one queue. Pending persists are written together, synced once, and completed in order. A load sees
-//! every persist that its shard started earlier. If the node is killed, unsynced writes may be lost.
+//! A *persist* is a shard's request to write a batch, and a *load* is a request to read. A persist reaches the disk
+//! immediately, unsynced, and then waits in a queue that all shards share. The storage task works in rounds: it takes
+//! all queued persists, marks them as written, syncs once, and completes them in order.
+//!
+//! A load sees every persist that its shard started earlier. If the node is killed, unsynced writes may be lost.
 
 use super::plan::RuntimeMutant;
 use crate::disk::Disk;
@@ -19,9 +22,9 @@ use wukong_core::store::{Load, WriteBatch, execute_load};
 use wukong_core::{Completion, PersistClass};
 use wukong_net::inbox::Inbox;
 
-/// Time for which lazy persists wait to be batched with others.
+/// Time for which lazy persists wait, so that they can share a sync with later persists.
 const LAZY_DELAY: Duration = Duration::from_secs(1);
-/// Fraction of loads, in per mille, that complete inline, as on a block cache hit.
+/// Probability, in per mille, that a load which need not wait for a persist completes inline, as on a block cache hit.
 const INLINE_LOAD_SHARE: u32 = 500;
 /// Minimum and maximum latency of a database write, in microseconds.
 const WRITE_US: (u64, u64) = (5, 60);
@@ -96,14 +99,14 @@ struct PendingLoad {
     shard: ShardId,
     op: OpId,
     load: Load,
-    /// The load can run once this many persists of its shard are written.
+    /// The load can run once the storage task has marked this many persists of the load's shard as written.
     required_persists: u64,
 }
 
 struct Queue {
     persists: VecDeque<PendingPersist>,
     loads: Vec<PendingLoad>,
-    /// Number of persists of each shard that are written and visible to loads.
+    /// For each shard, the number of persists that the storage task has marked as written.
     persists_written: Vec<u64>,
     rng: Rng,
 }
@@ -137,7 +140,8 @@ impl Storage {
         ShardStore { storage: self.clone(), shard, persists_started: 0 }
     }
 
-    /// Runs the storage task: repeatedly writes the pending persists, syncs them and completes them. Never returns.
+    /// Runs the storage task. Each round marks the queued persists as written, syncs them and completes them. Never
+    /// returns.
     pub async fn run(self: Arc<Self>) {
         loop {
             self.wait_for_work().await;
@@ -160,8 +164,8 @@ impl Storage {
         }
     }
 
-    /// Waits until a synchronous persist or a load is pending, or until lazy persists have waited for `LAZY_DELAY`
-    /// without new work.
+    /// Waits until a load or a `PersistClass::Sync` persist is queued. If only lazy persists are queued, also returns
+    /// after `LAZY_DELAY` passes without new work.
     async fn wait_for_work(&self) {
         loop {
             let (urgent, lazy) = {
@@ -188,7 +192,7 @@ impl Storage {
         sleep(Duration::from_micros(us)).await;
     }
 
-    /// Makes the persists of `round` visible to loads.
+    /// Marks the persists of `round` as written, so that the loads which wait for them can start.
     fn mark_written(&self, round: &[PendingPersist]) {
         let mut queue = lock(&self.queue);
         for persist in round {
@@ -196,7 +200,7 @@ impl Storage {
         }
     }
 
-    /// Starts the queued loads whose preceding persists are all written.
+    /// Starts each queued load for which all earlier persists of the same shard are marked as written.
     fn release_loads(self: &Arc<Self>) {
         let ready: Vec<PendingLoad> = {
             let Queue { loads, persists_written, .. } = &mut *lock(&self.queue);
@@ -217,6 +221,7 @@ impl Storage {
         });
     }
 
+    /// Delivers the result of each persist in `round` to its shard. `synced` is the result of the sync.
     fn complete(&self, round: &[PendingPersist], synced: Result<(), StoreFault>) {
         for (shard, inbox) in (0..).map(ShardId).zip(&self.inboxes) {
             let shard_persists = round.iter().filter(|p| p.shard == shard);
@@ -239,8 +244,8 @@ pub struct ShardStore {
 impl Store for ShardStore {
     fn persist(&mut self, op: OpId, batch: WriteBatch, class: PersistClass) {
         self.persists_started += 1;
-        // Write to the disk now, so that the batch can survive a crash. Loads that depend on it still wait for the
-        // storage task.
+        // Write to the disk now, so that the batch can survive a crash. Later loads of this shard still wait until the
+        // storage task has marked the persist as written.
         let batch_no = self.storage.disk.write(&batch);
         lock(&self.storage.queue).persists.push_back(PendingPersist { shard: self.shard, op, batch_no, class });
         self.storage.wakeup.notify_one();
@@ -248,15 +253,15 @@ impl Store for ShardStore {
 
     fn load(&mut self, op: OpId, load: Load) -> Option<Completion> {
         let storage = &self.storage;
-        let (all_written, inline) = {
+        let (can_start, inline) = {
             let mut queue = lock(&storage.queue);
             let all_written = queue.persists_written[usize::from(self.shard.0)] == self.persists_started;
             (all_written || load.needs_only_durable(), queue.rng.chance(INLINE_LOAD_SHARE))
         };
-        if all_written && inline {
+        if can_start && inline {
             return Some(storage.disk.read(&load));
         }
-        if all_written {
+        if can_start {
             storage.spawn_read(self.shard, op, load);
         } else {
             lock(&storage.queue).loads.push(PendingLoad {

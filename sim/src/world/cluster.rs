@@ -1,7 +1,7 @@
-//! Selects nodes for clients and backends, and tracks the status of the cluster.
+//! Selects the nodes that simulated clients and backends connect to, and tracks the status of the cluster.
 //!
-//! Clients and backends do not know which node leads a slot. Only fault injection and the oracles use the cluster
-//! status.
+//! The status consists of the slot leaders and the links between nodes. Only fault injection and the oracles use it.
+//! Clients and backends do not know which node leads a slot.
 
 use super::World;
 use crate::state_machine::SimStateMachine;
@@ -70,7 +70,8 @@ impl<M: SimStateMachine> World<M> {
         (0..self.nodes.len()).filter(|n| self.shard_config(*n, shard).hosts(slot)).collect()
     }
 
-    /// Updates the shard's linked peers if `input`, which the shard is about to handle, is `PeerUp` or `PeerDown`.
+    /// If `input` is `PeerUp` or `PeerDown`, updates the shard's `linked_peers` and the cluster status. Called just
+    /// before the shard handles `input`.
     pub(super) fn observe_link_input(&mut self, n: usize, shard: u8, input: &Input) {
         let (other, incarnation, up) = match input {
             Input::PeerUp { peer } => (node_index(peer.node), peer.incarnation.0, true),
@@ -86,7 +87,8 @@ impl<M: SimStateMachine> World<M> {
         {
             self.history.cluster.link_drops.push((self.now, n as u8, other as u8));
         }
-        // A new link replaces the previous one, even if the shard was not notified that it went down.
+        // A new link replaces the previous link to the same node, even if the shard received no `PeerDown` for the
+        // previous link.
         self.nodes[n].process.shards[usize::from(shard)]
             .linked_peers
             .retain(|peer| peer.0 != other || (!up && peer.1 != incarnation));
@@ -97,8 +99,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Records the forwarded SENDs, their failures and the kicks in a batch of shard messages that is sent to another
-    /// node.
+    /// Decodes a batch of shard messages that is sent to another node, and records three things in the history:
+    /// forwarded SENDs, forwarded SENDs that were not accepted, and kicks (requests to disconnect a client).
     pub(super) fn record_remote_msgs(&mut self, trace: &ShardMsgTrace, batch: &Bytes) {
         let (from, to) = (node_index(trace.from.node()), node_index(trace.to.node()));
         for msg in decode(batch, Clocks::default()).unwrap_or_default() {
@@ -136,8 +138,10 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Records that a snapshot chunk is being sent. If a node is down, or if there are only two nodes, the slot may
-    /// have no quorum until the last chunk arrives, so this instant counts as partitioned.
+    /// Records that a frame of the bulk class, which may be a snapshot chunk, is being sent.
+    ///
+    /// If a node is down, or if there are only two nodes, a slot may need the snapshot's recipient for its quorum. That
+    /// slot is unavailable until the last chunk arrives, so the cluster counts as partitioned at this instant.
     pub(super) fn record_snapshot_transfer(&mut self) {
         if self.nodes.len() == 2 || self.nodes.iter().any(|node| !node.process.up) {
             self.history.cluster.partitioned.set(self.now, true);
@@ -145,8 +149,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Records whether the cluster is partitioned or unstable, and which nodes are in a minority. Must be called after
-    /// every event that may change this status.
+    /// Records whether the cluster is partitioned or unstable, and which nodes are not linked to a majority. Must be
+    /// called after every event that may change this status.
     pub(super) fn record_cluster_status(&mut self) {
         let node_count = self.nodes.len();
         if node_count == 1 {
@@ -164,7 +168,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Returns `true` if the cluster or a slot has no running majority, or if two running nodes are not linked.
+    /// Returns `true` if two running nodes are not linked, or if no majority is running, either of all nodes or of the
+    /// replicas of some slot.
     fn is_partitioned(&self) -> bool {
         let up: Vec<usize> = (0..self.nodes.len()).filter(|n| self.is_up(*n)).collect();
         let is_linked = |a: usize, b: usize| {
@@ -176,8 +181,10 @@ impl<M: SimStateMachine> World<M> {
             || !up.iter().all(|a| up.iter().all(|b| is_linked(*a, *b)))
     }
 
-    /// Returns `true` if a node is shutting down, a shard is not ready or is still linked to a dead process, or a slot
-    /// does not have exactly one leader.
+    /// Returns `true` in any of these cases:
+    /// - A node is shutting down.
+    /// - A shard is not ready, or still considers itself linked to a process that has ended.
+    /// - A slot does not have exactly one leader.
     fn is_unstable(&self) -> bool {
         let mut shards = self.nodes.iter().flat_map(|node| &node.process.shards);
         let leaders = |slot| self.nodes.iter().filter(|node| node.served_slots.contains(&SlotId(slot))).count();
@@ -196,12 +203,13 @@ impl<M: SimStateMachine> World<M> {
 
     /// Picks the node to which a device connects: the one that the scenario specifies, or else a random one.
     pub(super) fn pick_node_for_device(&mut self, device: u32) -> Option<usize> {
+        // In a `device` line, node 255 means "any node".
         let pinned = self.scenario.devices.get(device as usize).map(|line| line.fields.node).filter(|n| *n != 255);
         pinned.map(|n| usize::from(n) % self.nodes.len()).or_else(|| self.pick_node())
     }
 
-    /// Picks a random node that accepts connections, as a client does that skips closed ports. Stalled and partitioned
-    /// nodes look healthy to a client, so they can be picked.
+    /// Picks a random node that accepts connections, like a client that skips nodes whose port is closed. Stalled and
+    /// partitioned nodes look healthy to a client, so they can be picked.
     ///
     /// Returns `None` if no node of a cluster accepts connections. A standalone node is returned even if it is down.
     pub(crate) fn pick_node(&mut self) -> Option<usize> {
@@ -219,8 +227,8 @@ impl<M: SimStateMachine> World<M> {
         self.idle_faults > 0
     }
 
-    /// Returns the earliest and the latest wall clock time of all nodes, in Unix milliseconds. Any node may be the one
-    /// that decides whether a message has expired.
+    /// Returns the earliest and the latest wall clock time of all nodes, in Unix milliseconds. Checks of message expiry
+    /// need this range, because any node may be the one that decides whether a message has expired.
     pub(crate) fn wall_clock_range(&self) -> (u64, u64) {
         (0..self.nodes.len())
             .map(|n| self.wall_ms(n))

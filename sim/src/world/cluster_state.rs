@@ -1,5 +1,8 @@
-//! Checks the cluster state, which is stored in the cluster slot. No disk may ever hold a state other than the one that
-//! the cluster was bootstrapped with, and at the end of a run every disk must hold that state.
+//! Checks the stored [`ClusterState`], which holds the cluster's members and its cluster-wide settings. It is
+//! replicated by the *cluster slot*, an additional slot whose ID follows those of the regular slots.
+//!
+//! No disk may ever hold a state other than the one that the cluster was bootstrapped with. At the end of a run, every
+//! disk must hold that state.
 
 use super::World;
 use super::process::CLUSTER_ID;
@@ -46,8 +49,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Describes the first node, voter or learner, that has not stored the cluster state yet. Returns `None` if all
-    /// nodes have it.
+    /// Describes the first node that has not stored the cluster state yet. Both voters and learners of the cluster slot
+    /// must store it. Returns `None` if all nodes have it.
     pub(super) fn find_missing_cluster_state(&self) -> Option<String> {
         let n = (0..self.nodes.len()).find(|n| self.stored_cluster_state(*n) != self.initial_cluster_state())?;
         Some(format!("n{n} has not stored the cluster state"))

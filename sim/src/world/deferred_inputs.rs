@@ -7,8 +7,9 @@ use wukong_core::ids::ConnId;
 
 /// The deferred inputs of one shard, in arrival order.
 ///
-/// There is one FIFO queue per connection, and one, with the key `None`, for all other inputs. A few slow or paused
-/// connections can accumulate thousands of inputs, so only the head of each queue is ever examined.
+/// Each connection has its own FIFO queue. One more queue, with the key `None`, holds all other inputs. A few slow or
+/// paused connections can accumulate thousands of inputs, so the search for the next input examines only the head of
+/// each queue.
 #[derive(Default)]
 pub struct DeferredInputs {
     /// The non-empty queues. Each input is stored with its arrival number.
@@ -33,8 +34,8 @@ impl DeferredInputs {
         self.queues.entry(conn_of(&input)).or_default().push_back((self.arrival_count, input));
     }
 
-    /// Returns the key of the queue with the oldest head for which `accepts` returns `true`, or `None` if there is no
-    /// such queue.
+    /// Finds the oldest queue head for which `accepts` returns `true`, and returns the key of its queue. Returns `None`
+    /// if no head is accepted, and `Some(None)` for the queue that belongs to no connection.
     pub fn first_accepted(&self, accepts: impl Fn(&Input) -> bool) -> Option<Option<ConnId>> {
         let heads =
             self.queues.iter().filter_map(|(key, queue)| queue.front().map(|(arrival, input)| (*arrival, *key, input)));

@@ -1,4 +1,8 @@
 //! Starts and ends the faults of a scenario, which affect nodes, disks, links and clients.
+//!
+//! A `crash` or `hang` fault is first *armed*: it counts events of a given kind (its `Trigger`), and takes effect when
+//! the count is reached. Some faults are injected differently when the production runtime runs the shards
+//! (`World::runtime` is `Some`).
 
 use super::process::ArmedCrash;
 use super::runtime_adapter::RuntimeCommand;
@@ -23,8 +27,9 @@ impl<M: SimStateMachine> World<M> {
         }
         let Some(fault) = self.scenario.faults.get(index as usize).cloned() else { return };
         self.coverage.faults += u64::from(!is_end);
-        // Simulated receivers look up hook faults on each call. These faults are not recorded in the history, because
-        // they must not relax any other oracle.
+        // A hook fault needs no action here, because the simulated hook receivers look it up in the scenario on each
+        // call. It is not recorded in the history either: the oracles tolerate more during a recorded fault, and a hook
+        // fault must not have that effect.
         if fault.kind == FaultKind::Hook {
             return;
         }
@@ -50,21 +55,21 @@ impl<M: SimStateMachine> World<M> {
         }
         if !is_end {
             self.fault_targets[index as usize] = targets;
-            self.apply_client_fault(fault.kind, &fault.fields);
+            self.start_global_fault(fault.kind, &fault.fields);
         } else if fault.kind == FaultKind::Freeze {
             self.freeze_random_conns(fault.fields.share, false);
         }
     }
 
-    /// Records that the most recent fault makes node `n`, and no other node, unresponsive.
+    /// Records that the most recent fault in the history makes node `n`, and no other node, unresponsive.
     fn record_stalled_node(&mut self, n: usize) {
         if self.nodes.len() > 1 {
             self.history.cluster.stalled_nodes.push((self.history.faults.len() - 1, n as u8));
         }
     }
 
-    /// Counts a RECV that node `n` has written toward its armed `hang` fault, and pauses the node when the count is
-    /// reached. `is_group` is `true` for a group message.
+    /// Called when node `n` writes a RECV. If the node has an armed `hang` fault, counts the RECV, and pauses the node
+    /// when the count is reached. `is_group` is `true` for a group message.
     pub(super) fn count_down_hang(&mut self, n: usize, is_group: bool) {
         match self.nodes[n].armed_hang.take().filter(|_| self.phase == Phase::Active) {
             Some(hang @ (_, Trigger::GroupRecvs, _)) if !is_group => self.nodes[n].armed_hang = Some(hang),
@@ -137,8 +142,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Starts the faults that do not target a specific node. Ignores all other kinds.
-    fn apply_client_fault(&mut self, kind: FaultKind, f: &FaultFields) {
+    /// Starts a fault that does not target a specific node. Ignores all other kinds of faults.
+    fn start_global_fault(&mut self, kind: FaultKind, f: &FaultFields) {
         match kind {
             FaultKind::DeleteChannel if !self.history.channels.is_empty() => {
                 let channel = f.after as usize % self.history.channels.len();
@@ -152,6 +157,7 @@ impl<M: SimStateMachine> World<M> {
             FaultKind::Storm => {
                 for conn in 0..self.conns.len() as u32 {
                     if self.conns[conn as usize].client_open && self.rng.fault.chance(f.share) {
+                        // In 20% of the cases, the connection breaks without the server noticing.
                         let server_notified = self.rng.fault.chance(800);
                         self.abort_conn(conn, server_notified);
                     }
@@ -161,7 +167,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Starts or ends a fault of the process, disk or clock of node `n`. Ignores all other kinds.
+    /// Starts or ends a fault of the process, disk or clock of node `n`. Ignores all other kinds of faults.
     fn apply_node_fault(&mut self, n: usize, kind: FaultKind, f: &FaultFields, is_end: bool) {
         let until = self.now + f.duration.0;
         match kind {
@@ -170,6 +176,7 @@ impl<M: SimStateMachine> World<M> {
                 storage.low_space_until = storage.low_space_until.max(if is_end { 0 } else { until });
                 self.notify_disk_space(n);
             }
+            // The remaining kinds end by themselves or have no duration.
             _ if is_end => {}
             FaultKind::Hang => self.nodes[n].armed_hang = Some((f.after, f.trigger, f.duration.0)),
             FaultKind::Crash => self.arm_crash(n, f),
@@ -198,13 +205,15 @@ impl<M: SimStateMachine> World<M> {
                 self.coverage.clock_hour_ahead += u64::from(f.amount == HOUR_MS);
             }
             FaultKind::Pause => {
-                // Pauses may overlap or follow each other, so their sum is a safe upper bound.
+                // Pauses may overlap or follow each other. In both cases, the sum of their durations is an upper bound
+                // on how long a shard was paused.
                 self.history.pause_max += f.duration.0;
                 let shards = self.running_shard_count(n);
                 // The production runtime can only pause a whole node.
                 if self.send_to_runtime(RuntimeCommand::Pause(n, until)) {
                     return;
                 }
+                // Shard 255 means "all shards".
                 for shard in (0..shards).filter(|s| f.shard == 255 || *s == f.shard) {
                     self.pause_shard(n, shard, until);
                 }
@@ -213,7 +222,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Starts (`on`) or ends a fault of the links of node `n`, or an `idle` fault. Ignores all other kinds.
+    /// Starts (if `on` is `true`) or ends a fault of the links of node `n`, or an `idle` fault, which pauses the
+    /// workload. Ignores all other kinds of faults.
     fn apply_link_fault(&mut self, n: usize, kind: FaultKind, f: &FaultFields, on: bool) {
         let node_count = self.nodes.len();
         // If the fault names `n` as both ends, use the next node as the other end.
@@ -223,6 +233,7 @@ impl<M: SimStateMachine> World<M> {
             self.idle_faults = if on { self.idle_faults + 1 } else { self.idle_faults.saturating_sub(1) };
         }
         if n == other {
+            // A standalone node has no links.
             return;
         }
         match kind {
@@ -231,7 +242,8 @@ impl<M: SimStateMachine> World<M> {
                 self.set_partition(other, n, on);
             }
             FaultKind::BlockShardMsgs if self.runtime.is_none() => self.set_shard_msgs_blocked(n, other, on),
-            // The network under the production runtime cannot block a single link class.
+            // With the production runtime, the simulated network cannot block only shard messages, so `BlockShardMsgs`
+            // blocks all traffic in that direction.
             FaultKind::OneWay | FaultKind::BlockShardMsgs => self.set_partition(n, other, on),
             FaultKind::Isolate => {
                 for other in (0..node_count).filter(|o| *o != n) {
@@ -243,7 +255,8 @@ impl<M: SimStateMachine> World<M> {
                 self.latency_factor = if on { f.amount.unsigned_abs().max(1) } else { 1 };
                 self.send_to_runtime(RuntimeCommand::LatencyFactor(self.latency_factor));
             }
-            // Under the production runtime, a partition delays the data of a stream, which has the same effect.
+            // With the production runtime, a partition holds back data without losing it, so it has the same effect as
+            // a delay.
             FaultKind::Delay if self.runtime.is_some() => {
                 self.set_partition(n, other, on);
                 self.set_partition(other, n, on);
@@ -287,7 +300,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Arms a crash of node `n`. It fires after `f.after` trigger events, or after 5 seconds at the latest.
+    /// Arms a crash of node `n`. The crash fires at the next trigger event after `f.after` such events have passed, or
+    /// after 5 seconds at the latest. With the default trigger and `f.after == 0`, it fires immediately.
     fn arm_crash(&mut self, n: usize, f: &FaultFields) {
         if !self.is_up(n) {
             return;

@@ -1,5 +1,12 @@
-//! Ground truth for the oracles: reads the contents of the simulated disks with the core's own row formats, and records
-//! writes in the history.
+//! Provides the ground truth for the oracles: what is really on the simulated disks. Decodes rows with the core's own
+//! row formats, and records writes in the history.
+//!
+//! - A channel's *head row* summarizes the channel's log on one node. It also holds the *channel number*, a node-local
+//!   ID that is part of the key of each log row.
+//! - An *intent* is a message that a simulated client or backend meant to send. Each payload starts with a *tag*, the
+//!   index of an intent, so that a stored message can be traced back to its intent.
+//! - A *membership row* adds a channel to a user's conversations. A *command cursor row* holds the seq up to which a
+//!   user has acknowledged the commands of a channel.
 
 use super::World;
 use super::process::Node;
@@ -23,7 +30,10 @@ use wukong_core::tables::user::UserCommand;
 /// Maximum number of nodes that hold a replica of a channel.
 pub(super) const CHANNEL_REPLICAS: usize = 3;
 
-/// Caches where the log of each channel is on one node's disk. Cleared whenever the process starts.
+/// Caches the slot and channel number under which one node stores the log of each channel.
+///
+/// The cache is cleared when the node starts a new process, because a crash may have lost head rows. In a scenario that
+/// deletes channels, it is also cleared whenever the node may have deleted a head row.
 #[derive(Debug, Default)]
 pub struct LogLocationCache {
     /// The slot and the node-local channel number, indexed by `ChannelIx`. `None` if not cached.
@@ -37,7 +47,7 @@ impl LogLocationCache {
     }
 }
 
-/// Reads the head row of `channel`, which includes its channel number. Returns `None` if the row is missing or corrupt.
+/// Reads the head row of `channel` from `disk`. Returns `None` if the row is missing or corrupt.
 #[must_use]
 pub fn channel_head(disk: &Disk, history: &History, slots: u16, channel: ChannelIx) -> Option<ChannelHead> {
     channel_head_by_key(disk, slots, &history.channels[channel as usize].key)
@@ -86,6 +96,7 @@ pub fn channel_log_by_key(disk: &Disk, slots: u16, key: &ChannelKey) -> Result<V
         .collect()
 }
 
+/// Sets `list[index]` to `value`. If the list is too short, first extends it with default values.
 fn set_or_grow<T: Copy + Default>(list: &mut Vec<T>, index: u32, value: T) {
     if list.len() <= index as usize {
         list.resize(index as usize + 1, T::default());
@@ -118,11 +129,13 @@ impl<M: SimStateMachine> World<M> {
         self.nodes.len().min(CHANNEL_REPLICAS) / 2 + 1
     }
 
-    /// Checks that message `id` is durable at `seq` on a majority of the disks, and adds any failure to `violations`.
-    /// Returns the record, if any node has it.
+    /// Checks that message `id` is stored at `seq` and synced on a majority of the disks. If it is not, sets a flag in
+    /// `violations`.
     ///
-    /// A node that is behind may hold a different record at `seq`. That is allowed, because the node will truncate it.
-    pub(crate) fn check_row(
+    /// Returns the stored message, even if it is not durable, or `None` if no node has it at `seq`.
+    ///
+    /// A lagging node may hold a different message at `seq`. That is allowed, because the node will truncate its log.
+    pub(crate) fn check_message_durable(
         &mut self,
         channel: ChannelIx,
         seq: u64,
@@ -130,35 +143,39 @@ impl<M: SimStateMachine> World<M> {
         violations: &mut ViolationFlags,
     ) -> Option<Record> {
         // The log of a deleted channel may be gone from all disks while its committed messages are still being
-        // delivered.
+        // delivered. For such a message, use the copy that the simulator saved when the message was committed.
         if let Some(record) = self.replicas.ended_record(id) {
             violations.0 |= if record.seq == seq { 0 } else { ViolationFlags::ROW_MISMATCH };
             return Some(record.clone());
         }
         // Two leaders may have stored the same SEND at the same seq with different timestamps. Only equal records count
-        // toward the same majority.
-        let (mut rows, mut has_other_record) = (Vec::<(Record, bytes::Bytes, usize)>::new(), false);
+        // toward the same majority. `versions` therefore holds each distinct record with its encoded row and its number
+        // of synced copies.
+        let (mut versions, mut has_other_record) = (Vec::<(Record, bytes::Bytes, usize)>::new(), false);
         for n in 0..self.nodes.len() {
             let synced = self.nodes[n].storage.disk.synced();
             let Some(row) = self.log_row(n, channel, seq) else { continue };
             let is_synced = row.batch_no <= synced;
-            if let Some((.., durable)) = rows.iter_mut().find(|(_, other, _)| *other == row.value) {
-                *durable += usize::from(is_synced);
+            if let Some((.., synced_copies)) = versions.iter_mut().find(|(_, other, _)| *other == row.value) {
+                *synced_copies += usize::from(is_synced);
                 continue;
             }
             match Record::decode(seq, &row.value).ok().filter(|r| r.message_id == id) {
-                Some(record) => match rows.iter_mut().find(|(other, ..)| *other == record) {
-                    Some((.., durable)) => *durable += usize::from(is_synced),
-                    None => rows.push((record, row.value.clone(), usize::from(is_synced))),
+                Some(record) => match versions.iter_mut().find(|(other, ..)| *other == record) {
+                    Some((.., synced_copies)) => *synced_copies += usize::from(is_synced),
+                    None => versions.push((record, row.value.clone(), usize::from(is_synced))),
                 },
                 None => has_other_record = true,
             }
         }
-        let (found, durable) =
-            rows.into_iter().map(|(record, _, durable)| (record, durable)).max_by_key(|(_, durable)| *durable).unzip();
+        let (found, synced_copies) = versions
+            .into_iter()
+            .map(|(record, _, synced_copies)| (record, synced_copies))
+            .max_by_key(|(_, synced_copies)| *synced_copies)
+            .unzip();
         if found.is_none() {
             violations.0 |= if has_other_record { ViolationFlags::ROW_MISMATCH } else { ViolationFlags::ABSENT };
-        } else if durable < Some(self.majority()) {
+        } else if synced_copies < Some(self.majority()) {
             violations.0 |= ViolationFlags::NOT_DURABLE;
         }
         found
@@ -167,26 +184,31 @@ impl<M: SimStateMachine> World<M> {
     /// Returns `true` if message `id` is synced at `seq` on a majority, so that no crash can lose it.
     pub(super) fn is_durable(&mut self, channel: ChannelIx, seq: u64, id: i64) -> bool {
         let mut violations = ViolationFlags::default();
-        self.check_row(channel, seq, id, &mut violations).is_some() && violations == ViolationFlags::default()
+        self.check_message_durable(channel, seq, id, &mut violations).is_some()
+            && violations == ViolationFlags::default()
     }
 
-    /// Returns `true` if a majority of the nodes has the membership of each participant of `channel`, either as a row
-    /// or as a durable slot entry that is not applied yet.
+    /// Returns `true` if a crash cannot lose the memberships of the participants of `channel`, such as the two users of
+    /// a person channel. This must hold when the channel's first message is acknowledged.
+    ///
+    /// Each membership must be on a majority of the nodes. A node has it if the node stores the membership row, or a
+    /// durable entry of the slot's Raft log that will create the row.
     pub(super) fn has_durable_memberships(&self, channel: ChannelIx) -> bool {
         let copies = |user| (0..self.nodes.len()).filter(|n| self.has_membership_on(*n, channel, user)).count();
         self.history.channels[channel as usize].users.iter().all(|user| copies(*user) >= self.majority())
     }
 
+    /// Returns `true` if node `n` has the membership of `user` in `channel`, or if no such membership is required.
     fn has_membership_on(&self, n: usize, channel: ChannelIx, user: UserIx) -> bool {
-        // In a cluster, the slot log may be compacted. Then a row marked as removed is the only evidence of an earlier
-        // membership.
-        let accepts_removed = self.nodes.len() > 1;
+        // The membership may have been removed again since it was created. In a cluster, the log entry that created it
+        // may be compacted too, so a row that is marked as removed also counts.
+        let accepts_removed_row = self.nodes.len() > 1;
         // For a command channel, a command cursor row is sufficient.
-        let is_command_log = self.history.channels[channel as usize].origin.is_some();
+        let is_command_channel = self.history.channels[channel as usize].origin.is_some();
         let channel = self.history.origin(channel);
         let c = &self.history.channels[channel as usize];
-        // With `person_whitelist`, the membership row of a person channel is written with the user's allow list, not
-        // with the first message.
+        // In two cases, the first message creates no membership row. A visitors channel needs none. With
+        // `person_whitelist`, the row of a person channel is written together with the user's allow list instead.
         let is_deferred = c.key.kind == channel_type::PERSON && self.scenario.node.person_whitelist;
         if is_deferred || c.key.kind == channel_type::VISITORS {
             return true;
@@ -197,14 +219,14 @@ impl<M: SimStateMachine> World<M> {
         let cursor = row(keys::command_cursor(slot, uid, &c.key));
         let member = row(keys::membership(slot, uid, &c.key));
         **uid == *SYSTEM_UID
-            || (is_command_log && cursor.is_some())
-            || member.and_then(|r| Membership::decode(&r.value).ok()).is_some_and(|m| m.live || accepts_removed)
-            || self.has_membership_entry(n, slot, uid, channel)
+            || (is_command_channel && cursor.is_some())
+            || member.and_then(|r| Membership::decode(&r.value).ok()).is_some_and(|m| m.live || accepts_removed_row)
+            || self.has_membership_in_slot_log(n, slot, uid, channel)
     }
 
-    /// Returns `true` if one of the last 10,000 entries in the slot log of node `n` is durable and shows that `uid`
-    /// takes part in `channel`.
-    fn has_membership_entry(&self, n: usize, slot: SlotId, uid: &str, channel: ChannelIx) -> bool {
+    /// Returns `true` if the Raft log of `slot` on node `n` has a durable entry that shows that `uid` takes part in
+    /// `channel`. Searches only the last 10,000 entries.
+    fn has_membership_in_slot_log(&self, n: usize, slot: SlotId, uid: &str, channel: ChannelIx) -> bool {
         let key = &self.history.channels[channel as usize].key;
         let synced = self.nodes[n].storage.disk.synced();
         let (from, to) = (keys::slot_entry(slot, 0), keys::table_end(slot, table::ENTRY));
@@ -231,7 +253,8 @@ impl<M: SimStateMachine> World<M> {
         set_or_grow(&mut self.acked_seqs, channel, last_acked.max(seq));
     }
 
-    /// Records and checks the log rows, head rows and channel deletions in a batch that node `n` has written.
+    /// Inspects a write batch that node `n` has written. Checks its log rows and head rows, and records the stored
+    /// messages and the channel deletions.
     pub(super) fn observe_batch(&mut self, n: usize, batch: &WriteBatch, batch_no: u64) {
         if !self.options.oracles {
             return;
@@ -257,6 +280,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
+    /// Checks that a written log row matches a message that was really sent. Records a mismatch as a `PhantomRow`
+    /// event, and the first copy of a valid message as a `Stored` event.
     fn observe_log_row(&mut self, n: usize, key: &[u8], value: &[u8], batch: u64) {
         let seq = keys::parse_log_seq(key).unwrap_or_default();
         let row = bytes::Bytes::copy_from_slice(value);
@@ -264,36 +289,38 @@ impl<M: SimStateMachine> World<M> {
             self.record_event(HistoryEvent::PhantomRow { batch, reason: "data that cannot be decoded" });
             return;
         };
+        // The retention workload has no intents. It checks its own messages.
         if self.scenario.retention.channels > 0 && crate::world::retention::is_workload_record(&record) {
             return;
         }
         let location =
             (SlotId(u16::from_be_bytes([key[0], key[1]])), keys::parse_log_channel_no(key).unwrap_or_default());
-        let intent = tag(&record.payload).and_then(|t| self.intent_for_log(n, t, location));
+        let intent = tag(&record.payload).and_then(|t| self.find_intent(n, t, location));
         let is_valid_payload = self.check_payload(record.message_id, &record.payload);
         let intent_info = intent.and_then(|i| self.history.intents.get(i as usize));
         let Some((intent, intent_info)) = intent.zip(intent_info) else {
             self.record_event(HistoryEvent::PhantomRow { batch, reason: "a payload that no client sent" });
             return;
         };
-        let is_generated = intent_info.device == BACKEND
+        // If a backend sends a message without a `client_msg_no`, the server generates one.
+        let has_server_generated_msg_no = intent_info.device == BACKEND
             && intent_info.msg_no.is_empty()
             && super::tap_recv::is_generated_msg_no(&record.client_msg_no);
-        let msg_no_ok = is_generated || intent_info.msg_no == record.client_msg_no;
+        let msg_no_ok = has_server_generated_msg_no || intent_info.msg_no == record.client_msg_no;
         let sender_ok = self.history.users[intent_info.from as usize] == record.from_uid && msg_no_ok;
         let sent_payload = payload(tag(&record.payload).unwrap_or_default(), intent_info.bytes);
         let payload_ok =
             is_valid_payload && (record.client_msg_no.is_empty() || record.sent_hash() == payload_hash(&sent_payload));
-        let allowed = matches!(intent_info.defect, SendDefect::None | SendDefect::Conflict);
+        let may_be_stored = matches!(intent_info.defect, SendDefect::None | SendDefect::Conflict);
         match intent_info.channel {
-            Some(channel) if sender_ok && payload_ok && allowed => {
+            Some(channel) if sender_ok && payload_ok && may_be_stored => {
                 let id = record.message_id;
                 if !self.is_stored_elsewhere(n, channel, seq, id) {
                     self.record_event(HistoryEvent::Stored { channel, seq, intent, id, node: n as u8 });
                 }
                 self.replicas.watch(n, shard_of(location.0, self.scenario.node.shards).0, channel);
             }
-            _ if !allowed => self
+            _ if !may_be_stored => self
                 .record_event(HistoryEvent::PhantomRow { batch, reason: "a message that should have been rejected" }),
             _ => self.record_event(HistoryEvent::PhantomRow {
                 batch,
@@ -302,8 +329,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Returns `true` if a node other than `n` already has this message. In that case `n` is a follower that replicates
-    /// it, possibly long after it was first stored.
+    /// Returns `true` if a node other than `n` already has message `id` at `seq`. In that case, `n` is a follower that
+    /// is only replicating the message, possibly long after the message was first stored.
     fn is_stored_elsewhere(&mut self, n: usize, channel: ChannelIx, seq: u64, id: i64) -> bool {
         (0..self.nodes.len()).filter(|other| *other != n).any(|other| {
             let row = self.log_row(other, channel, seq).map(|row| Record::decode(seq, &row.value));
@@ -311,18 +338,21 @@ impl<M: SimStateMachine> World<M> {
         })
     }
 
-    /// Returns the intent for a payload tag. All messages of a batch send share one tag, so the log `location`
-    /// identifies the intent.
-    fn intent_for_log(&mut self, n: usize, tag: IntentIx, location: (SlotId, ChannelNo)) -> Option<IntentIx> {
-        let batch = self.history.intents.get(tag as usize)?.batch;
-        (tag..tag + batch.max(1)).find(|i| {
+    /// Returns the intent of a stored message whose payload has this `tag`, or `None` if no intent matches.
+    ///
+    /// Usually the tag is the intent. A batch send, however, sends one payload to several channels: it has one intent
+    /// per channel, and the tag is the first of them. The matching intent is then the one whose channel node `n` stores
+    /// at `location`.
+    fn find_intent(&mut self, n: usize, tag: IntentIx, location: (SlotId, ChannelNo)) -> Option<IntentIx> {
+        let batch_len = self.history.intents.get(tag as usize)?.batch;
+        (tag..tag + batch_len.max(1)).find(|i| {
             let channel = self.history.intents[*i as usize].channel;
-            batch == 0 || channel.is_some_and(|c| self.log_location(n, c) == Some(location))
+            batch_len == 0 || channel.is_some_and(|c| self.log_location(n, c) == Some(location))
         })
     }
 
-    /// Records the changes that `batch` makes to existing membership and command cursor rows. Must be called before the
-    /// batch is written.
+    /// Records the changes that `batch` makes to existing membership rows and command cursor rows. Must be called
+    /// before the batch is written, because it reads the old rows from the disk.
     pub(super) fn record_cursor_changes(&mut self, n: usize, batch: &WriteBatch) {
         if !self.options.oracles {
             return;
@@ -342,8 +372,8 @@ impl<M: SimStateMachine> World<M> {
 
     /// Extracts the user and the channel from the key of a membership or command cursor row.
     fn parse_user_row_key(&self, key: &[u8]) -> Option<(UserIx, ChannelIx)> {
-        let n = usize::from(u16::from_be_bytes([*key.get(3)?, *key.get(4)?]));
-        let uid = core::str::from_utf8(key.get(5..5 + n)?).ok()?;
+        let uid_len = usize::from(u16::from_be_bytes([*key.get(3)?, *key.get(4)?]));
+        let uid = core::str::from_utf8(key.get(5..5 + uid_len)?).ok()?;
         let channel = keys::parse_membership(&bytes::Bytes::copy_from_slice(key), uid)?;
         Some((self.history.user_ix(uid)?, *self.history.channel_by_id.get(&channel.id)?))
     }
@@ -366,8 +396,10 @@ impl<M: SimStateMachine> World<M> {
         (old != new).then_some(HistoryEvent::CommandCursorChanged { user, channel, old, new })
     }
 
-    /// Records where a written head row places the channel's log, and checks that `distributed` does not cover a push
-    /// that is still in flight.
+    /// Inspects a head row that node `n` has written. In a scenario that deletes channels, records the location and
+    /// generation of the channel's log.
+    ///
+    /// Also checks that the `distributed` watermark is below every message that is still in flight to another shard.
     fn observe_head(&mut self, n: usize, key: &[u8], value: &[u8]) {
         let key = bytes::Bytes::copy_from_slice(key);
         let Some(channel_key) = keys::parse_channel(&key) else { return };
@@ -387,10 +419,11 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Records the messages of a push that is sent to another shard as in flight.
+    /// If `msg` is a push from one shard of node `n` to another, marks its stored messages as in flight.
     pub(super) fn on_push_sent(&mut self, n: usize, msg: &ShardMsg) {
-        // A `SlotPush` is not tracked. In a cluster it may be abandoned and accepted elsewhere while still in flight;
-        // INV-14 checks the result.
+        // A standalone node sends `Push`, and a cluster sends `SlotPush`. A `SlotPush` is only counted. Its sender may
+        // give up on it and push the same messages to another shard, so `distributed` may correctly advance while the
+        // first push is still in flight. The delivery oracle (INV-14) checks that the messages arrive.
         self.coverage.pushes_between_shards += u64::from(matches!(msg, ShardMsg::Work(Work::SlotPush(_))));
         if let ShardMsg::Work(Work::Push(push)) = msg {
             self.coverage.pushes_between_shards += 1;
@@ -402,6 +435,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
+    /// If `msg` is a push, removes its messages from those that are in flight between the shards of node `n`.
     pub(super) fn on_push_arrived(&mut self, n: usize, msg: &ShardMsg) {
         if let ShardMsg::Work(Work::Push(push)) = msg {
             for d in &push.deliveries {

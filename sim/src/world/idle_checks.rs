@@ -1,5 +1,8 @@
 //! The last checks of a run. When the workload has stopped, nothing may be in flight, and every counter that is used
 //! for admission control must be back at zero.
+//!
+//! Some checks depend on the scenario's [`RecoveryLength`]. With a *long recovery*, the run stays idle long enough for
+//! retries to end and for idle channels to be evicted from memory. With a *short recovery*, the run skips that wait.
 
 use super::{Event, Phase, World};
 use crate::disk::Disk;
@@ -13,13 +16,16 @@ use wukong_core::ids::slot_of;
 use wukong_core::limits::{STREAM_IDLE_TIMEOUT, STREAM_SWEEP_INTERVAL};
 use wukong_core::store::{Family, keys};
 
-/// Time that the shards get to become idle, in nanoseconds. They may still be deleting obsolete lists page by page.
+/// Time that the shards get to become idle, in nanoseconds. They may still be deleting the entries of replaced member,
+/// deny and allow lists, a few rows at a time.
 const IDLE_CHECK_TIMEOUT: u64 = 30 * SEC;
 /// Time within which the buffered text of an inactive streamed message is evicted, in nanoseconds.
 const STREAM_EXPIRY_WAIT: u64 = (STREAM_IDLE_TIMEOUT.as_secs() + 2 * STREAM_SWEEP_INTERVAL.as_secs()) * SEC;
 
-/// Labels of the in-flight counters for RECVs that clients did not acknowledge. They reach zero only after several
-/// retries, so a short recovery ignores them. Must match the labels in the core's `in_flight`.
+/// Labels of the in-flight counters for RECVs that clients did not acknowledge. These counters reach zero only after
+/// the server has resent the RECVs several times. A short recovery does not wait that long, so it ignores them.
+///
+/// The labels must match those that the core's `in_flight` returns.
 const UNACKED_RECV_LABELS: [&str; 2] = ["RECVs without RECVACK", "bytes of unacknowledged RECVs"];
 
 impl<M: SimStateMachine> World<M> {
@@ -27,7 +33,7 @@ impl<M: SimStateMachine> World<M> {
     /// released.
     pub(super) fn close_dead_conns(&mut self) {
         if self.runtime.is_some() {
-            // The shards of the production runtime are not checked for leftovers.
+            // When the production runtime runs the shards, they are not checked for unreleased resources.
             return;
         }
         for conn in 0..self.conns.len() as ConnIx {
@@ -38,11 +44,11 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Checks that every dirty channel is loaded, even if no request has used it since the node started, because it may
-    /// have undelivered messages (INV-14).
+    /// Checks that every dirty channel is loaded (INV-14). A dirty channel may have undelivered messages, so the node
+    /// must load it after a restart even if no request uses it.
     pub(super) fn check_dirty_channels_loaded(&mut self) {
-        // A channel that failed to load stays unloaded until it is needed. In a cluster, the convergence check replaces
-        // this one.
+        // Skip the check after read errors, because a channel that failed to load stays unloaded until a request needs
+        // it. Also skip it in a cluster, where the check that the replicas converge replaces it.
         let had_read_errors =
             self.history.faults.iter().any(|(kind, ..)| matches!(kind, FaultKind::LoadError | FaultKind::ReadError));
         let ([node], None, false) = (&self.nodes[..], &self.runtime, had_read_errors) else { return };
@@ -59,7 +65,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Polls until every shard is idle, and reports a violation if that takes too long.
+    /// Polls until every shard is idle, and reports a violation if that takes too long. This is stage 6 of
+    /// `run_check_stage`, so scheduling that stage repeats the poll.
     pub(super) fn check_idle(&mut self) {
         self.recovery.idle_check_started_at =
             if self.recovery.idle_check_started_at == 0 { self.now } else { self.recovery.idle_check_started_at };
@@ -75,13 +82,14 @@ impl<M: SimStateMachine> World<M> {
             })
             .filter(|(_, name, _)| is_long_recovery || !UNACKED_RECV_LABELS.contains(name))
             .map(|(shard, name, count)| format!("{count} {name} at n{} shard {}", shard / shards, shard % shards))
-            .chain(self.obsolete_lists_left())
+            .chain(self.describe_undeleted_lists())
             .chain(self.find_registry_mismatch())
             .collect();
         if leftovers.is_empty() {
             return self.check_stream_buffers(is_long_recovery);
         }
-        // With pages of two rows, cleanup can be slow. Wait longer while the disks still change.
+        // Some scenarios let the server delete only two rows per step, which makes cleanup slow. While the row counts
+        // on the disks still change, wait up to ten times as long.
         let is_progressing =
             self.poll_row_counts_changed() && self.now < self.recovery.idle_check_started_at + 10 * IDLE_CHECK_TIMEOUT;
         if is_progressing || self.now < self.recovery.idle_check_started_at + IDLE_CHECK_TIMEOUT {
@@ -114,17 +122,17 @@ impl<M: SimStateMachine> World<M> {
         })
     }
 
-    /// Describes the obsolete lists that a standalone node has not deleted yet. Returns `None` if there are none, or in
-    /// a cluster.
-    fn obsolete_lists_left(&self) -> Option<String> {
+    /// Describes how many replaced member, deny and allow lists a standalone node has not finished deleting. Returns
+    /// `None` if there are none, and always in a cluster.
+    fn describe_undeleted_lists(&self) -> Option<String> {
         let [_] = &self.nodes[..] else { return None };
         Some(self.max_row_count(keys::table::OBSOLETE_LIST))
             .filter(|count| *count > 0)
             .map(|count| format!("{count} obsolete lists on disk"))
     }
 
-    /// Returns the highest number of outbox rows on any node. Each is a membership change that has not reached its
-    /// user's row yet.
+    /// Returns the highest number of outbox rows on any node. Each outbox row is a change to a channel's members that
+    /// has not been applied to the affected users' membership rows yet.
     pub(super) fn outbox_row_count(&self) -> usize {
         self.max_row_count(keys::table::OUTBOX)
     }
@@ -138,8 +146,9 @@ impl<M: SimStateMachine> World<M> {
         self.nodes.iter().map(|node| count_on_disk(&node.storage.disk)).max().unwrap_or(0)
     }
 
-    /// Finishes the run. After a long recovery, first checks that the buffered text of inactive streamed messages is
-    /// evicted.
+    /// Finishes the run. After a long recovery, first checks that the shards evict the text that they buffer for
+    /// inactive streamed messages. If some text is still buffered, waits once for `STREAM_EXPIRY_WAIT` and repeats
+    /// `check_idle`.
     fn check_stream_buffers(&mut self, is_long_recovery: bool) {
         let bytes: usize =
             self.nodes.iter().flat_map(|node| &node.process.shards).map(|s| s.machine.stream_bytes()).sum();

@@ -1,5 +1,11 @@
 //! Checks that the indexes on a disk are consistent with its channel logs: every message has its index rows, and there
 //! are no other index rows.
+//!
+//! There are four kinds of index rows:
+//! - An *id row* maps a message ID to the message's log and seq.
+//! - A *dedup row* maps a sender and a `client_msg_no` to the message, so that a resend is detected.
+//! - An *audience row* marks a message as restricted, or allows one user to see that message.
+//! - A *sender row* holds the seq of the last message that a user sent to a channel.
 
 use super::World;
 use super::ground_truth::{channel_head_by_key, channel_log_by_key, channels_on_disk};
@@ -14,12 +20,12 @@ use wukong_core::store::{Family, keys};
 #[derive(Debug, Default)]
 struct SenderSeqs {
     seqs: Vec<u64>,
-    /// The lowest seq that the sender row may hold. The row may omit messages above the head row's high watermark,
-    /// because these are read again when the channel is loaded.
+    /// The lowest seq that the sender row may hold. While the channel is dirty, the row need not reflect messages above
+    /// the high watermark in the head row, because the server reads those messages again when it loads the channel.
     min_last_seq: u64,
 }
 
-/// The message that requires an index row, for use in violation messages.
+/// Identifies an expected index row by its kind and its message. Used to describe a violation.
 struct RowOrigin<'a> {
     kind: &'static str,
     channel: &'a str,
@@ -33,8 +39,8 @@ impl std::fmt::Display for RowOrigin<'_> {
 }
 
 impl<M: SimStateMachine> World<M> {
-    /// Checks the indexes of all nodes at the end of a run. The indexes of a single node are also checked whenever it
-    /// crashes.
+    /// Checks the indexes of all nodes at the end of a run. Each node's indexes are also checked whenever its process
+    /// ends.
     pub fn check_all_indexes(&mut self) {
         (0..self.nodes.len()).for_each(|n| self.check_indexes(n));
     }
@@ -49,12 +55,13 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Returns `true` if the index row belongs to an obsolete log, which is being deleted.
+    /// Returns `true` if the index row belongs to the log of a deleted channel, and that log is still being purged.
     fn is_obsolete_index_row(&self, n: usize, key: &Bytes, value: &Bytes) -> bool {
         let slot = SlotId(u16::from_be_bytes([key[0], key[1]]));
         let channel_no = if key[2] == keys::table::MESSAGE_ID {
             MessageLocation::decode(value).map_or(ChannelNo(0), |location| location.channel_no)
         } else {
+            // All other index keys hold the channel number at the same offset as an `obsolete_log` key.
             keys::parse_obsolete_log(key).unwrap_or_default()
         };
         self.nodes[n].storage.disk.row(Family::Raft, &keys::obsolete_log(slot, channel_no)).is_some()
@@ -70,8 +77,8 @@ impl<M: SimStateMachine> World<M> {
         for channel in &channels {
             let Some(head) = channel_head_by_key(disk, slots, channel) else { continue };
             let (slot, channel_no) = (slot_of(&channel.id, slots), head.channel_no);
-            let is_exact = disk.row(Family::Raft, &keys::dirty(slot, channel)).is_none();
-            let exact_to = if is_exact { head.end.index } else { head.hw };
+            let is_clean = disk.row(Family::Raft, &keys::dirty(slot, channel)).is_none();
+            let sender_rows_exact_to = if is_clean { head.end.index } else { head.hw };
             let (deleted, mut seq) = (self.deleted_seqs(channel), 0);
             for r in channel_log_by_key(disk, slots, channel)?.iter().filter(|r| !r.is_tombstone()) {
                 let expected_seq = deleted.first_outside(seq + 1);
@@ -83,8 +90,8 @@ impl<M: SimStateMachine> World<M> {
                 if !r.client_msg_no.is_empty() {
                     let row = DedupRow { seq, message_id: r.message_id, payload_hash: r.sent_hash() };
                     let key = keys::dedup(slot, channel_no, &r.from_uid, &r.client_msg_no);
-                    // A resend may have overwritten the dedup row of a deleted message. If the resend was then
-                    // truncated, the row is gone.
+                    // After a message is deleted, a resend of it may overwrite its dedup row. If that resend is then
+                    // truncated from the log, the dedup row is removed too.
                     let may_be_missing = deleted.contains(seq) && disk.row(Family::Index, &key).is_none();
                     if !may_be_missing {
                         expected.insert(key, (row.to_bytes(), origin("dedup row")));
@@ -96,19 +103,21 @@ impl<M: SimStateMachine> World<M> {
                     if seq > head.audience_to {
                         return Err(format!("`audience_to` in the head row does not cover the {}", origin("audience")));
                     }
+                    // The sender can always see the message. The row with the empty uid marks the message as
+                    // restricted.
                     for uid in r.audience().iter().map(|uid| uid.as_str()).chain(["", &r.from_uid]) {
                         expected
                             .insert(keys::audience(slot, channel_no, uid, seq), (Bytes::new(), origin("audience row")));
                     }
                 }
                 let sender = senders.entry(keys::sender(slot, channel_no, &r.from_uid)).or_default();
-                if seq <= exact_to {
+                if seq <= sender_rows_exact_to {
                     sender.min_last_seq = seq;
                 }
                 sender.seqs.push(seq);
             }
             if deleted.last() > 0 {
-                // A sender row remains after the sender's messages are deleted.
+                // A sender row remains after the sender's messages are deleted, so it may also hold any deleted seq.
                 let (from, to) = keys::index_range(slot, keys::table::SENDER, channel_no);
                 for (key, _) in disk.rows(Family::Index, &from, &to) {
                     senders.entry(key.clone()).or_default().seqs.extend(deleted.runs().iter().cloned().flatten());

@@ -1,5 +1,8 @@
-//! Builds a `World` from a scenario: boots the nodes, creates the clients and backends, and schedules the steps and
-//! faults.
+//! Builds a `World` from a scenario: boots the nodes, creates the clients and backends, and schedules the scenario's
+//! steps and faults.
+//!
+//! A *device* is one simulated client. A *population* is a set of generated users and devices with the same behavior. A
+//! *backend* is a simulated application server that calls the API.
 
 use super::node_links::NodeLink;
 use super::process::Node;
@@ -102,15 +105,15 @@ impl<M: SimStateMachine> World<M> {
         self.history.has_deletes = self.scenario.faults.iter().any(|f| f.kind == FaultKind::DeleteChannel);
         self.history.fault_free =
             self.scenario.faults.iter().all(|f| f.kind == FaultKind::Hook) && self.scenario.node.shard_delay.0 == 0;
-        // The delayed start pauses one shard once per process.
+        // The `shard_delay` setting pauses one shard each time a process starts.
         self.history.pause_max = self.scenario.node.shard_delay.0;
         self.history.shard_msg_latency_max = self.scenario.time.shard_msg.1;
         let config = self.shard_config(0, 0);
         self.history.output_buffer_limits = (config.outbound_lagging as u64, config.outbound_max as u64);
         let is_reduced = config.conversations_max < wukong_core::limits::CONVERSATIONS_MAX;
         self.history.conversations_max = is_reduced.then_some(config.conversations_max as usize);
-        // Use the scenario's page sizes, not those in `config`. Other settings also shrink list and snapshot pages, but
-        // these do not delay messages.
+        // Give the oracles the page sizes that the scenario selects, not those in `config`. In `config`, other settings
+        // also reduce the page sizes for a user's rows and for snapshots, but those two do not delay messages.
         (self.history.page_sizes, self.history.shards) = (self.scenario.node.page_sizes(), self.scenario.node.shards);
         (self.history.shard_output_buffer_max, self.history.rate_limits) =
             (config.output_buffer_max as u64, config.user_limits);
@@ -125,6 +128,7 @@ impl<M: SimStateMachine> World<M> {
             let id = if line.fields.id.is_empty() { &line.name } else { &line.fields.id };
             let d = self.add_device(user, id, line.fields.flag, line.fields.version);
             d.json = line.fields.json;
+            // Shard 255 means "any shard".
             d.shard = (line.fields.shard != 255).then_some(line.fields.shard);
         }
         for (i, p) in self.scenario.populations.clone().iter().enumerate() {
@@ -160,7 +164,8 @@ impl<M: SimStateMachine> World<M> {
         if self.scenario.populations.is_empty() && self.scenario.steps.is_empty() {
             self.heap.push(self.scenario.run.length.0, Event::Check { stage: 0 });
         }
-        // This event ends the active phase even if a scripted run has no other events left.
+        // The end of the active phase is detected only after an event. This event ensures that there is one, even if a
+        // scripted run has no other events left.
         let end = self.scenario.run.length.0;
         self.heap.push(end, Event::Check { stage: 0 });
     }
@@ -209,13 +214,14 @@ impl<M: SimStateMachine> World<M> {
         }
         *self.coverage.populations.entry(p.kind).or_default() += 1;
         for (u, user) in users.iter().enumerate() {
-            // Peers are neighbors on a ring, so that both users of a person channel send messages.
+            // A user's peers (chat partners) are its neighbors on a ring of all users, so that both users of a person
+            // channel send messages.
             let n = users.len();
             let peers: Vec<UserIx> = (1..=p.peers as usize)
                 .map(|d| users[(u + d.div_ceil(2) * if d % 2 == 0 { n - 1 } else { 1 }) % n])
                 .collect();
-            // Scripted users get the maximum number of devices, so that another device receives while the sending one
-            // reconnects.
+            // Users that follow a script get the maximum number of devices, so that one device can receive while the
+            // sending device reconnects.
             let devices_min = if p.scripted_sends > 0 { u64::from(p.devices.max(1)) } else { 1 };
             for dev in 0..rng.between(devices_min, u64::from(p.devices.max(1))) {
                 let flag = if rng.chance(500) { dev as u8 % 3 } else { 0 };
@@ -238,7 +244,8 @@ impl<M: SimStateMachine> World<M> {
         self.add_impostors(index, p, &users);
     }
 
-    /// Adds devices that repeatedly try to log in as one of `users`, or as the manager, without a valid token.
+    /// Adds *impostors*: devices that repeatedly try to log in without a valid token, either as one of `users` or as
+    /// the manager user (`MANAGER_UID`).
     fn add_impostors(&mut self, index: usize, p: &Population, users: &[UserIx]) {
         for n in 0..p.impostors {
             let poses_as_user = self.scenario.node.token_auth && n % 3 != 1;
@@ -253,8 +260,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Returns the user with this number in a population, and registers it if necessary. The lowest numbers are
-    /// visitors.
+    /// Returns the user with this number in a population, and adds the user to the history if necessary. The users with
+    /// the lowest numbers are visitors, whose uids end in `___vstr`.
     pub(crate) fn population_user(&mut self, population: usize, number: u32) -> UserIx {
         let p = &self.scenario.populations[population];
         let suffix = if number * 1000 < p.visitors * p.users { "___vstr" } else { "" };
@@ -278,6 +285,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
+    /// Gives the devices their first tokens, and schedules the API calls that store these tokens on the server.
     fn set_initial_tokens(&mut self) {
         // Every second visitor logs in without a token.
         let is_tokenless = |user: UserIx| user % 2 == 1 && is_visitor(&self.history.users[user as usize]);

@@ -1,8 +1,12 @@
 //! The discrete-event simulation behind `sim`. One event heap drives the shards, disks, clocks, network and clients,
 //! without an async executor or threads.
 //!
-//! A run has an active phase with workload and faults, a recovery phase without faults, and final checks (see
-//! `Phase`). Unless stated otherwise, times and durations are nanoseconds of simulated time, and `n` is an index into
+//! The workload comes from *devices* (chat clients) and *backends* (application servers that call the API). A
+//! *population* is a set of generated devices with the same behavior. A device either acts randomly or follows a
+//! *script*.
+//!
+//! A run has an active phase with workload and faults, a recovery phase without faults, and final checks (see `Phase`).
+//! Unless stated otherwise, times and durations are nanoseconds of simulated time, and `n` is an index into
 //! `World::nodes`.
 
 pub mod client;
@@ -49,7 +53,8 @@ const SCRIPT_TIMEOUT: u64 = 120 * SEC;
 
 /// An event in the simulation's event heap.
 ///
-/// Events for a process carry its incarnation. They are ignored if that process has ended in the meantime.
+/// An event for a server process carries the incarnation of that process. The event is ignored if the process has ended
+/// in the meantime.
 #[derive(Debug)]
 pub enum Event {
     /// A shard runs one turn of its event loop.
@@ -108,12 +113,12 @@ pub enum Event {
         /// Incarnation of the process that the event is for.
         incarnation: u64,
     },
-    /// The oldest item in flight from a client arrives at the server.
+    /// The oldest item in flight from a client (the connection request, data or a FIN) arrives at the server.
     DeliverToServer {
         /// The connection that carries the item.
         conn: ConnIx,
     },
-    /// The oldest item in flight from the server arrives at a client.
+    /// The oldest item in flight from the server (frames or a FIN) arrives at a client.
     DeliverToClient {
         /// The connection that carries the item.
         conn: ConnIx,
@@ -132,14 +137,16 @@ pub enum Event {
     DeviceAction {
         /// Index of the device.
         device: u32,
-        /// The device's timer generation when the event was scheduled.
+        /// The device's `timer_generation` when the event was scheduled. The event is ignored if that value has
+        /// changed.
         timer_generation: u32,
     },
     /// A device connects, if it still wants a connection.
     Reconnect {
         /// Index of the device.
         device: u32,
-        /// The device's timer generation when the event was scheduled.
+        /// The device's `timer_generation` when the event was scheduled. The event is ignored if that value has
+        /// changed.
         timer_generation: u32,
     },
     /// The ping timer of a device fires.
@@ -149,7 +156,7 @@ pub enum Event {
         /// The connection to ping. The event is ignored if the device no longer uses it.
         conn: ConnIx,
     },
-    /// A `step` line of the scenario runs, or a frozen connection resumes reading.
+    /// A `step` line of the scenario runs, or a client that had stopped reading (a frozen connection) resumes.
     ScenarioStep {
         /// Index into `Scenario::steps`, or `u32::MAX - conn` to unfreeze connection `conn`.
         index: u32,
@@ -159,7 +166,7 @@ pub enum Event {
         /// Index into `World::pending_tokens`.
         index: u32,
     },
-    /// A retried API call is checked, and attempted again if necessary.
+    /// An API call that is retried until it completes is polled, and is sent again if necessary.
     PollRetriedCall {
         /// Index into `World::retried_calls`.
         index: u32,
@@ -171,9 +178,9 @@ pub enum Event {
     },
     /// A backend changes the members of a random group, in addition to its regular actions.
     ChangeMembers,
-    /// The operator lists the dead letters.
+    /// The simulated operator lists the dead letters of the hooks.
     OperatorAction,
-    /// The retention workload runs its next action.
+    /// The retention workload, which tests message deletion, runs its next action.
     RetentionAction,
     /// All logged-in connections of a population are aborted.
     ReconnectStorm {
@@ -201,14 +208,14 @@ pub enum Event {
         /// Minimum time between two restarts, in nanoseconds.
         interval: u64,
     },
-    /// An armed crash fires, because its trigger did not occur in time.
+    /// A crash that is waiting for a trigger event (an `ArmedCrash`) fires, because the event did not occur in time.
     CrashDeadline {
         /// Index of the node.
         node: usize,
         /// ID of the armed crash. The event is ignored if that crash is no longer armed.
         crash_id: u64,
     },
-    /// A process exits after a halt or a graceful shutdown.
+    /// A process exits, after a graceful shutdown or after it halted because of a failed write.
     Exit {
         /// Index of the node.
         node: usize,
@@ -297,7 +304,8 @@ impl Default for RunOptions {
     }
 }
 
-/// Independent random number generators, one per purpose, so that a change in one area does not affect the others.
+/// Independent random number generators, one per purpose, so that drawing more numbers for one purpose does not change
+/// the numbers for the others.
 #[derive(Clone, Debug)]
 pub struct Rngs {
     net: Rng,
@@ -335,7 +343,8 @@ pub struct World<M> {
     pub rng: Rngs,
     /// The simulated hosts. A standalone server has one.
     pub nodes: Vec<Node<M>>,
-    /// Adapter to the production runtime, if that runs the shards. `None` if the simulator runs them.
+    /// Adapter to the production runtime. `Some` if that runtime runs the shards, and `None` if the simulator runs
+    /// them.
     pub runtime: Option<runtime_adapter::RuntimeAdapter>,
     /// One link for each pair of nodes.
     pub node_links: Vec<NodeLink>,
@@ -358,7 +367,8 @@ pub struct World<M> {
     pub pending_tokens: Vec<(wukong_check::history::UserIx, u8, wukong_proto::Text)>,
     /// API calls that are retried until they complete. Entries are never removed.
     pub retried_calls: Vec<client::channel_setup::RetriedCall>,
-    /// `true` once all devices were logged in and all groups were created, which starts the scripts.
+    /// `true` once the devices have started their scripts. They start when all devices are logged in and all groups are
+    /// created.
     pub(crate) scripts_started: bool,
     /// The simulated backends, indexed like `Scenario::backends`.
     pub backends: Vec<client::backend::BackendState>,
@@ -378,7 +388,7 @@ pub struct World<M> {
     pub violations: Vec<Violation>,
     /// Hash of all inputs and outputs of the shards, used to verify determinism.
     pub trace: TraceHash,
-    /// Hash of only the behavior that is visible to clients.
+    /// Like `trace`, but covers only the behavior that is visible to clients.
     pub visible_trace: TraceHash,
     /// Values of `trace`, taken every `RunOptions::checkpoint_interval` inputs.
     pub checkpoints: Vec<u64>,
@@ -407,8 +417,11 @@ impl<M: SimStateMachine> World<M> {
         true
     }
 
-    /// Returns `true` once the run length has passed and the shards have handled the scenario's minimum number of
-    /// inputs. Unfinished scripts and missing inputs extend the phase, but only for a limited time.
+    /// Returns `true` once the scenario's run length has passed, all scripts have finished, and the shards have handled
+    /// the scenario's minimum number of inputs.
+    ///
+    /// The wait for scripts ends `SCRIPT_TIMEOUT` after the run length. The wait for inputs ends at ten times the run
+    /// length.
     fn is_active_phase_over(&self) -> bool {
         let length = self.scenario.run.length.0;
         if self.now < length || (self.now < length + SCRIPT_TIMEOUT && self.has_unfinished_script()) {
@@ -507,7 +520,8 @@ impl<M: SimStateMachine> World<M> {
         self.nodes[n].clock.now(self.now).wall.0
     }
 
-    /// Returns how early or late a timeout of the core may fire, in nanoseconds, given the pauses so far.
+    /// Returns how early or late a timeout of the core may fire, in nanoseconds. The result includes all shard pauses
+    /// injected so far.
     #[must_use]
     pub fn timeout_slack(&self) -> u64 {
         2 * SEC + self.history.pause_max

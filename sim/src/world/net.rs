@@ -1,7 +1,10 @@
 //! Simulates the connections between clients and shards.
 //!
-//! Each direction is a FIFO stream with random latency. Client data can be split at any byte, connections can break,
-//! and clients can stop reading.
+//! Each direction is a FIFO stream with random latency. Client data can be split at any byte, and connections can
+//! break. A client can also stop reading; its connection is then *frozen*.
+//!
+//! Bytes that a shard writes are *drained* once the simulated kernel accepts them. A `ConnDrained` input then *credits*
+//! them back to the shard, which subtracts them from the size of its output buffer.
 
 use super::runtime_adapter::RuntimeCommand;
 use super::{Event, World};
@@ -36,7 +39,7 @@ pub const fn global_process_id(node: usize, incarnation: u64) -> u64 {
 /// frame.
 #[derive(Clone, Copy, Debug)]
 pub enum InputMarker {
-    /// A SEND for this intent.
+    /// A SEND for this intent, that is, for this message that the client means to send.
     Send(IntentIx),
     /// A RECVACK for this message ID.
     RecvAck(i64),
@@ -76,9 +79,9 @@ pub struct ClientConn {
     pub incarnation: u64,
     /// `true` while the client's end is open.
     pub client_open: bool,
-    /// `true` between sending `ConnOpened` and `ConnClosed` to the shard.
+    /// `true` from when `ConnOpened` is sent to the shard until `ConnClosed` is sent or the process ends.
     pub server_open: bool,
-    /// `true` once the core has requested the close.
+    /// `true` once the core has requested that the connection be closed.
     pub closing: bool,
     /// The protocol version of the client.
     pub version: u8,
@@ -108,9 +111,10 @@ pub struct ClientConn {
     to_client: VecDeque<ToClient>,
     /// Arrival time of the newest item in `to_client`. Later items must not arrive earlier.
     last_client_arrival: u64,
-    /// Number of items that arrived while the client was frozen.
+    /// Number of items in `to_client` that arrived while the connection was frozen. They are delivered when the client
+    /// resumes reading.
     deferred_arrivals: u32,
-    /// Bytes that the kernel still accepts while the client does not read.
+    /// Free space in the kernel's socket buffer, in bytes. It shrinks only while the client does not read.
     socket_buffer_free: u64,
     /// Bytes that the server has written but the kernel has not accepted.
     blocked_bytes: u64,
@@ -124,7 +128,7 @@ pub struct ClientConn {
     server_drained: u64,
     /// Writes that are not fully drained yet, each with its time and its end offset in the stream.
     undrained_writes: VecDeque<(u64, u64)>,
-    /// Bytes that the kernel has accepted and that the next `WriteCredit` event reports.
+    /// Bytes that the kernel has accepted, and that the next `WriteCredit` event will report to the shard.
     pending_credit: u32,
     credit_scheduled: bool,
     /// Markers that the server has not reached yet, each with its end offset in the client's stream.
@@ -318,6 +322,8 @@ impl<M: SimStateMachine> World<M> {
             ToServer::Open => {
                 c.server_open = true;
                 let device = c.device;
+                // Impostors, which try to log in without a valid token, use separate IP addresses. All other devices
+                // share one address.
                 let host = if self.devices[device as usize].is_impostor { 2 + device as u8 % 250 } else { 1 };
                 let peer = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 0, host)), 10_000 + (conn % 50_000) as u16);
                 self.deliver_input(n, shard, Input::ConnOpened { conn: conn_id, transport, peer });
@@ -326,6 +332,8 @@ impl<M: SimStateMachine> World<M> {
                 self.deliver_input(n, shard, Input::ConnReceived { conn: conn_id, bytes })
             }
             ToServer::Fin if c.server_open => self.notify_conn_closed(conn, CloseCause::Peer),
+            // Drop data that arrives after the server has started to close the connection, and a FIN that arrives after
+            // the close.
             ToServer::Bytes(_) | ToServer::Fin => {}
         }
     }
@@ -349,8 +357,8 @@ impl<M: SimStateMachine> World<M> {
         let c = &mut self.conns[conn as usize];
         c.server_open = false;
         let (n, shard, conn_id) = (c.node, c.shard, ConnId(u64::from(conn)));
-        // After the core has requested the close, nothing more is read. A broken connection may also lose its unread
-        // bytes.
+        // If the core requested the close, the shard reads no more bytes. If the client ended the connection, the
+        // unread bytes are lost in 30% of the cases.
         let closing = c.closing;
         if closing || self.rng.net.chance(300) {
             self.discard_unread_bytes(n, shard, conn_id);
@@ -397,7 +405,8 @@ impl<M: SimStateMachine> World<M> {
                 }
             }
             (Input::ConnOpened { .. }, Some(conn)) => self.conns[conn as usize].last_input_at = self.now,
-            // The production runtime assigns its own call IDs.
+            // Skip calls whose ID is not an index into `History::calls`. The production runtime and the retention
+            // workload assign their own call IDs.
             (Input::Call { call, .. }, _)
                 if self.runtime.is_none() && call.0 < crate::world::retention::FIRST_CALL_ID =>
             {
@@ -425,8 +434,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Sends the decoded `frames` of a server write to the client, and returns credit to the shard when the kernel has
-    /// accepted the bytes. `chunks` is the encoded data, and `bytes` is its length.
+    /// Sends the decoded `frames` of a server write to the client, and credits the bytes back to the shard once the
+    /// kernel has accepted them. `chunks` is the encoded data, and `bytes` is its length.
     pub(super) fn transmit_frames(&mut self, conn: ConnIx, chunks: &Frames, mut frames: Vec<Frame>, bytes: u32) {
         let c = &mut self.conns[conn as usize];
         let info = &mut self.history.conns[conn as usize];
@@ -483,7 +492,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Records that the kernel or the client has accepted `bytes` more bytes.
+    /// Records that the kernel or the client has accepted more of the server's output. `bytes` is the additional
+    /// amount.
     pub(super) fn record_drained(&mut self, conn: ConnIx, bytes: u32) {
         let c = &mut self.conns[conn as usize];
         c.server_drained += u64::from(bytes);
@@ -594,7 +604,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Makes the client stop reading (`on`) or resume reading.
+    /// Makes the client stop reading if `on` is `true`, and resume reading otherwise.
     pub(crate) fn set_frozen(&mut self, conn: ConnIx, on: bool) {
         let c = &mut self.conns[conn as usize];
         if c.frozen == on || !c.client_open {

@@ -1,8 +1,11 @@
 //! Simulates the links between nodes.
 //!
-//! Each pair of nodes has one connection, with one FIFO stream per direction and link class. When a connection ends,
-//! all frames in flight are lost. The two ends are notified independently, and are later notified of the next
-//! connection.
+//! Each pair of nodes has one link, which has at most one connection at a time. The successive connections of a link
+//! are numbered, and such a number is called a *session*. A connection has one FIFO stream for each direction and each
+//! [`LinkClass`] (kind of traffic).
+//!
+//! When a connection ends, all frames in flight are lost. The two ends are notified independently of each other, both
+//! when a connection is established and when it ends.
 
 use super::runtime_adapter::RuntimeCommand;
 use super::{Event, World};
@@ -17,7 +20,7 @@ use wukong_core::limits::{LINK_BULK_WINDOW, LINK_STALL_TIMEOUT};
 /// A frame in flight between two nodes.
 #[derive(Clone, Debug)]
 pub struct Packet {
-    /// The connection on which the frame was sent. The frame is lost if that connection ends.
+    /// The number of the connection on which the frame was sent. The frame is lost if that connection ends.
     pub session: u64,
     /// The stream that carries the frame.
     pub class: LinkClass,
@@ -38,7 +41,7 @@ pub struct NodeLink {
     pub(crate) up: bool,
     /// For each side, whether it was notified of the current connection.
     pub(crate) notified_up: [bool; 2],
-    /// For each side, the incarnation of the peer that was last reported to it.
+    /// For each side, the incarnation of the other node, as of the last `PeerUp` that this side received.
     pub(crate) peer_incarnation: [u64; 2],
     /// Number of active partitions in each direction.
     pub(crate) partitions: [u32; 2],
@@ -52,9 +55,10 @@ pub struct NodeLink {
     pub(crate) last_arrivals: [[u64; LinkClass::ALL.len()]; 2],
     /// Frames that are held back by a partition, for each direction.
     pub(crate) blocked_packets: [VecDeque<Packet>; 2],
-    /// Snapshot bytes sent on the current connection, for each direction.
+    /// Bytes of the bulk class (snapshots and anti-entropy) sent on the current connection, for each direction.
     bulk_bytes: [usize; 2],
-    /// The last session that both ends closed by agreement.
+    /// The number of the last connection that a shard reset while the link was not partitioned. The ends of that
+    /// connection are notified with `LinkEnd::Reset` instead of `LinkEnd::Lost`.
     reset_session: u64,
 }
 
@@ -193,8 +197,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Handles a request from a shard of node `n` to reset its link to node `to`. A reset without a recent fault or
-    /// overload is a violation.
+    /// Handles a request from a shard of node `n` to reset its link to node `to`. Reports a violation if there was no
+    /// recent fault or overload that explains the reset.
     pub(super) fn on_peer_reset(&mut self, n: usize, to: usize, incarnation: Incarnation) {
         let (link, side) = self.link_between(n, to);
         if self.node_links[link].notified_up[side] && self.node_links[link].peer_incarnation[side] == incarnation.0 {
@@ -217,6 +221,7 @@ impl<M: SimStateMachine> World<M> {
 
     pub(super) fn send_peer_frame(&mut self, n: usize, to: usize, class: LinkClass, frame: Bytes) {
         let (link, side) = self.link_between(n, to);
+        // A frame is lost if there is no connection, or if the sender does not know of it yet.
         if !self.node_links[link].up || !self.node_links[link].notified_up[side] {
             return;
         }
@@ -262,7 +267,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Starts (`on`) or ends a partition that blocks all frames from `a` to `b`.
+    /// Starts (if `on` is `true`) or ends a partition that blocks all frames from node `a` to node `b`.
     pub(super) fn set_partition(&mut self, a: usize, b: usize, on: bool) {
         let (link, side) = self.link_between(a, b);
         let l = &mut self.node_links[link];
@@ -273,6 +278,7 @@ impl<M: SimStateMachine> World<M> {
             }
             let l = &self.node_links[link];
             let session = l.session;
+            // The ends detect the partition only if it lasts longer than this random timeout.
             let delay = self.rng.net.between(50 * MS, 3_000 * MS);
             return self.schedule(delay, Event::LinkTimeout { link, session });
         }
@@ -292,13 +298,14 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Starts (`on`) or stops blocking shard messages from `a` to `b`. The link stays up, so only the shards can detect
-    /// this fault.
+    /// Starts (if `on` is `true`) or stops blocking shard messages from node `a` to node `b`. The link stays up, so
+    /// only the shards can detect this fault.
     pub(super) fn set_shard_msgs_blocked(&mut self, a: usize, b: usize, on: bool) {
         let (link, side) = self.link_between(a, b);
         let l = &mut self.node_links[link];
         l.shard_msg_blocks[side] =
             if on { l.shard_msg_blocks[side] + 1 } else { l.shard_msg_blocks[side].saturating_sub(1) };
+        // Retry the frames that were held back. They are held back again if a fault is still active.
         for packet in std::mem::take(&mut l.blocked_shard_msgs[side]) {
             self.on_link_frame(link, side, packet);
         }
@@ -315,6 +322,7 @@ impl<M: SimStateMachine> World<M> {
     pub(super) fn break_all_links(&mut self, n: usize) {
         for other in (0..self.nodes.len()).filter(|o| *o != n) {
             let link = self.link_between(n, other).0;
+            // Usually, the peer notices the end of the process almost immediately. Otherwise, it takes up to 3 s.
             let delay = if self.rng.net.chance(700) { 3 * MS } else { 3_000 * MS };
             self.break_link(link, delay, false);
         }

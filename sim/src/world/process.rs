@@ -1,5 +1,8 @@
 //! Simulates the server process of a node: starts its shards, runs their turns, executes their outputs, and handles
 //! crashes and restarts.
+//!
+//! A *turn* is one iteration of a shard's event loop. If `World::runtime` is `Some`, the production runtime runs the
+//! turns instead of this module.
 
 use super::cluster::node_index;
 use super::deferred_inputs::DeferredInputs;
@@ -36,7 +39,8 @@ const ANTI_ENTROPY_DELAY: Duration = Duration::from_secs(2);
 /// A duration longer than any run, used to disable a timer.
 const NEVER: Duration = Duration::from_secs(1_000_000);
 
-/// Allowance for the responses to everything that one client sends in one turn, in bytes.
+/// Extra space in a connection's output buffer, in bytes, for the responses to all requests that the client sends in
+/// one turn.
 const TURN_RESPONSE_BYTES: usize = 24 * 1024;
 
 /// A shard's state machine with its input queues and scheduling state.
@@ -57,17 +61,18 @@ pub struct SimShard<M> {
     pub halted: bool,
     /// `true` if the shard was notified that disk space is low.
     pub space_low: bool,
-    /// `true` if the shard reported that it was ready after its last turn.
+    /// `true` if, after its last turn, the shard reported that it was ready.
     pub ready: bool,
-    /// Value of the shard's `recvs_caught_up` counter after its last turn. It counts the messages read from the log for
-    /// lagging connections.
+    /// Value of the shard's `recvs_caught_up` counter after its last turn. That counter is the number of messages that
+    /// were read from the log for lagging connections.
     pub recvs_caught_up: u64,
-    /// The peers to which the shard was told it is linked, as node index and incarnation.
+    /// The peers that the shard considers linked, according to its `PeerUp` and `PeerDown` inputs. Each is a node index
+    /// and an incarnation.
     pub linked_peers: Vec<(usize, u64)>,
     /// Number of loads that the shard has started and whose completion it has not handled yet.
     loads_in_flight: u32,
-    /// Time since which every turn has ended with the maximum number of loads in flight (`PageSizes::loads`), in
-    /// nanoseconds. `None` if the last turn ended below the maximum.
+    /// Start of the current period in which every turn has ended with the maximum number of loads in flight
+    /// (`PageSizes::loads`), in nanoseconds. `None` if the last turn ended below the maximum.
     throttled_since: Option<u64>,
 }
 
@@ -108,8 +113,8 @@ impl<M: SimStateMachine> SimShard<M> {
         self.machine.wants_input() && wants_bytes
     }
 
-    /// Returns the queue key of the oldest deferred input that the shard accepts now, or `None` if there is none. The
-    /// inputs of one connection stay in order.
+    /// Finds the oldest deferred input that the shard accepts now, and returns the key of its queue in `deferred`.
+    /// Returns `None` if there is no such input. The inputs of one connection stay in order.
     pub fn next_deferred(&self) -> Option<Option<ConnId>> {
         if self.deferred.is_empty() || !self.machine.wants_input() {
             return None;
@@ -131,7 +136,8 @@ pub struct Process<M> {
     /// Arrival time of the newest shard message for each pair of shards, used to keep the messages in order. Indexed by
     /// `from * shard_count + to`.
     last_msg_arrivals: Vec<u64>,
-    /// Channel and seq of each stored message that is being pushed between shards.
+    /// Channel and seq of each stored message that is in flight between two shards as part of a push. Tracked only on a
+    /// standalone node.
     pub pushes_in_flight: Vec<(wukong_check::history::ChannelIx, u64)>,
     /// `true` if an `Exit` event is scheduled because the process halted or finished its shutdown.
     pub exit_pending: bool,
@@ -164,8 +170,8 @@ pub struct Node<M> {
     pub process: Process<M>,
     /// The crash that is waiting for its trigger, if any.
     pub armed_crash: Option<ArmedCrash>,
-    /// The `hang` fault that is waiting for its trigger, if any: the number of RECVs left, which RECVs count, and the
-    /// duration of the stall in nanoseconds.
+    /// The `hang` fault that is waiting for its trigger, if any. The values are the number of RECVs that the node may
+    /// still write, the kind of RECVs to count, and the duration of the pause in nanoseconds.
     pub(super) armed_hang: Option<(u32, Trigger, u64)>,
     /// The slots that the node led when its leadership was last recorded.
     pub(super) served_slots: Vec<SlotId>,
@@ -205,7 +211,7 @@ pub struct ArmedCrash {
     pub id: u64,
     /// The kind of event to count.
     pub trigger: Trigger,
-    /// Number of trigger events that still pass before the one that causes the crash.
+    /// Number of trigger events that are still allowed. The next trigger event after those causes the crash.
     pub remaining: u32,
     /// Determines which unsynced writes survive the crash.
     pub keep: CrashSurvival,
@@ -338,11 +344,12 @@ impl<M: SimStateMachine> World<M> {
             Size::Large => {}
         }
         if let Some(lag_threshold) = node.lag_threshold() {
-            // The limit has headroom for the responses to a burst of requests. A client that reads must be able to
-            // catch up, even with pages of one message.
+            // `outbound_max` leaves space for the responses to a burst of requests. A client that keeps reading must be
+            // able to catch up before it reaches this limit, even if the server reads only one message at a time from
+            // the log.
             (config.outbound_lagging, config.outbound_max) = (lag_threshold, 8 * lag_threshold + TURN_RESPONSE_BYTES);
-            // If one message can fill a page, a reading client may fall further behind, so keep the default limit in
-            // that case.
+            // Reduce the number of messages that a lagging connection may miss, unless a single payload can exceed
+            // `lag_threshold`. With such payloads, even a client that keeps reading may fall far behind.
             if self.scenario.populations.iter().all(|p| p.payload as usize <= lag_threshold) {
                 config.missed_max = (lag_threshold / 64).max(256);
             }
@@ -470,8 +477,8 @@ impl<M: SimStateMachine> World<M> {
             self.nodes[n].process.shards[ix].machine.poll_timeout().is_some_and(|(at, _)| at <= now.mono);
         let inputs_max = u64::from(self.scenario.time.inputs);
         let mut remaining = if inputs_max > 1 { self.rng.turn.between(1, inputs_max) } else { 1 };
-        // A due deadline is handled randomly before or after the other inputs. Occasionally, a spurious deadline is
-        // injected.
+        // If the shard's deadline has passed, `Input::Deadline` comes randomly before or after the other inputs. In 1
+        // of 64 turns, the shard also gets this input spuriously.
         let choice = self.rng.turn.below(64);
         let deadline_first = deadline_due && choice & 1 == 0;
         if deadline_first || choice == 63 {
@@ -595,7 +602,8 @@ impl<M: SimStateMachine> World<M> {
             self.record_cluster_status();
         }
         let output_buffer_max = self.scenario.node.shard_output_buffer_max();
-        // The shard compares buffer sizes at a coarse granularity, so allow one extra unit per connection.
+        // The shard compares buffer sizes in coarse units (1/65,536 of the limit), so allow an error of one unit per
+        // connection.
         if status.output_buffer_bytes > output_buffer_max + status.connections * (output_buffer_max >> 16).max(1)
             && !status.halted
         {
@@ -632,7 +640,7 @@ impl<M: SimStateMachine> World<M> {
         if at == Instant::NEVER {
             return;
         }
-        let at = node.clock.true_time_at(at).max(self.now);
+        let at = node.clock.simulation_time_at(at).max(self.now);
         if at < sim_shard.wake_at {
             sim_shard.wake_at = at;
             let incarnation = node.process.incarnation;
@@ -674,8 +682,8 @@ impl<M: SimStateMachine> World<M> {
         self.heap.push(at, Event::Arrive { node: n, shard: to.0, incarnation, input });
     }
 
-    /// Counts an event toward the armed crash of node `n`, and fires the crash when the count is reached.
-    /// `Trigger::Outputs` matches every call.
+    /// Counts an event toward the armed crash of node `n`, and fires the crash when the count is reached. `trigger` is
+    /// the kind of the event. A crash that waits for `Trigger::Outputs` counts events of all kinds.
     pub(super) fn count_down_crash(&mut self, n: usize, trigger: Option<Trigger>) {
         let Some(armed) = &mut self.nodes[n].armed_crash else { return };
         if armed.trigger != Trigger::Outputs && trigger != Some(armed.trigger) {
@@ -689,8 +697,8 @@ impl<M: SimStateMachine> World<M> {
         self.fire_armed_crash(n);
     }
 
-    /// Counts an event that is not a separate output, such as a sync or a SENDACK, if the armed crash waits for exactly
-    /// this trigger.
+    /// Counts an event toward the armed crash of node `n`, but only if the crash waits for exactly this `trigger`. Used
+    /// for events that are not separate outputs of a shard, such as a sync or a SENDACK.
     pub(super) fn count_down_crash_on(&mut self, n: usize, trigger: Trigger) {
         if self.nodes[n].armed_crash.is_some_and(|a| a.trigger == trigger) {
             self.count_down_crash(n, Some(trigger));
@@ -703,8 +711,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Kills the process of node `n` and schedules its restart after `downtime` nanoseconds. A prefix of whole batches
-    /// survives on disk; `keep` selects how long it is.
+    /// Kills the process of node `n` and schedules its restart after `downtime` nanoseconds. The write batches up to
+    /// some point survive on disk, and all later ones are lost. `keep` selects that point.
     pub(super) fn crash(&mut self, n: usize, keep: CrashSurvival, downtime: u64) {
         if !self.nodes[n].process.up {
             return;
@@ -809,14 +817,15 @@ impl<M: SimStateMachine> World<M> {
     pub(super) fn discard_unread_bytes(&mut self, n: usize, shard: u8, conn_id: wukong_core::ids::ConnId) {
         if let Some(sim_shard) = self.nodes[n].process.shards.get_mut(usize::from(shard)) {
             self.conns[conn_id.0 as usize].deferred_inputs -= sim_shard.deferred.discard_bytes(conn_id) as u32;
-            // Drop the bytes in the inbox too, because they cannot be parsed without the earlier ones.
+            // Drop the bytes in the inbox too, because they cannot be parsed without the deferred bytes that were just
+            // dropped.
             sim_shard.inbox.retain(|(_, i)| !matches!(i, Input::ConnReceived { conn: c, .. } if *c == conn_id));
         }
     }
 }
 
-/// Returns `true` if backpressure can defer `input`. This applies to new work, and to the end of a connection, which
-/// the runtime only detects when it reads.
+/// Returns `true` if backpressure can defer `input`. This applies to new connections, received bytes and API calls. It
+/// also applies to the end of a connection, because the runtime detects the end only when it reads from the socket.
 pub(crate) const fn is_deferrable(input: &Input) -> bool {
     input.is_new_work() || matches!(input, Input::ConnClosed { .. })
 }
@@ -832,7 +841,7 @@ pub(crate) const fn conn_of(input: &Input) -> Option<ConnId> {
     }
 }
 
-/// Returns the specific crash trigger that `output` counts toward, if any.
+/// Returns the crash trigger, other than `Trigger::Outputs`, that `output` counts toward, if any.
 pub(super) const fn trigger_of(output: &Output) -> Option<Trigger> {
     match output {
         Output::Start { effect: Effect::Persist { .. }, .. } => Some(Trigger::Persists),
@@ -845,6 +854,7 @@ pub(super) const fn trigger_of(output: &Output) -> Option<Trigger> {
 fn add_shard_counters(coverage: &mut Coverage, history: &mut History, counters: &Counters) {
     coverage.add_counters(counters);
     history.overload_refusals += counters.queue_refusals + counters.disk_refusals;
-    // A rejected forward does not count as overload, because the `availability` oracle has to detect it.
+    // Do not count rejected forwarded SENDs as overload. Overload excuses failures, and the `availability` oracle must
+    // be able to report these rejections.
     history.overload_refusals -= if history.is_cluster() { counters.forwards_refused } else { 0 };
 }

@@ -1,7 +1,10 @@
 //! The recovery phase and the final checks of a run.
 //!
-//! All faults end, and clients reconnect and receive their outstanding responses. Then all data is read through the
-//! API, and the replicas and the memory use are checked. Each step is a stage of `Event::Check`.
+//! All faults end, and clients reconnect and receive their outstanding responses. The clients then send *probe
+//! messages*, which show that the server works again. Next, the *final reads* fetch all data through the API. Last, the
+//! replicas and the memory use are checked.
+//!
+//! Each step is a numbered stage of `Event::Check`. `World::run_check_stage` lists the stages.
 
 use super::ground_truth::last_stored_seq;
 use super::replicas::CONVERGENCE_TIMEOUT;
@@ -22,11 +25,13 @@ use wukong_core::store::lists::ListKind;
 
 /// Time that clients get to receive all outstanding responses, in nanoseconds.
 const RECOVERY_TIMEOUT: u64 = 240 * SEC;
-/// Idle time before the probe messages, in nanoseconds. All stored messages must reach the connected clients within it.
+/// Time for which the clients stay idle before they send the probe messages, in nanoseconds. All stored messages must
+/// reach the connected clients within this time.
 const IDLE_BEFORE_PROBES: u64 = 6 * SEC;
 /// Time limit for the final reads, in nanoseconds.
 const FINAL_READS_TIMEOUT: u64 = 60 * SEC;
-/// Time after recovery within which all stored messages are delivered, in nanoseconds.
+/// Time to wait after the clients have recovered, in nanoseconds, so that all stored messages are delivered before the
+/// final reads.
 const DELIVERY_WAIT: u64 = 8 * SEC;
 /// Time for an idle channel to quiesce (10 s) and be evicted (60 s), plus a margin, in nanoseconds.
 const EVICTION_WAIT: u64 = 100 * SEC;
@@ -45,11 +50,13 @@ pub struct RecoveryState {
     first_final_read: usize,
     /// Time at which the latest batch of final reads started.
     reads_started_at: u64,
-    /// Index of the next user, and of the next channel, whose final reads have to start.
+    /// Index of the first user in the next batch of final reads. The same index selects the first channel in that
+    /// batch.
     next_reader: usize,
     /// `true` once all clients have recovered and the final checks have started.
     pub recovered: bool,
-    /// Time since which the row counts on the disks have not changed, while waiting for convergence.
+    /// Time since which the row counts on the disks have not changed. `None` until the run first has to wait for the
+    /// replicas to converge.
     rows_stable_since: Option<u64>,
     /// Number of rows in each column family of each disk at the last poll.
     row_counts: Vec<usize>,
@@ -76,16 +83,16 @@ impl<M: SimStateMachine> World<M> {
         if self.has_unfinished_script() {
             self.report_violation("INV-50", "a device did not finish its script in time".to_owned());
         }
-        // End the recorded fault windows now. Disk stalls and link delays keep their end time, because the syncs and
-        // frames that they delayed are still late.
+        // In the history, make the active faults end now. Disk stalls and link delays keep their original end time,
+        // because the syncs and frames that they delayed are still late.
         let ending_faults = self
             .history
             .faults
             .iter_mut()
             .filter(|(kind, ..)| !matches!(kind, FaultKind::DiskStall | FaultKind::Delay));
         ending_faults.for_each(|(_, _, end)| *end = (*end).min(self.now));
-        // A rate-limited user gets at least one SEND through per pause, so extend the deadline by one pause per pending
-        // SEND.
+        // The server pauses a rate-limited user, but accepts at least one SEND after each pause. Extend the deadline by
+        // one pause for each pending SEND of the user who has the most.
         let mut unacked = vec![0; self.history.users.len()];
         for d in &self.devices {
             unacked[d.user as usize] += d.pending.len() as u64 + u64::from(d.pending_resends);
@@ -142,12 +149,12 @@ impl<M: SimStateMachine> World<M> {
     /// The stages run in this order:
     /// - 0: keeps the event heap non-empty until the active phase ends.
     /// - 1: waits until clients and nodes have recovered.
-    /// - 2: drains the hook feeds, then starts the final reads.
+    /// - 2: waits until the pending hook events are delivered, then starts the final reads.
     /// - 8: starts the next batch of final reads.
     /// - 3: waits for the responses to the final reads.
     /// - 5: waits until the replicas have converged.
-    /// - 4: closes dead connections (long recovery only).
-    /// - 7: checks that memory was released (long recovery only).
+    /// - 4: closes connections whose client has disappeared (only with `RecoveryLength::Long`).
+    /// - 7: checks that memory was released (only with `RecoveryLength::Long`).
     /// - 6: waits until all shards are idle, then finishes the run.
     pub(super) fn run_check_stage(&mut self, stage: u8) {
         match stage {
@@ -196,8 +203,8 @@ impl<M: SimStateMachine> World<M> {
             if self.scenario.node.anti_entropy && !self.recovery.probed && !self.poll_convergence() {
                 return;
             }
-            // Stay idle first, because a new message would also push out messages that the server failed to deliver,
-            // and hide the bug.
+            // Stay idle before sending the probe messages. A new message could make the server deliver earlier messages
+            // that it had failed to deliver, which would hide that bug.
             if !std::mem::replace(&mut self.recovery.idled_before_probes, true) {
                 self.schedule(IDLE_BEFORE_PROBES, Event::Check { stage: 1 });
                 return;
@@ -214,7 +221,8 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         self.renew_tokens();
-        // A ban that traveled through another node may have been applied after the call that lifted it.
+        // A call that bans a user may have been delayed on another node, and applied after the call that lifted the
+        // ban. If clients still wait after 30 s, lift the bans again.
         if self.nodes.len() > 1 && waiting > 0 && (self.now - self.recovery.started_at) / SEC == 30 {
             self.restore_logins();
         }
@@ -250,8 +258,8 @@ impl<M: SimStateMachine> World<M> {
         self.schedule(SEC, Event::Check { stage: 1 });
     }
 
-    /// Returns `true` if the replicas have converged, or if they timed out, which is reported as a violation.
-    /// Otherwise, schedules another poll and returns `false`.
+    /// Returns `true` if the replicas have converged. If they have not converged in time, reports a violation and also
+    /// returns `true`. Otherwise, schedules another poll and returns `false`.
     fn poll_convergence(&mut self) -> bool {
         let Some(difference) = self.find_divergence() else { return true };
         if self.may_still_converge() {
@@ -263,7 +271,7 @@ impl<M: SimStateMachine> World<M> {
     }
 
     /// Returns `true` until the convergence timeout expires. The timeout restarts whenever a row count changes, because
-    /// a snapshot in chunks of three rows takes a long time.
+    /// some scenarios send snapshots in chunks of only three rows, which takes a long time.
     fn may_still_converge(&mut self) -> bool {
         if self.poll_row_counts_changed() {
             self.recovery.rows_stable_since = None;
@@ -286,9 +294,10 @@ impl<M: SimStateMachine> World<M> {
         self.recovery.first_final_read = self.history.calls.len();
         if self.nodes.len() > 1 && !self.scenario.node.anti_entropy {
             let channels = 0..self.history.channels.len() as u32;
-            // With channel deletions, the acknowledged seq may belong to an earlier generation.
-            let has_unacked = |(acked, written)| acked < written || self.history.has_deletes;
-            let unacked_channels = channels.filter(|c| has_unacked(self.seq_bounds(*c)));
+            // If the scenario deletes channels, the highest acknowledged seq may belong to a deleted generation of the
+            // channel. In that case, assume that every channel has unacknowledged messages.
+            let may_have_unacked = |(acked, written)| acked < written || self.history.has_deletes;
+            let unacked_channels = channels.filter(|c| may_have_unacked(self.seq_bounds(*c)));
             self.history.cluster.majority_log_len =
                 unacked_channels.filter_map(|c| Some((c, self.majority_log(c).ok()?.len()))).collect();
         }
@@ -319,7 +328,8 @@ impl<M: SimStateMachine> World<M> {
             let query = ConversationSync { msg_count: 3, ..ConversationSync::default() };
             self.sync_conversations(user, query.clone(), false);
             if self.history.conversations_max.is_some() {
-                // One response may not hold all conversations, so also read them in pages, up to an empty one.
+                // One response may not hold all conversations, so also read them page by page, including an empty page
+                // at the end.
                 let page_size = 2 + i64::from(user % 2);
                 for page in 1..=user_channels.len() as i64 / page_size + 2 {
                     self.sync_conversations(user, ConversationSync { page, page_size, ..query.clone() }, false);
@@ -342,7 +352,8 @@ impl<M: SimStateMachine> World<M> {
             let page_size = (1 + last_seq / 2).min(SYNC_MESSAGES_MAX as u64);
             let query = |start, limit, pull_up| MessageSync { start, limit, pull_up, ..MessageSync::default() };
             self.sync_messages(a, channel, query(0, SYNC_MESSAGES_MAX, false), true);
-            // Each reader may see messages that are hidden from the other, so both must read the whole log.
+            // Each reader may see messages that are hidden from the other, so both must read the whole log. If the log
+            // fits into one response, the request above has already done that for reader `a`.
             let extra_reader = Some(a).filter(|_| last_seq > SYNC_MESSAGES_MAX as u64);
             for reader in extra_reader.into_iter().chain([b]) {
                 let mut start = 1;
@@ -355,14 +366,15 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Every 16 seconds, issues new tokens to devices that cannot log in. If two tokens were stored concurrently, the
-    /// server may have kept a different one than the device.
+    /// Every 16 seconds, issues new tokens to devices that cannot log in. If two calls stored a token concurrently, the
+    /// server may have kept one token while the device uses the other.
     fn renew_tokens(&mut self) {
         let elapsed_secs = (self.now - self.recovery.started_at) / SEC;
         if !self.scenario.node.token_auth || elapsed_secs < 16 || !elapsed_secs.is_multiple_of(16) {
             return;
         }
-        // A rejected device spends most of its time in `Connecting`, until the server closes the connection.
+        // Include devices in `Connecting`. A device with a wrong token spends most of its time in that state, because
+        // it waits for the server to close the connection.
         let is_locked_out = |d: &&Device| d.wants_connection && !matches!(d.state, DeviceState::Active(_));
         let mut logins: Vec<(u32, u8)> = self.devices.iter().filter(is_locked_out).map(|d| (d.user, d.flag)).collect();
         logins.sort_unstable();
@@ -373,8 +385,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Returns the two users who read `channel` in the final reads, which may be the same user. Returns `None` for the
-    /// channel whose commands are never stored.
+    /// Returns the two users who read `channel` in the final reads. They may be the same user. Returns `None` for the
+    /// `ONLINE_COMMANDS` channel, whose messages are never stored.
     fn channel_readers(&self, channel: u32) -> Option<(u32, u32)> {
         let c = &self.history.channels[channel as usize];
         if c.key.id.starts_with(crate::world::client::backend::ONLINE_COMMANDS) {
@@ -398,14 +410,14 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Reads the flags and all lists of every channel that can have members.
+    /// Reads the flags and the member, deny and allow lists of every channel that can have members.
     fn read_channel_lists(&mut self) {
         let keys: Vec<_> = self.history.channels.iter().filter(|c| c.origin.is_none()).map(|c| c.key.clone()).collect();
         use wukong_core::ids::channel_type as t;
         for key in keys.into_iter().filter(|k| !matches!(k.kind, t::PERSON | t::TEMP)) {
             self.call(ApiRequest::ReadChannel { channel: key.clone() }, false, Vec::new());
             for list in ListKind::ALL {
-                // Use larger pages if groups have offline members, because there are hundreds of them.
+                // Use larger pages if groups have offline members, because such groups have hundreds of members.
                 let small_limit = if self.scenario.groups.iter().any(|g| g.offline > 0) { 200 } else { 2 };
                 for limit in [FULL_LIST_LIMIT, small_limit] {
                     let (channel, after) = (key.clone(), wukong_proto::Text::default());
@@ -529,7 +541,8 @@ impl<M: SimStateMachine> World<M> {
             else {
                 continue;
             };
-            // A deleted log never quiesces, and its length says nothing about the channel's current generation.
+            // Skip a log that is left over from a deleted generation of the channel. Such a log never quiesces, and its
+            // length is unrelated to the current generation.
             if self.keeps_deleted_log(n, channel) {
                 continue;
             }
@@ -553,7 +566,8 @@ impl<M: SimStateMachine> World<M> {
 }
 
 impl<M> super::process::SimShard<M> {
-    /// Queues a deadline input and allows a new turn, so that the shard does not wait for the end of a canceled pause.
+    /// Queues `Input::Deadline` and allows a new turn to be scheduled. After a pause is canceled, the shard can then
+    /// run without waiting for the turn that was scheduled for the end of the pause.
     pub(super) fn force_turn(&mut self, now: u64) {
         self.inbox.push_back((now, Input::Deadline));
         self.allow_turn();

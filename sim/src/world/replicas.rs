@@ -1,5 +1,8 @@
 //! Checks replication. A message that any replica reports as committed must never be lost or changed, and all replicas
 //! must be equal at the end of a run.
+//!
+//! A channel can be deleted and created again, so commits are tracked per generation of a channel. The log of a deleted
+//! generation is called obsolete or stale until its rows are removed.
 
 use super::World;
 use super::ground_truth::{CHANNEL_REPLICAS, channel_head_by_key, channel_log, channels_on_disk};
@@ -30,8 +33,9 @@ pub type ChannelGeneration = (ChannelIx, u64);
 /// disks.
 #[derive(Clone, Debug, Default)]
 pub struct ReplicaTracker {
-    /// For each node, the channels whose log has entries that are not yet known to be committed. The key is the shard
-    /// and the channel, and the value is the last observed status.
+    /// For each node, the replicas that are checked after each turn. A replica stays here until its whole log is
+    /// committed and, if it is the leader, distributed. The key is the shard and the channel. The value is the last
+    /// observed status.
     watched: Vec<BTreeMap<(u8, ChannelIx), Option<ChannelStatus>>>,
     /// For each node, the highest seq that it has reported as committed in each generation.
     reported_commits: Vec<BTreeMap<ChannelGeneration, u64>>,
@@ -41,15 +45,15 @@ pub struct ReplicaTracker {
     generation_by_id: BTreeMap<i64, ChannelGeneration>,
     /// `true` if the scenario deletes channels.
     has_deletes: bool,
-    /// The generations whose deletion was proposed, each with the time of the proposal. Their logs may be gone from the
-    /// disks.
+    /// The generations whose deletion was proposed, each with the time at which a node first wrote the proposal to its
+    /// slot log. The logs of these generations may be gone from the disks.
     ended_at: BTreeMap<ChannelGeneration, u64>,
     /// For each node, the generation that each local log belongs to.
     log_generations: Vec<BTreeMap<(SlotId, ChannelNo), ChannelGeneration>>,
     /// Hash of the rows of a slot, by slot and applied index.
     slot_hashes: BTreeMap<(u16, u64), u32>,
-    /// Time of the last snapshot installation, by slot and node. Before that time, the node took no part in the slot's
-    /// channels.
+    /// Time of the last snapshot installation, by slot and node. While a node waits for a snapshot of a slot, it does
+    /// not replicate the channels of that slot.
     pub(super) restored_at: BTreeMap<(SlotId, usize), u64>,
 }
 
@@ -83,7 +87,7 @@ impl ReplicaTracker {
             .collect()
     }
 
-    /// Records that, according to a head row on node `n`, `log` belongs to this generation.
+    /// Records that `log` on node `n` belongs to `channel_gen`, as stated by the channel's head row on that node.
     pub(super) fn record_log_generation(&mut self, n: usize, log: (SlotId, ChannelNo), channel_gen: ChannelGeneration) {
         self.log_generations[n].insert(log, channel_gen);
     }
@@ -94,12 +98,12 @@ impl ReplicaTracker {
         self.committed.entry(channel_gen).or_default().push(record);
     }
 
-    /// Returns `true` if this replica is checked after each turn of its shard.
+    /// Returns `true` if the replica of `channel` on node `n` is checked after each turn of `shard`.
     pub(super) fn is_watched(&self, n: usize, shard: u8, channel: ChannelIx) -> bool {
         self.watched[n].contains_key(&(shard, channel))
     }
 
-    /// Starts checking a replica after each turn. Called when a row is written to its log.
+    /// Starts checking a replica after each turn of its shard. Called when a row is written to the replica's log.
     pub(super) fn watch(&mut self, n: usize, shard: u8, channel: ChannelIx) {
         self.watched[n].insert((shard, channel), None);
     }
@@ -110,10 +114,12 @@ impl<M: SimStateMachine> World<M> {
         (self.nodes.len() > 1 || self.replicas.has_deletes) && self.options.oracles
     }
 
-    /// Checks, after a turn of a shard, that each message that it reports as committed is durable on a majority and is
-    /// the same on all nodes (INV-2).
+    /// Runs after a turn of a shard. Checks that each message that the shard reports as committed is durable on a
+    /// majority and is the same on all nodes (INV-2). Also checks that only committed messages are distributed
+    /// (INV-14).
     pub(super) fn check_replicas(&mut self, n: usize, shard: u8) {
-        // After a failed write, the node's in-memory state is never exposed.
+        // After a failed write, the node's memory can be ahead of its disk. The node never exposes that state, so do
+        // not check it.
         if !self.should_check_replicas() || self.nodes[n].storage.has_failed() {
             return;
         }
@@ -162,11 +168,12 @@ impl<M: SimStateMachine> World<M> {
                     format!("n{n} {name}: seq {seq} is message {id} here, but was committed as {committed_id}"),
                 );
             }
+            // Another node has already reported the same message at this seq.
             Some(_) => {}
             None => {
                 self.replicas.record_commit(channel_gen, record);
                 let mut violations = ViolationFlags::default();
-                self.check_row(channel, seq, id, &mut violations);
+                self.check_message_durable(channel, seq, id, &mut violations);
                 // The log of a deleted generation may already be gone from other disks.
                 if violations != ViolationFlags::default() && !self.replicas.ended_at.contains_key(&channel_gen) {
                     self.report_violation(
@@ -201,8 +208,9 @@ impl<M: SimStateMachine> World<M> {
                 continue;
             }
             self.coverage.hit("log truncated");
-            // Compare whole records. A SEND that was retried at the next leader has the same message ID in the
-            // truncated row and in the committed row.
+            // Compare whole records, not only message IDs. If a SEND is retried at the next leader, the old leader's
+            // uncommitted row and the committed row have the same message ID. Truncating the uncommitted row is
+            // correct.
             let find_committed = |r: &Record| {
                 let channel_gen = self.replicas.generation_by_id.get(&r.message_id)?;
                 (self.replicas.committed[channel_gen].get(r.seq as usize - 1) == Some(r))
@@ -219,8 +227,9 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Records the last commits of a log that is being marked as obsolete. Messages that its leader committed in the
-    /// current turn were not observed yet, but may already be acknowledged.
+    /// Records the last commits of a log that is being marked as obsolete. The leader may have committed and
+    /// acknowledged messages in the current turn, and `check_replicas` has not seen them yet. Here, every record that
+    /// is durable on a majority counts as committed.
     fn record_final_commits(&mut self, n: usize, obsolete_key: &[u8]) {
         let slot = SlotId(u16::from_be_bytes([obsolete_key[0], obsolete_key[1]]));
         let Some(channel_no) = keys::parse_obsolete_log(&Bytes::copy_from_slice(obsolete_key)) else { return };
@@ -260,7 +269,8 @@ impl<M: SimStateMachine> World<M> {
         self.nodes[n].storage.disk.row(Family::Raft, &keys::obsolete_log(slot, channel_no)).is_some()
     }
 
-    /// Records the end of a channel generation if `value`, a slot log entry that is being written, deletes a channel.
+    /// Records the end of a channel generation if `value` deletes a channel. `value` is a slot log entry that is being
+    /// written.
     pub(super) fn record_generation_end(&mut self, value: &[u8]) {
         let Ok((_, Command::Assign { channel, command })) = Command::from_entry(&Bytes::copy_from_slice(value)) else {
             return;
@@ -288,6 +298,7 @@ impl<M: SimStateMachine> World<M> {
         };
         // If a batch sets the applied index of a slot several times, the last value counts.
         let last: BTreeMap<SlotId, u64> = batch.iter().filter_map(applied_index).collect();
+        // The slot after the last regular slot stores the cluster state.
         if last.contains_key(&SlotId(self.scenario.node.slots)) {
             self.check_cluster_state(n);
         }
@@ -352,8 +363,9 @@ impl<M: SimStateMachine> World<M> {
         Some(format!("n{n} has rows of log {orphan:?}, which belongs to no channel"))
     }
 
-    /// Returns `true` if node `n` holds a log of `channel` that its own assignment row marks as deleted. If the
-    /// deletion arrived in a snapshot, the log remains until anti-entropy finds it.
+    /// Returns `true` if node `n` holds a log of `channel` from a generation that is deleted according to the node's
+    /// own `Assignment` row. If the node learned of the deletion from a snapshot, the log remains until anti-entropy
+    /// finds it.
     fn holds_stale_log(&self, n: usize, channel: ChannelIx) -> bool {
         let (disk, slots) = (&self.nodes[n].storage.disk, self.scenario.node.slots);
         let key = &self.history.channels[channel as usize].key;
@@ -364,14 +376,18 @@ impl<M: SimStateMachine> World<M> {
             .is_some_and(|(head, assignment)| head.generation <= assignment.last_stale_generation())
     }
 
-    /// Returns `true` if node `n` installed a snapshot and still holds a deleted log, in a cluster without
-    /// anti-entropy. A node that applies the deletion from the slot's log must remove the channel's log by itself.
+    /// Returns `true` if node `n` holds a deleted log of `channel` and is allowed to keep it. This is allowed only if
+    /// anti-entropy is disabled and the node has installed a snapshot of the slot. A node that applies the deletion
+    /// from the slot's log must always remove the channel's log.
     pub(super) fn keeps_deleted_log(&self, n: usize, channel: ChannelIx) -> bool {
         !self.scenario.node.anti_entropy && self.restored_after(n, channel, 0) && self.holds_stale_log(n, channel)
     }
 
-    /// Returns the channels for which every replica must receive all entries. Without anti-entropy, only a new message
-    /// repairs a channel that quiesced while a node was unreachable.
+    /// Returns the channels for which every replica must have all entries at the end of the run.
+    ///
+    /// With anti-entropy, or on a standalone node, these are all channels. Otherwise, a channel that quiesced while a
+    /// node was unreachable is repaired only by a new message. Such a message must have been stored after the faults
+    /// ended, and after the last snapshot installation for the channel's slot.
     pub(super) fn repaired_channels(&self) -> BTreeSet<ChannelIx> {
         if self.scenario.node.anti_entropy || self.nodes.len() == 1 {
             return (0..self.history.channels.len() as ChannelIx).collect();
@@ -381,8 +397,8 @@ impl<M: SimStateMachine> World<M> {
             HistoryEvent::Stored { channel, .. } => Some((*at, channel)),
             _ => None,
         });
-        let all_restored = |at, channel| !(0..self.nodes.len()).any(|n| self.restored_after(n, channel, at));
-        stored.filter(|(at, channel)| all_restored(*at, *channel)).map(|(_, channel)| channel).collect()
+        let no_later_snapshot = |at, channel| !(0..self.nodes.len()).any(|n| self.restored_after(n, channel, at));
+        stored.filter(|(at, channel)| no_later_snapshot(*at, *channel)).map(|(_, channel)| channel).collect()
     }
 
     /// Returns `true` if node `n` installed a snapshot of the channel's slot after time `at`.
@@ -391,11 +407,12 @@ impl<M: SimStateMachine> World<M> {
         self.replicas.restored_at.get(&(slot, n)).is_some_and(|restored_at| *restored_at > at)
     }
 
-    /// Returns `true` if node `n` is allowed to miss message `missing_seq` of channel `target`. A leader repairs a
-    /// lagging follower only while it has that follower's progress in memory.
+    /// Returns `true` if node `n` is allowed to miss message `missing_seq` of channel `target`. There are two such
+    /// cases:
     ///
-    /// The message may be missing if another node crashed after it was stored, or if `n` was still receiving a snapshot
-    /// when the faults ended.
+    /// - Another node crashed after the message was stored. That node may have been the leader, and a leader repairs a
+    ///   lagging follower only while it has the follower's progress in memory.
+    /// - Node `n` installed a snapshot of the slot after the message was stored and after the faults ended.
     pub(super) fn may_miss_repair(&self, n: usize, target: ChannelIx, missing_seq: u64) -> bool {
         let is_missing_message = |event: &HistoryEvent| {
             matches!(
@@ -444,13 +461,13 @@ impl<M: SimStateMachine> World<M> {
                 log.unwrap_or_default().into_iter().map(|r| r.message_id).collect::<Vec<_>>()
             };
             let logs: Vec<Vec<i64>> = (0..self.nodes.len()).map(ids).collect();
-            let ends: Vec<usize> = logs.iter().map(Vec::len).collect();
+            let lengths: Vec<usize> = logs.iter().map(Vec::len).collect();
             let longest = logs.iter().max_by_key(|log| log.len())?;
             let equal_count = logs.iter().filter(|log| *log == longest).count();
             let enough = longest.is_empty() || equal_count >= self.nodes.len().min(CHANNEL_REPLICAS);
             (!enough).then(|| {
                 format!(
-                    "the logs of {} differ between nodes; their lengths are {ends:?}",
+                    "the logs of {} differ between nodes; their lengths are {lengths:?}",
                     self.history.show_channel(channel)
                 )
             })

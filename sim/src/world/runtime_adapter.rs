@@ -1,9 +1,9 @@
 //! Connects `World` to the production runtime, for runs in which the runtime executes the shards (see
 //! docs/internals/simulation.md).
 //!
-//! `World` still simulates clients, faults and disks, and runs the checks. It controls processes, links and connections
-//! by queuing `RuntimeCommand`s. The runtime reports every input and output of a shard to `World` at the moment it
-//! occurs.
+//! In such a run, `World` still simulates clients, faults and disks, and runs the checks. It controls processes, links
+//! between nodes and client connections by queuing `RuntimeCommand`s. The runtime reports every input and output of a
+//! shard to `World` as soon as that input or output occurs.
 
 use super::World;
 use super::net::{ToClient, global_process_id, global_shard_id};
@@ -74,8 +74,8 @@ pub enum RuntimeCommand {
     },
 }
 
-/// A copy of the last status of a shard that the production runtime executes. It replaces the state machine in `World`,
-/// and ignores all inputs.
+/// A copy of the latest status of a shard that the production runtime executes. `World` holds this mirror in place of
+/// the shard's state machine, so that the checks can read the status. The mirror ignores all inputs.
 #[derive(Clone, Debug, Default)]
 pub struct ShardMirror {
     status: ShardStatus,
@@ -160,14 +160,15 @@ impl RuntimeAdapter {
 }
 
 impl<M: SimStateMachine> World<M> {
-    /// Queues `command` for the runtime. Returns `false`, and does nothing, if the simulator runs the shards.
+    /// Queues `command` for the runtime and returns `true`. If this run does not use the runtime, does nothing and
+    /// returns `false`.
     pub(super) fn send_to_runtime(&mut self, command: RuntimeCommand) -> bool {
         let queued = self.runtime.as_mut().map(|runtime| runtime.commands.push_back(command));
         queued.is_some()
     }
 
-    /// Converts a shard input into a runtime command, where one is needed. Returns `false`, and does nothing, if the
-    /// simulator runs the shards.
+    /// Converts a shard input into a runtime command, if the input needs one, and returns `true`. If this run does not
+    /// use the runtime, does nothing and returns `false`.
     pub(super) fn forward_input_to_runtime(&mut self, node: usize, shard: u8, input: &Input) -> bool {
         if self.runtime.is_none() {
             return false;
@@ -187,15 +188,15 @@ impl<M: SimStateMachine> World<M> {
         true
     }
 
-    /// Records a server write, so that it can be compared with the bytes that the client reads through the runtime.
-    /// Returns `false`, and does nothing, if the simulator runs the shards.
+    /// Records a server write, so that it can be compared with the bytes that the client reads through the runtime, and
+    /// returns `true`. If this run does not use the runtime, does nothing and returns `false`.
     pub(super) fn forward_write_to_runtime(&mut self, conn: ConnIx, frames: &Frames, decoded: &mut Vec<Frame>) -> bool {
         let recorded = self.runtime.as_mut().map(|runtime| runtime.record_write(conn, frames, std::mem::take(decoded)));
         recorded.is_some()
     }
 
     /// Handles bytes that a client has read from the runtime. Checks that the shard wrote exactly these bytes in this
-    /// order, and delivers the completed frames to the device.
+    /// order, and delivers the fully read frames to the device.
     pub fn on_client_read(&mut self, conn: ConnIx, mut bytes: Bytes) {
         let Some(stream) = self.runtime.as_mut().map(|runtime| runtime.streams.entry(conn).or_default()) else {
             return;
@@ -277,7 +278,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Counts an output that the runtime has executed toward the armed crash of node `n`, which may fire.
+    /// Counts an output that the runtime has executed. If a fault is set to crash node `n` after a number of such
+    /// outputs, this call may trigger the crash.
     pub fn on_output_executed(&mut self, n: usize, output: &Output) {
         self.count_down_crash(n, trigger_of(output));
     }
@@ -288,7 +290,8 @@ impl<M: SimStateMachine> World<M> {
         self.is_alive(n, incarnation)
     }
 
-    /// Counts a completed sync toward the armed crash of node `n`, which may fire.
+    /// Counts a completed disk sync. If a fault is set to crash node `n` after a number of syncs, this call may trigger
+    /// the crash.
     pub fn on_synced(&mut self, n: usize) {
         self.count_down_crash_on(n, Trigger::Syncs);
     }
@@ -299,7 +302,7 @@ impl<M: SimStateMachine> World<M> {
         self.exit(n);
     }
 
-    /// Marks a call as lost, because it did not reach the node or because the process ended before it responded.
+    /// Marks a call as lost, because it did not reach the node or because the node's process ended without responding.
     pub fn on_call_lost(&mut self, call: CallId) {
         let c = &mut self.history.calls[call.0 as usize];
         if c.ended.is_none() && !std::mem::replace(&mut c.lost, true) {
@@ -328,7 +331,8 @@ impl World<ShardMirror> {
         let is_own_slot = |slot: SlotId| shard_of(slot, shards).0 == shard;
         let served_slots =
             (0..slots).map(SlotId).filter(|s| is_own_slot(*s) && SimStateMachine::leads_slot(real_shard, *s)).collect();
-        // Until the final reads are complete, only the status of watched replicas is needed.
+        // Until the final reads of the run are complete, the checks need only the status of the replicas that
+        // `ReplicaTracker` watches.
         let is_needed = |channel| self.recovery.final_reads_ok || self.replicas.is_watched(n, shard, channel);
         let keys = (0..).zip(&self.history.channels).filter(|(channel, _)| is_needed(*channel)).map(|(_, c)| &c.key);
         let channels =

@@ -1,13 +1,16 @@
-//! Checks the delivery of shard messages between nodes, using the observations of senders and receivers.
+//! Checks the delivery of shard messages between nodes. The sending shard and the receiving shard each report a
+//! [`ShardMsgTrace`], and this module compares the two. It checks two invariants:
 //!
-//! - `SHARD-MSG`: a message arrives at most once, in order, unchanged, and only on the link on which it was sent.
+//! - `SHARD-MSG`: a message arrives at most once, in order, unchanged, and only on the link (the connection between two
+//!   nodes) on which it was sent.
 //! - `ADDRESS`: a message reaches only the process that it is addressed to, so a response reaches only its requester.
 
 use std::collections::{BTreeMap, VecDeque};
 use wukong_core::ids::{NodeId, ShardAddr, ShardId};
 use wukong_core::observation::ShardMsgTrace;
 
-/// Shard messages that were sent and have not arrived, keyed by sender, receiving node, receiving shard and link.
+/// Shard messages that were sent and have not arrived, keyed by sending shard, receiving node, receiving shard and link
+/// ID.
 #[derive(Debug, Default)]
 pub struct InFlightMsgs(BTreeMap<(ShardAddr, NodeId, ShardId, u64), VecDeque<ShardMsgTrace>>);
 
@@ -24,7 +27,8 @@ impl InFlightMsgs {
     /// description.
     pub fn on_arrived(&mut self, msg: &ShardMsgTrace) -> Option<(&'static str, String)> {
         let (queue, mut intended_to) = (self.queue(msg), None);
-        // Skip messages for another incarnation, which the receiver must have dropped.
+        // Skip messages that were addressed to another incarnation of the receiving node. That node must have dropped
+        // them.
         while let Some(other) = queue.front().filter(|sent| sent.to != msg.to) {
             intended_to = intended_to.or((other.checksum == msg.checksum).then_some(other.to));
             queue.pop_front();
@@ -44,8 +48,8 @@ mod tests {
     use super::*;
     use wukong_core::ids::Incarnation;
 
-    /// Returns the first violated invariant. Each message is given as the receiver's incarnation, the link and a
-    /// checksum.
+    /// Returns the first violated invariant. Each message is a tuple of the receiving node's incarnation, the link ID
+    /// and a checksum.
     fn violated_rule(sent: &[(u64, u64, u32)], arrived: &[(u64, u64, u32)]) -> Option<&'static str> {
         let address = |node, incarnation| ShardAddr::new(NodeId(node), Incarnation(incarnation), ShardId(0));
         let trace = |&(incarnation, link, checksum): &_| ShardMsgTrace {

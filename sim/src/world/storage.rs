@@ -1,6 +1,7 @@
 //! Simulates the storage thread of a node, including disk faults.
 //!
-//! All shards share one queue. Queued batches are synced together (group commit), and persists complete in order.
+//! A persist is a shard's request to write a batch, and a load is a request to read. All shards share one queue of
+//! persists. Queued batches are synced together (group commit), and persists complete in order.
 
 use super::net::global_shard_id;
 use super::{Event, World};
@@ -36,7 +37,7 @@ pub struct Storage {
     sync_requested: bool,
     /// The persists that the sync in progress covers. `None` if no sync is in progress.
     syncing: Option<Vec<PendingPersist>>,
-    /// The error of the first failed write or sync. After it, all writes of this process fail.
+    /// The error of the first failed write or sync. Once this is set, all writes of this process fail.
     failed: Option<StoreFault>,
     /// No sync completes before this time.
     pub stall_until: u64,
@@ -52,8 +53,8 @@ pub struct Storage {
     pub sync_error_until: u64,
     /// Loads fail randomly, completely or in part, until this time.
     pub read_error_until: u64,
-    /// Armed load errors. Each entry holds the kind of row that cannot be read, and the number of matching loads that
-    /// succeed first.
+    /// Load errors that are waiting to be injected. Each entry holds the kind of row that cannot be read, and the
+    /// number of loads of that kind that succeed before one fails.
     pub load_errors: Vec<(RowKind, u32)>,
 }
 
@@ -66,7 +67,8 @@ impl Storage {
         self.failed = None;
     }
 
-    /// Ends all disk faults. A process whose write has already failed still cannot write.
+    /// Ends all disk faults. A process that has already had a failed write or sync still cannot write until it
+    /// restarts.
     pub fn clear_faults(&mut self) {
         self.stall_until = 0;
         self.slow_until = 0;
@@ -156,8 +158,8 @@ impl<M: SimStateMachine> World<M> {
         self.schedule(delay, Event::SyncDone { node: n, incarnation });
     }
 
-    /// Returns a random duration for a sync that starts now, in nanoseconds. It includes the rest of a current disk
-    /// stall, but not faults that start later.
+    /// Returns a random duration for a sync that starts now, in nanoseconds. The duration includes the remaining time
+    /// of a current disk stall, but not faults that start later.
     pub fn sync_duration(&mut self, n: usize) -> u64 {
         let stall = self.nodes[n].storage.stall_until.saturating_sub(self.now);
         stall + self.sync_latency(n)
@@ -199,7 +201,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Syncs any queued batches, so that lazy writes eventually become durable, and schedules the next lazy sync.
+    /// Syncs all queued batches, so that writes that did not request a sync eventually become durable. Also schedules
+    /// the next such periodic sync.
     pub(super) fn on_lazy_sync(&mut self, n: usize) {
         if !self.nodes[n].storage.queue.is_empty() {
             self.nodes[n].storage.sync_requested = true;
@@ -209,8 +212,9 @@ impl<M: SimStateMachine> World<M> {
         self.schedule(self.scenario.time.lazy_sync.0, Event::LazySync { node: n, incarnation });
     }
 
-    /// Starts a load, which randomly reads the disk either now or when it completes. It sees every persist that its
-    /// shard started earlier, and may see later writes.
+    /// Starts a load. The disk is read either immediately or when the load completes, chosen at random. In both cases,
+    /// the load sees every persist that its shard started earlier, and may see later writes. The exception is a load
+    /// that needs only durable data (see `read_with_faults`).
     pub(super) fn start_load(&mut self, n: usize, shard: u8, op: OpId, load: Load) {
         let (from, to) = self.scenario.time.load;
         let delay = self.rng.disk.between(from, to);
@@ -231,7 +235,7 @@ impl<M: SimStateMachine> World<M> {
 
     /// Executes `load` on the disk of node `n`, applies the active read faults, and returns the completion.
     pub fn read_with_faults(&mut self, n: usize, load: &Load) -> Completion {
-        // Such a load only has to see synced data, so hide the unsynced writes half of the time.
+        // Some loads only have to see synced data. In a cluster, hide the unsynced writes from half of them.
         if self.nodes.len() > 1 && load.needs_only_durable() && self.rng.disk.chance(500) {
             return Completion::Loaded(execute_load(&SyncedView(&self.nodes[n].storage.disk), load));
         }
@@ -260,8 +264,9 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Returns the index of the query that an armed load error makes fail, if any. Half of the time, also schedules a
-    /// membership change before the load is retried.
+    /// Returns the index of the query in `load` that must fail because of an entry in `Storage::load_errors`, if any.
+    /// For half of these failures, also schedules a change of a random group's members, which happens before the load
+    /// is retried.
     fn inject_load_error(&mut self, n: usize, load: &Load) -> Option<usize> {
         let load_errors = &mut self.nodes[n].storage.load_errors;
         for i in 0..load_errors.len() {

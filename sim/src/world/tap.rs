@@ -1,5 +1,5 @@
-//! The tap intercepts everything that the server sends to clients and backends. It decodes each frame and API response
-//! at the moment it leaves the shard, and checks it against the disks as they are at that moment.
+//! The tap observes everything that the server sends to clients and backends. It decodes each frame and API response at
+//! the moment it leaves the shard, and checks it against the current contents of the disks.
 
 use super::World;
 use crate::state_machine::SimStateMachine;
@@ -108,6 +108,7 @@ impl<M: SimStateMachine> World<M> {
         if !wukong_proto::events::is_json(&event.data) {
             self.record_event(HistoryEvent::ProtocolViolation { conn, reason: "an EVENT whose data is not JSON" });
         }
+        // The ID of an event is `e` followed by the index of the API call that first sent it.
         match event.id.strip_prefix('e').and_then(|call| call.parse().ok()) {
             Some(call) => self.record_event(HistoryEvent::EventOut { conn, call }),
             None => {
@@ -212,9 +213,10 @@ impl<M: SimStateMachine> World<M> {
         if ack.reason == ReasonCode::SUCCESS {
             let (channel, msg_no, defect) = (i.channel, i.msg_no.clone(), i.defect);
             match channel {
+                // A non-persistent message has no row to check.
                 Some(_) if i.flags.no_persist() && matches!(defect, SendDefect::None) => {}
                 Some(channel) if !matches!(defect, SendDefect::Signature | SendDefect::Size) => {
-                    let record = self.check_row(channel, ack.message_seq, ack.message_id, &mut violations);
+                    let record = self.check_message_durable(channel, ack.message_seq, ack.message_id, &mut violations);
                     if record.is_some_and(|r| {
                         r.client_msg_no != msg_no || r.from_uid != self.history.users[sender_index(self, intent)]
                     }) {
@@ -261,7 +263,8 @@ impl<M: SimStateMachine> World<M> {
             }
         }
         self.tap_send_result(call, &response);
-        // A call that this node abandoned may still take effect at another node, so its seqs have no upper bound.
+        // In a cluster, a call that this node has refused may still take effect later at another node. There is then no
+        // upper bound for the seqs that the call can see.
         if self.nodes.len() > 1 && matches!(response, ApiResponse::Refused(_)) {
             highest.fill(u64::MAX);
         }
@@ -275,7 +278,7 @@ impl<M: SimStateMachine> World<M> {
         self.on_call_ended(call);
     }
 
-    /// Checks that a message is durable when the API acknowledges it with a seq.
+    /// If `response` acknowledges a sent message with a seq, checks that the message is durable.
     fn tap_send_result(&mut self, call: CallId, response: &ApiResponse) {
         let (ApiResponse::Sent(result), Some(intent)) = (response, self.history.calls[call.0 as usize].intent) else {
             return;
@@ -290,7 +293,7 @@ impl<M: SimStateMachine> World<M> {
         };
         let mut violations = ViolationFlags::default();
         let msg_no_ok = i.msg_no.is_empty() || i.msg_no == result.client_msg_no;
-        let record = self.check_row(channel, result.seq, result.message_id, &mut violations);
+        let record = self.check_message_durable(channel, result.seq, result.message_id, &mut violations);
         if !msg_no_ok || record.is_some_and(|r| r.client_msg_no != result.client_msg_no) {
             violations.0 |= ViolationFlags::ROW_MISMATCH;
         }
@@ -301,8 +304,8 @@ impl<M: SimStateMachine> World<M> {
         self.history.calls[call.0 as usize].violations = violations;
     }
 
-    /// Marks the in-flight calls of node `n` as lost after its process has ended. `SetToken` calls are retried, because
-    /// the devices already use the new token.
+    /// Marks the in-flight calls of node `n` as lost after its process has ended. Searches only the 5,000 most recent
+    /// calls. Lost `SetToken` calls are retried, because the devices already use the new token.
     pub(super) fn mark_calls_lost(&mut self, n: usize) {
         let mut lost = Vec::new();
         for (i, c) in self.history.calls.iter_mut().enumerate().rev().take(5_000) {

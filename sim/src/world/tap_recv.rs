@@ -1,5 +1,5 @@
-//! Checks each RECV frame as it leaves the server. It must carry the correct message, with the fields that this
-//! recipient should see, encrypted with the connection's keys (INV-20, INV-21).
+//! Checks each RECV frame as it leaves the server. The frame must carry the correct message, with the fields that this
+//! recipient should see. Except in JSON-RPC, it must be encrypted with the connection's keys (INV-20, INV-21).
 
 use super::World;
 use crate::state_machine::SimStateMachine;
@@ -80,7 +80,9 @@ impl<M: SimStateMachine> World<M> {
             if recv.message_seq != 0 {
                 violations.0 |= ViolationFlags::FLAGS;
             }
-        } else if let Some(row) = self.check_row(channel, recv.message_seq, recv.message_id, &mut violations) {
+        } else if let Some(row) =
+            self.check_message_durable(channel, recv.message_seq, recv.message_id, &mut violations)
+        {
             if plaintext.as_ref() != Some(&row.payload) {
                 violations.0 |= ViolationFlags::PAYLOAD;
             }
@@ -102,8 +104,11 @@ impl<M: SimStateMachine> World<M> {
         });
     }
 
-    /// Returns the intent of a batch send that `recv` delivers to `user`, identified by its person channel. Returns
-    /// `first` if none matches.
+    /// Returns the intent (the history's record of a sent message) that `recv` delivers to `user`.
+    ///
+    /// A batch send has one intent per recipient, but its payload identifies only the first intent, `first`. This
+    /// function picks the intent whose person channel matches `recv`. Returns `first` if none matches, or if the
+    /// message is not part of a batch send.
     fn intent_in_batch(&self, first: IntentIx, user: UserIx, recv: &Recv) -> IntentIx {
         let i = &self.history.intents[first as usize];
         let intents = first..first + i.batch.max(1);
@@ -118,7 +123,7 @@ impl<M: SimStateMachine> World<M> {
     }
 }
 
-/// Returns `true` if `msg_no` looks like a server-generated `client_msg_no`: 32 hex digits followed by `0`.
+/// Returns `true` if `msg_no` consists of 33 hex digits, like a `client_msg_no` that the server generates.
 pub(super) fn is_generated_msg_no(msg_no: &str) -> bool {
     msg_no.len() == 33 && msg_no.bytes().all(|b| b.is_ascii_hexdigit())
 }

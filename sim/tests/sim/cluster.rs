@@ -1,5 +1,5 @@
-//! Simulation tests with several nodes: generated scenarios pass and are deterministic, scripted results do not depend
-//! on timing, and a cluster without a majority fails.
+//! Simulation tests with several nodes. They check that generated scenarios pass and are deterministic, that the
+//! results of users with fixed scripts do not depend on timing, and that a run without a majority of nodes fails.
 
 use wukong_check::clock::{MS, SEC, US};
 use wukong_check::scenario::fault::{Fault, FaultFields, FaultKind, Target};
@@ -30,7 +30,8 @@ fn generated_seeds_pass_and_are_deterministic() {
     }
 }
 
-/// Also checks that a real difference, one message less, is reported.
+/// The *external view* is the part of a run's result that clients can observe. It must not change when links, disks and
+/// users are slower. The comparison must still detect a real difference, such as one message fewer per user.
 #[test]
 fn scripted_external_view_does_not_depend_on_timing() {
     for seed in 0..4 {

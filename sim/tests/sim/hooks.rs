@@ -1,4 +1,5 @@
-//! Tests the hook oracles: each must report a violation when the recorded hook calls of a passing run are falsified.
+//! Tests the oracles that check hook calls. The test falsifies the recorded history of a passing run in several ways,
+//! and each time the matching oracle must report a violation.
 
 use wukong_check::clock::SEC;
 use wukong_check::history::hooks::HookExchange;
@@ -71,6 +72,7 @@ fn hook_oracles_detect_falsified_histories() {
         h.hooks.feeds.iter_mut().for_each(|f| f.max_retry_age.0 *= 100)
     });
     assert_detected("INV-52", "verdicts allow", &|h| {
+        // Receiver 17 is the last interceptor in the scenario file.
         let last = h.hooks.exchanges.iter_mut().filter(|x| x.call.to.0 == 17);
         last.flat_map(|x| &mut x.result).for_each(|(_, result)| *result = HookResult::Denied(ReasonCode::BAN));
     });

@@ -1,5 +1,5 @@
-//! Tests of the Raft simulator: regression plans and generated plans pass, runs are deterministic, and the analysis
-//! tools work.
+//! Tests the Raft simulator, in which a *plan* determines a run. Regression plans and generated plans must pass, runs
+//! must be deterministic, and the analysis tools (`explore`, `explain` and the exhaustive search) must work.
 
 use wukong_sim::cli::raft::load;
 use wukong_sim::cli::scenarios_in;
@@ -62,7 +62,8 @@ fn replica_state_is_explained() {
     let target = ExplainTarget::Replica { node: 0, group: 0, until: 2_500 };
     let chain = explain(&plan, RunOptions::default(), target, 30).unwrap();
     assert!(chain.links.len() == 30 && chain.violation.is_none());
-    // Each fact precedes its effect, and each effect is also in the chain.
+    // Each link of the causal chain connects a fact (a recorded event) to its effect. The effect must not precede the
+    // fact, and must itself be a fact of the chain.
     assert!(chain.links.iter().all(|l| l.fact <= l.effect && chain.links.iter().any(|x| x.fact == l.effect)));
     assert!(
         explain(&plan, RunOptions::default(), ExplainTarget::Failure(None), 30).unwrap_err().contains("no violation")
@@ -78,7 +79,7 @@ fn exhaustive_search_finds_no_violation() {
         assert!(result.violation.is_none(), "{:?}", result.violation);
         assert!(result.complete && result.states > 50, "{} states", result.states);
     }
-    // The first 3,000 states of the search that `make exhaustive` runs.
+    // Also check the first 3,000 states of the larger search that `make exhaustive` runs.
     for assigned in [false, true] {
         let result = search(assigned, Bounds::default(), None, 3_000);
         assert!(result.violation.is_none(), "{:?}", result.violation);

@@ -22,7 +22,8 @@ fn failing_plan(mutant: RaftMutant) -> Plan {
     plans.find(|p| !run(p, options_with(mutant)).violations.is_empty()).expect("no seed detects the mutant")
 }
 
-/// Returns `true` if `chain` has a fact for `node` whose text contains all of `words`.
+/// Returns `true` if `chain` has a fact (a recorded event) that belongs to `node` and contains all of `words` in its
+/// text.
 fn has_fact(chain: &CausalChain, node: Option<usize>, words: &[&str]) -> bool {
     let mentions =
         |w: &&str, f: &wukong_sim::raft::recorder::Fact| f.description.contains(*w) || f.changes.contains(*w);
@@ -35,10 +36,11 @@ fn election_by_index_mutant_is_explained() {
     let chain = explain(&plan, options_with(RaftMutant::ElectionByIndex), ExplainTarget::Failure(None), 40).unwrap();
     let v = chain.violation.clone().unwrap();
     assert_eq!(v.invariant, "I8");
+    // The message starts with the leader's name, such as `n2`.
     let leader = usize::from(v.message.as_bytes()[1] - b'0');
     assert!(chain.links.len() <= 40);
-    // The chain must show that the leader won with the vote of a node that had a newer entry, that this entry was
-    // committed, and that the voter had restarted.
+    // The chain must show three things: the leader won with the vote of a node that had a newer entry, this entry was
+    // committed, and the voter had restarted.
     assert!(has_fact(&chain, Some(leader), &["VoteResp: true", "Leader"]), "{}", chain.to_table());
     let voter = (0..3).find(|n| has_fact(&chain, Some(*n), &["is durable", "votes for"]) && *n != leader);
     let voter = voter.unwrap_or_else(|| panic!("no vote in\n{}", chain.to_table()));
@@ -64,13 +66,14 @@ fn no_boot_stickiness_mutant_is_explained() {
 #[test]
 fn explore_finds_mutant_in_branch() {
     let options = options_with(RaftMutant::VoteLost);
-    // Find a plan that passes, but has a failing branch when it is forked at event 4,000.
+    // Find a plan that passes when it runs normally, but fails in one of the branches that `explore` starts at event
+    // 4,000.
     let passing_plans =
         (0..20).map(|seed| Plan::generate(seed, 8_000)).filter(|p| run(p, options).violations.is_empty());
     let mut results = passing_plans.filter_map(|plan| explore(&plan, options, 4_000, 20, 20_000).ok());
     let result = results.find(|f| !f.failures.is_empty()).expect("no branch detects the mutant");
     for failure in &result.failures {
-        // The plan text alone must reproduce the failure from the start.
+        // The text of the branch's plan must be enough to reproduce the failure in a new run.
         let replay = run(&Plan::parse(&failure.plan.to_text()).unwrap(), options);
         let first = replay.violations.first().map(|v| (v.invariant, v.at, v.message.clone()));
         assert_eq!(first, Some((failure.violation.invariant, failure.violation.at, failure.violation.message.clone())));

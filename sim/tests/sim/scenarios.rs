@@ -8,10 +8,11 @@ use wukong_sim::run::run;
 use wukong_sim::sometimes::missing;
 use wukong_sim::world::RunOptions;
 
-/// Runs every `parts`-th scenario of a folder, starting at index `part`. The folder must hold `at_least` scenarios.
-fn check_part(folder: &str, at_least: usize, part: usize, parts: usize) {
+/// Runs every `parts`-th scenario of a folder, starting at index `part`. The folder must contain at least
+/// `min_scenarios` scenarios.
+fn check_part(folder: &str, min_scenarios: usize, part: usize, parts: usize) {
     let files = scenarios_in(folder);
-    assert!(files.len() >= at_least.max(parts), "only {} scenarios in `{folder}`", files.len());
+    assert!(files.len() >= min_scenarios.max(parts), "only {} scenarios in `{folder}`", files.len());
     for file in files.iter().skip(part).step_by(parts) {
         // The test harness shows this line if the core panics.
         println!("running {}", file.display());

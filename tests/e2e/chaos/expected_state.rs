@@ -1,4 +1,7 @@
 //! Records the acks, deliveries and webhook calls of a chaos run, and compares them with the stored messages.
+//!
+//! A user *writes* a message once, which creates it. The user may then *send* it several times, until it is
+//! acknowledged.
 
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,11 +13,12 @@ use wukong_tests::support::{SenderLog, SentMessage, StoredMessage, consistency};
 /// Number of users. Each user is in one person channel and in two groups of four members.
 pub const USERS: usize = 24;
 pub const GROUPS: usize = USERS / 2;
-/// Maximum number of unacknowledged messages per user and channel. At the limit, the user writes no new messages there.
+/// Maximum number of unacknowledged messages per user and channel. At the limit, the user writes no new messages to
+/// that channel.
 const UNACKED_MAX: usize = 32;
 /// Maximum number of examples that the report prints for each kind of violation.
 const EXAMPLES_MAX: usize = 5;
-/// A failover that takes longer than this is printed when it ends, below the line of its fault.
+/// If a failover takes longer than this, the test prints its duration below the output line of the fault.
 const SLOW_FAILOVER_THRESHOLD: Duration = Duration::from_millis(500);
 
 pub fn uid(user: usize) -> String {
@@ -73,8 +77,9 @@ impl SeqSet {
 
 struct WrittenMessage {
     written_at: Instant,
-    /// Number of messages that the user had written to the channel when this message was last sent. Messages written
-    /// after that must get a higher seq (INV-42). Messages written in between may have overtaken a rejected attempt.
+    /// Number of messages that the user had written to the channel when this message was last sent. Messages that were
+    /// written after that attempt must get a higher seq than this message (INV-42). Messages that were written between
+    /// the first and the last attempt may get a lower seq, because the earlier attempts may have been rejected.
     count_at_last_send: usize,
     /// The message ID and seq from the SENDACK. `None` until the message is acknowledged.
     ack: Option<(i64, u64)>,
@@ -109,6 +114,7 @@ impl ChannelState {
     }
 }
 
+/// Everything that the users and the webhook have observed, and the violations found so far.
 #[derive(Default)]
 pub struct ExpectedState {
     /// All channels: first the groups, then the person channels.
@@ -116,8 +122,8 @@ pub struct ExpectedState {
     pub report: ChaosReport,
     /// The index of the node that received SIGTERM, while a `Shutdown` fault is active.
     pub stopping_node: Option<usize>,
-    /// Messages that were unacknowledged when the stopping node closed their connection. This is allowed only if the
-    /// node had not accepted them.
+    /// Messages that were unacknowledged when the stopping node closed their connection. Such a message is a violation
+    /// only if the stopping node had already accepted it.
     unacked_at_shutdown: BTreeSet<MessageKey>,
     /// If `true`, users write no new messages.
     pub writes_stopped: bool,
@@ -192,7 +198,8 @@ impl ExpectedState {
             }
             self.report.failover_times.push(elapsed);
         }
-        // Bits 12 to 21 of a message ID identify the node that accepted the SEND.
+        // Bits 12 to 21 of a message ID identify the node that accepted the SEND. If that is the stopping node, it
+        // stored the message but closed the connection without a SENDACK.
         if self.unacked_at_shutdown.remove(&key)
             && self.stopping_node.is_some_and(|node| (id >> 12) & 1023 == node as i64 + 1)
         {
@@ -254,7 +261,8 @@ impl ExpectedState {
         self.members().map(|member| member.written.len()).collect()
     }
 
-    /// Returns `true` if all messages counted in an earlier result of `written_counts` are acknowledged.
+    /// Returns `true` if all messages that existed at an earlier call of `written_counts` are acknowledged. The
+    /// argument is the result of that call.
     pub fn has_acked(&self, written_counts: &[usize]) -> bool {
         self.members()
             .zip(written_counts)
@@ -299,7 +307,8 @@ impl ExpectedState {
                 member.known_seqs.missing(last_seq).map(|seq| format!("{} seq {seq} to {}", channel.name, uid(user))),
             );
         }
-        // The order check of `compare` is not used, because it assumes that rejected messages are never resent.
+        // Ignore the ordering result of `compare`. It assumes that rejected messages are never resent, but these users
+        // resend them.
         let comparison = consistency::compare(log, &sender_logs.iter().collect::<Vec<_>>());
         report.acked += comparison.acked;
         report.extend(Violation::Lost, comparison.lost);
@@ -320,7 +329,8 @@ impl ExpectedState {
     }
 }
 
-/// Returns the indexes of the messages that have a higher seq than a message written after their last send attempt.
+/// Returns the index of each message that is stored too late: its seq is higher than the seq of a message that was
+/// written after its last send attempt.
 fn find_reordered(written: &[WrittenMessage]) -> impl Iterator<Item = usize> {
     let mut min_seq_from = vec![u64::MAX; written.len() + 1];
     for (number, message) in written.iter().enumerate().rev() {
@@ -404,7 +414,8 @@ impl fmt::Display for ChaosReport {
 
 #[test]
 fn each_kind_of_violation_is_detected() {
-    // User 0 writes two messages to user 1 through node 1, which stores them with the given `seqs`.
+    // User 0 writes two messages to user 1 through node 1, which stores them with the given `seqs`. `GROUPS` is the
+    // index of their person channel.
     let first_violation = |seqs: [u64; 2], corrupt: fn(&mut ExpectedState, &mut Vec<StoredMessage>)| {
         let (mut expected, mut log) = (ExpectedState::new(), Vec::new());
         for seq in seqs {

@@ -1,5 +1,5 @@
-//! Generates and injects faults. The seed determines their kinds, order and durations, but the timing of the server
-//! processes still differs between runs.
+//! Generates and injects faults. The seed determines the kinds, order and durations of the faults, but the timing of
+//! the server processes still differs between runs. The node that a fault targets is called the *victim*.
 
 use super::NODES;
 use super::expected_state::GROUPS;
@@ -12,10 +12,12 @@ use std::thread::sleep;
 use std::time::Duration;
 use wukong_tests::support::{Server, wait_for};
 
-/// Ranges for the delay before a fault and for its duration in the first round, in milliseconds.
+/// Two ranges in milliseconds for the faults of the first round: the delay before a fault, and the duration of the
+/// fault.
 const FIRST_ROUND_MS: [Range<u64>; 2] = [100..400, 1_000..2_500];
-/// Like `FIRST_ROUND_MS`, for later rounds. These times can exceed the link timeout, the time until a partitioned node
-/// disconnects its clients, the SEND deadline, and the time until a node gets its slots back.
+/// Like `FIRST_ROUND_MS`, but for later rounds. These times can be long enough for slower mechanisms to take effect: a
+/// link times out, a partitioned node disconnects its clients, a SEND reaches its deadline, and a recovered node
+/// becomes the leader of its slots again.
 const LATER_ROUNDS_MS: [Range<u64>; 2] = [0..8_000, 100..12_000];
 /// Range for the latency that a `Delay` fault adds, in milliseconds.
 const LATENCY_MS: Range<u64> = 20..400;
@@ -108,7 +110,7 @@ pub struct Fault {
 }
 
 impl Fault {
-    /// Injects the fault and returns when it is over. Nodes that have exited are not restarted.
+    /// Injects the fault and returns when the fault is over. The caller must restart the nodes that have exited.
     pub fn inject(&self, world: &mut World) {
         let leaders = world.group_leaders();
         let victim = leaders[self.group];
@@ -121,8 +123,8 @@ impl Fault {
                 world.shared.write_trigger.send_replace(());
                 let killed_at = std::time::Instant::now();
                 node.kill9();
-                // A process that is blocked on disk I/O cannot exit and keeps its links open, so the other nodes see it
-                // as unresponsive instead of dead.
+                // A killed process cannot exit while it is blocked on disk I/O. Its links stay open, so the other nodes
+                // see it as unresponsive instead of dead. Print this case, because it explains a slow failover.
                 if killed_at.elapsed() > Duration::from_millis(200) {
                     println!("{:11}the process took {:.1?} to exit", "", killed_at.elapsed());
                 }
@@ -141,7 +143,8 @@ impl Fault {
                 world.shared.expected().stopping_node = Some(victim);
                 assert_eq!(node.sigterm().code(), Some(0));
                 sleep(self.duration);
-                // While the victim is down, any message ID from that node must have been assigned before it exited.
+                // Wait for the acks of resent messages before the victim restarts. While it is down, a message ID with
+                // the victim's node ID proves that the victim accepted the message before it exited.
                 assert!(world.wait_until_caught_up(), "the two remaining nodes did not catch up");
                 world.shared.expected().stopping_node = None;
             }

@@ -22,8 +22,8 @@ pub enum LinkMode {
     Open,
     /// Bytes are forwarded after this delay.
     Delayed(Duration),
-    /// Nothing is forwarded until the mode changes, not even the end of the stream. This simulates TCP over a network
-    /// that drops all packets.
+    /// Nothing is forwarded until the mode changes. Even the end of the stream is held back. This simulates TCP over a
+    /// network that drops all packets.
     Stalled,
     /// Existing and new connections are closed immediately.
     Broken,

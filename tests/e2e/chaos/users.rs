@@ -1,5 +1,5 @@
-//! Simulated users that behave like a correct app: they reconnect to another node, resend with the same
-//! `client_msg_no`, and sync once after each login.
+//! Simulated users that behave like a correct client app. When a connection fails, they reconnect to another node and
+//! resend unacknowledged messages with the same `client_msg_no`. They sync their channels once after each login.
 
 use super::NODES;
 use super::expected_state::{ExpectedState, MessageKey, USERS, Violation, uid};
@@ -21,8 +21,8 @@ const PAGE_SIZE: u32 = 500;
 /// State that is shared by the user tasks and the thread that injects faults.
 pub struct SharedState {
     expected: Mutex<ExpectedState>,
-    /// Makes all users write to each of their channels immediately, so that measurements do not depend on the message
-    /// rate.
+    /// A notification on this channel makes every user write to each of their chat channels immediately. This keeps
+    /// measurements, such as the failover time, independent of the message rate.
     pub write_trigger: watch::Sender<()>,
     /// The TCP address and an HTTP API client for each node.
     nodes: Vec<(String, Api)>,
@@ -63,7 +63,8 @@ pub async fn run_user(shared: Arc<SharedState>, user: usize, write_interval: Dur
     }
 }
 
-/// Fetches the channel's existing messages. The server must push all later messages to the connection.
+/// Fetches the channel's existing messages, starting at the first one that the user is missing. There is no further
+/// sync on this connection, so the server must push all later messages.
 async fn sync_channel(shared: Arc<SharedState>, node: usize, user: usize, channel: usize) {
     let target = shared.expected().channels[channel].for_viewer(user);
     loop {
@@ -159,8 +160,8 @@ impl UserSession<'_> {
         expected.on_delivery(self.user, &recv.into());
         let (key, seq) = (MessageKey::parse(recv.client_msg_no.as_str()), recv.message_seq);
         let seqs = self.received.entry(key.channel).or_default();
-        // A redelivery may contain messages that are older than the connection, so seqs below the lowest received one
-        // are ignored.
+        // Report a new seq that arrives after a higher one. Seqs below the lowest seq of this connection are ignored,
+        // because the server may redeliver messages that are older than the connection.
         if seqs.first() < Some(&seq) && seqs.insert(seq) && seqs.last() > Some(&seq) {
             expected
                 .report

@@ -14,8 +14,8 @@ use wukong_tests::support::hooks::receiver::{self, OK, Receiver};
 use wukong_tests::support::ports::Port;
 use wukong_tests::support::{Cluster, Options, Server};
 
-/// An ack or delivery that takes longer than this counts as missing. The value is far above the delays on a busy host,
-/// and below the one minute after which the server resends a RECV anyway.
+/// An ack or delivery that takes longer than this counts as missing. The value is far above the delays on a busy host.
+/// It is below the server's RECV retry interval of one minute, so that a retry cannot hide a lost RECV.
 pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(50);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -86,8 +86,8 @@ impl World {
         node.dir().join("free")
     }
 
-    /// Returns the index of each group's leader node. `/route` can find it because a group is in the same slot as a
-    /// user with the same name.
+    /// Returns the index of each group's leader node. `/route` returns the leader for a uid, but it also works for a
+    /// group, because a group is in the same slot as a user with the same name.
     pub fn group_leaders(&self) -> Vec<usize> {
         let names: Vec<String> =
             self.shared.expected().channels[..GROUPS].iter().map(|channel| channel.name.clone()).collect();
@@ -103,10 +103,11 @@ impl World {
         names.iter().map(find_leader).collect()
     }
 
-    /// Restarts the nodes that have exited, and waits until every user has been served in each of its channels. Returns
-    /// `false` on timeout.
+    /// Restarts the nodes that have exited, and makes every user write a new message to each of their channels. Then
+    /// waits until these messages are acknowledged and delivered. Returns `false` on timeout.
     ///
-    /// Without this wait, the next fault would close connections, and the following sync would hide missed pushes.
+    /// Without this wait, the next fault could close connections. The users would then log in again and sync, which
+    /// would hide any messages that the server failed to push.
     pub fn recover(&mut self) -> bool {
         self.cluster.launch();
         let before = self.shared.expected().written_counts();

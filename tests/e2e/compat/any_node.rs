@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use wukong_tests::support::{Cluster, Options, Server, wait_for};
 
-/// Posts a default body, overridden by `extra`. One body works for all routes because they ignore unknown fields.
+/// Posts a default body, in which the fields of `extra` override the defaults. The same body works for all routes,
+/// because routes ignore unknown fields.
 fn post(node: &Server, path: &str, extra: Value) -> Value {
     let mut body = json!({"channel_id": "g", "channel_type": 2, "uid": "bob", "login_uid": "bob", "msg_count": 9});
     merge_fields(&mut body, extra);

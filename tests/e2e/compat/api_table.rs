@@ -9,7 +9,8 @@ use CompatStatus::{Better, Missing, Same};
 pub enum CompatStatus {
     /// Behaves like upstream.
     Same,
-    /// Differs on purpose. Holds the numbers of the [`API_DEFECTS`] that the difference fixes, or is empty.
+    /// Differs on purpose. Holds the numbers of the [`API_DEFECTS`] that the difference fixes. The string is empty if
+    /// the page shows no numbers, for example for a new feature.
     Better(&'static str),
     /// Not supported. Holds the reason.
     Missing(&'static str),
@@ -19,7 +20,7 @@ pub enum CompatStatus {
 pub struct CompatEntry {
     /// The section number or item number in the spec.
     pub id: &'static str,
-    /// The route, requirement or defect.
+    /// The text that describes the route, requirement or defect.
     pub title: &'static str,
     pub status: CompatStatus,
     /// Space-separated citations of the tests that cover the row. Empty if and only if the status is `Missing`.
@@ -33,7 +34,7 @@ const fn entry(id: &'static str, title: &'static str, status: CompatStatus, evid
     CompatEntry { id, title, status, evidence }
 }
 
-/// The P0 routes (http-api 3), which backends and load balancers call. `id` is the section that specifies the route.
+/// The routes that backends and load balancers call. The spec gives them the highest priority, P0 (http-api 3).
 pub const P0_ROUTES: &[CompatEntry] = &[
     entry(
         "4.1",
@@ -230,7 +231,7 @@ pub const P0_ROUTES: &[CompatEntry] = &[
     entry("11.5", "`GET /metrics` on the API port", Same, "node::health_probes_and_metrics_respond"),
 ];
 
-/// The cluster test that covers several rows.
+/// The test that sends the same requests to every node of a cluster. Several rows cite it.
 pub const ANY_NODE_TEST: &str = "any_node::all_nodes_respond_identically_even_after_one_is_killed";
 const NO_MANAGER_REASON: &str = "this server's console uses different routes";
 
@@ -335,7 +336,7 @@ pub const OTHER_ROUTES: &[CompatEntry] = &[
 pub const CHECKLIST: &[CompatEntry] = &[
     entry(
         "1",
-        "Every P0 route uses the specified response envelope.",
+        "Every main (P0) route wraps its response in the JSON structure that the specification requires.",
         Same,
         "messages::send_rejects_invalid_requests \
          messages::single_message_lookup_is_scoped_to_channel \
@@ -385,8 +386,8 @@ pub const CHECKLIST: &[CompatEntry] = &[
     ),
     entry(
         "7",
-        "`/user/token` at the master level disconnects the device with reason 12. For a banned user, it returns HTTP \
-         200 with `status` 19.",
+        "`/user/token` with the master `device_level` disconnects the device with reason 12. For a banned user, the \
+         route returns HTTP 200 with `status` 19.",
         Same,
         "users::setting_master_token_kicks_its_device users::set_token_for_banned_user_fails_with_http_200",
     ),
@@ -402,10 +403,10 @@ pub const CHECKLIST: &[CompatEntry] = &[
         Same,
         "node::route_addresses_match_sdk_formats",
     ),
-    entry("10", "Every node responds identically to every P0 route.", Same, ANY_NODE_TEST),
+    entry("10", "Every node responds identically to every main route.", Same, ANY_NODE_TEST),
     entry(
         "11",
-        "A channel update resets omitted flags. Clients receive the reason codes 3, 4, 13, 19, 24 and 25.",
+        "A channel update resets omitted flags. A rejected SEND gets reason code 3, 4, 13, 19, 24 or 25.",
         Same,
         "channels::channel_update_resets_omitted_flags channels::client_receives_each_reason_code",
     ),
@@ -439,7 +440,7 @@ pub const API_DEFECTS: &[CompatEntry] = &[
     ),
     entry(
         "2",
-        "`/message/send` cannot report a rejection or the seq.",
+        "`/message/send` reports neither a rejection nor the seq of the message.",
         Better("2"),
         "messages::send_returns_outcome_and_deduplicates messages::ban_and_disband_also_block_api_sends",
     ),
@@ -463,7 +464,7 @@ pub const API_DEFECTS: &[CompatEntry] = &[
     ),
     entry(
         "6",
-        "Reading a channel creates its configuration.",
+        "Reading a channel that does not exist creates a configuration for it.",
         Better("6"),
         "messages::unused_channel_reads_as_empty_and_is_not_created",
     ),
@@ -489,7 +490,7 @@ pub const API_DEFECTS: &[CompatEntry] = &[
     ),
     entry(
         "10",
-        "Adding an existing member again marks all messages as read.",
+        "Adding an existing member again marks all messages as read for that member.",
         Better("10"),
         "channels::new_member_has_no_unread_and_readded_member_keeps_unread",
     ),
@@ -501,7 +502,7 @@ pub const API_DEFECTS: &[CompatEntry] = &[
     ),
     entry(
         "12",
-        "The record of the last `/message/sync` response is lost when the leader changes.",
+        "When the leader changes, the server forgets which commands `/message/sync` returned last.",
         Better("12"),
         "core/tests/core/groups.rs::commands_use_separate_log_and_are_kept_until_acked",
     ),
@@ -513,7 +514,7 @@ pub const API_DEFECTS: &[CompatEntry] = &[
     ),
     entry(
         "14",
-        "Some requests can crash the process.",
+        "Some operator requests fail with HTTP 500.",
         Better("14"),
         "node::route_addresses_match_sdk_formats node::connz_and_varz_report_connection_and_node_stats",
     ),
@@ -549,7 +550,7 @@ pub const API_DEFECTS: &[CompatEntry] = &[
     ),
     entry(
         "20",
-        "The session of a stream message is registered on only one node.",
+        "The sender of a streamed message is recorded on only one node, so its events may have no sender.",
         Better("20"),
         "events::stream_session_is_found_from_any_shard",
     ),

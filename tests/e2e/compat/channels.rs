@@ -1,5 +1,20 @@
 //! Tests for the channel routes (http-api 6): creation, flags, members, deny lists and allow lists, and their effect on
 //! a client's SEND.
+//!
+//! The tests use numeric channel types (1 person, 2 group, 8 temporary, 10 visitor, 11 agent) and these reason codes
+//! (wire-protocol 6.1):
+//!
+//! - 1: success
+//! - 3: the sender is not a member
+//! - 4: the sender is on the deny list
+//! - 5: the channel does not exist
+//! - 11: sending is not allowed
+//! - 13: the sender is not on the allow list
+//! - 16: invalid channel id
+//! - 19: `ban` is set
+//! - 23: unsupported channel type
+//! - 24: the channel is disbanded (deleted)
+//! - 25: `send_ban` is set
 
 use super::world::{World, pluck_sorted_strings};
 use serde_json::{Value, json};
@@ -138,7 +153,7 @@ fn new_member_has_no_unread_and_readded_member_keeps_unread() {
     w.api_send_many("ann", "g", 2, 1);
     w.wait_for_conversation("new", "g", |row| row["unread"] == json!(1));
     w.wait_for_conversation("bob", "g", |row| row["unread"] == json!(4));
-    // Adding a member again does not mark read messages as unread either.
+    // Adding an existing member again also leaves the member's read messages marked as read.
     w.post_ok("/conversations/clearUnread", json!({"uid": "bob", "channel_id": "g", "channel_type": 2}));
     w.post_ok("/channel/subscriber_add", channel_body("g", 2, json!({"subscribers": ["bob"]})));
     w.wait_for_conversation("bob", "g", |row| row["unread"] == json!(0));
@@ -168,7 +183,7 @@ fn user_and_agent_share_one_channel() {
     assert_eq!(user.send("bot", 11, Flags::RED_DOT).0, 1);
     let recv = agent.recv_message();
     assert_eq!(recv.channel_type, 11);
-    assert_eq!(agent.send("ann@bot", 11, Flags::RED_DOT).2, 2, "the agent uses the id with both uids");
+    assert_eq!(agent.send("ann@bot", 11, Flags::RED_DOT).2, 2, "the agent replies to the id user@agent");
     assert_eq!((user.recv_message().message_seq, w.message_seqs("ann", "bot", 11)), (2, vec![1, 2]));
     assert_eq!(w.message_seqs("ann", "ann@bot", 11), [1, 2]);
 }
@@ -176,6 +191,7 @@ fn user_and_agent_share_one_channel() {
 #[test]
 fn visitor_can_send_only_to_own_channel() {
     let w = World::start();
+    // A visitor is a user whose uid ends in `___vstr`.
     w.post_ok("/channel", channel_body("v___vstr", 10, json!({"subscribers": ["staff"]})));
     assert_eq!(w.sendack_reason("v___vstr", "v___vstr", 10), 1);
     assert_eq!(w.sendack_reason("staff", "v___vstr", 10), 1);
@@ -247,6 +263,8 @@ fn readded_or_unblocked_member_regains_conversation() {
         let rows = rows.as_array().expect("expected a JSON array").clone();
         rows.iter().map(|c| (c["unread"].as_u64(), c["recents"].as_array().map(Vec::len))).collect::<Vec<_>>()
     };
+    // Each case holds the route prefix, the request field for uids, the action that restores bob, the body of that
+    // action, and the expected unread count. An empty action stands for `subscriber_add`.
     let cases = [
         ("blacklist", "uids", "remove", json!({"uids": ["bob"]}), 4),
         ("blacklist", "uids", "set", json!({"uids": ["cid"]}), 4),
@@ -371,6 +389,7 @@ fn long_lists_are_stored_and_returned_in_full() {
     let mut last = w.connect("u12344");
     w.api_send_many("u00000", "g", 2, 1);
     assert_eq!(last.recv_message().channel_id.as_str(), "g");
+    // One uid more than `LIST_CHANGE_MAX`.
     let too_many = vec!["u"; 100_001];
     w.post_err("/channel/subscriber_add", channel_body("g", 2, json!({"subscribers": too_many})));
 }
@@ -419,7 +438,7 @@ fn client_receives_each_reason_code() {
     assert_eq!(w.sendack_reason("bob", "ann", 1), 1, "the user can still receive messages");
     assert_eq!(w.sendack_reason("bob", "a@b", 1), 16);
     assert_eq!(w.sendack_reason("bob", "x", 0), 23);
-    // Ban the person channel between ann and bob, using its stored id.
+    // Ban the person channel between ann and bob. This needs the channel's stored id, which joins both uids with `@`.
     let channels = w.post("/conversation/channels", json!({"uid": "bob"}));
     let person_channel_id = channels
         .as_array()
@@ -450,7 +469,7 @@ fn banned_user_cannot_connect() {
         Err(ConnectError::Refused(reason)) => assert_eq!(reason.0, 19),
         other => panic!("expected a rejected login, got {:?}", other.map(|_| ())),
     }
-    assert_eq!(w.sendack_reason("ann", "eve", 1), 1, "a banned user can still be sent messages");
+    assert_eq!(w.sendack_reason("ann", "eve", 1), 1, "others can still send to a banned user");
     w.post_ok("/channel/info", channel_body("eve", 1, json!({})));
     drop(w.connect("eve"));
 }

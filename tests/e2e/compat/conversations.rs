@@ -85,7 +85,7 @@ fn sync_applies_last_seqs_and_filters() {
     let sync = |extra: Value| w.sync_conversations("bob", extra);
     let rows = sync(json!({"last_msg_seqs": "ann:1:2|g:2:2"}));
     assert_eq!((channel_ids(&rows), pluck_u64(&rows[0]["recents"], "message_seq")), (vec!["ann"], vec![3]));
-    assert_eq!(sync(json!({"last_msg_seqs": "ann:1:3|g:2:2"})), [json!(null); 0], "person channels are filtered too");
+    assert_eq!(sync(json!({"last_msg_seqs": "ann:1:3|g:2:2"})), [json!(null); 0], "this also filters person channels");
     w.post_ok("/conversations/clearUnread", conversation_body("bob", "ann", 1, json!({})));
     for extra in [json!({"version": 1}), json!({"only_unread": 1})] {
         assert_eq!(channel_ids(&sync(extra)), ["g"], "only unread conversations are returned");

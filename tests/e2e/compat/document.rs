@@ -1,5 +1,5 @@
-//! Generates docs/reference/compatibility.md from the compatibility tables. The tests check that the page is up to date
-//! and that every test, file and mutant that it cites exists.
+//! Generates docs/reference/compatibility.md from the tables in `api_table` and `semantic_defects`. The tests check
+//! that the page is up to date, and that every test, file and mutant that the page cites exists.
 
 use super::api_table::{API_DEFECTS, CHECKLIST, CompatEntry, CompatStatus, OTHER_ROUTES, P0_ROUTES};
 use super::semantic_defects::{Coverage, SEMANTIC_DEFECTS};
@@ -33,7 +33,7 @@ This page is generated from the tables in `tests/e2e/compat/`, and a test checks
 change the page, edit the tables and run `UPDATE=1 cargo test --test e2e compat::document`.
 ";
 
-/// Splits the evidence of a row into individual citations.
+/// Splits the `evidence` string of a table row into its citations, each of which names a test, a file or a mutant.
 fn split_citations(evidence: &str) -> impl Iterator<Item = &str> {
     evidence.split_whitespace()
 }
@@ -160,6 +160,7 @@ fn all_cited_tests_files_and_mutants_exist() {
         let (file, expected) = resolve_citation(citation);
         let text =
             fs::read_to_string(workspace_root().join(&file)).unwrap_or_else(|e| panic!("{citation}: {file}: {e}"));
+        // Remove `#[ignore]` lines, which would separate `#[test]` from its function.
         let lines = text.lines().filter(|line| !line.trim_start().starts_with("#[ignore"));
         let text = lines.collect::<Vec<_>>().join("\n");
         // Remove the indentation of tests in inline modules.

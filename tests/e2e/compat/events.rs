@@ -1,7 +1,8 @@
 //! Tests for message events, which stream the content of a message after it was sent (http-api 5).
 //!
-//! The text of an open stream is lost if its leader crashes. The last test covers that case. The other tests suspend
-//! node kills while they depend on such text.
+//! The deltas (text fragments) of an open stream are kept only in memory, so they are lost if the leader crashes. The
+//! last test covers that case. One test mode kills a cluster node repeatedly (see `Victim`). The other tests suspend
+//! these kills while they depend on deltas.
 
 use super::world::{TestClient, World, base64, field_names, merge_fields};
 use serde_json::{Value, json};
@@ -29,7 +30,7 @@ fn delta_body(msg_no: &str, id: &str, text: &str) -> Value {
     event_body(msg_no, id, "stream.delta", json!({"payload": {"kind": "text", "delta": text}}))
 }
 
-/// Posts `body`, checks the response envelope and returns its `data` field.
+/// Posts `body`, checks that the response has the form `{"status": 200, "data": ...}`, and returns `data`.
 fn post_for_data(w: &World, path: &str, body: Value) -> Value {
     let mut response = w.post(path, body);
     assert_eq!((field_names(&response).len(), &response["status"]), (2, &json!(200)), "{response}");
@@ -68,14 +69,15 @@ fn recv_event(client: &mut TestClient) -> (String, String, Value) {
 fn stream_session_is_found_from_any_shard() {
     let w = World::start();
     let sent = start_stream(&w, "m1");
-    // The event specifies neither the sender nor the message id. The server takes both from the stream session,
-    // regardless of which shard handles the request.
+    // The event specifies neither the sender nor the message id. The server takes both from the stream session, a row
+    // that was stored when the message was sent. This must work regardless of which shard handles the request.
     let mut bob = w.connect("bob");
     w.server.victim.suspend_kills();
     let result = add_event(&w, delta_body("m1", "e1", "hel"));
     assert_eq!((&result["from_uid"], &result["channel_id"]), (&json!("bot"), &json!("bob")));
     let (_, _, data) = recv_event(&mut bob);
     assert_eq!((&data["from_uid"], &data["message_id"]), (&json!("bot"), &sent["message_id"]));
+    // 0x02 is the stream bit of `setting`.
     assert_eq!(sync_first_message(&w, json!({}))["setting"].as_u64().map(|s| s & 2), Some(2));
     // Without a stream session, the sender is the system account.
     assert_eq!(add_event(&w, delta_body("other", "e1", "x"))["from_uid"], json!("____system"));
@@ -261,8 +263,8 @@ fn snapshots_survive_crash_and_lost_deltas_are_reported() {
     w.server.kill9();
     w.server.launch();
     w.api = w.server.api();
-    // The crash lost the delta. Closing the stream must fail, because an empty text would be stored as if it were
-    // complete.
+    // The crash lost the delta. Closing the stream must fail. Otherwise, the server would store an empty text as the
+    // complete content.
     for event_type in ["stream.close", "stream.finish"] {
         let response = w.api.post("/message/event", &event_body("m1", "e3", event_type, json!({})));
         assert_eq!(response.status, 400);

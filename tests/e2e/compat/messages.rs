@@ -1,4 +1,7 @@
 //! Tests for the message routes (http-api 4): sending, command sync, lookups and history sync.
+//!
+//! Channel type 1 is a person channel, and 2 is a group. Reason code 1 means success; wire-protocol 6.1 lists the
+//! others.
 
 use super::world::{
     World, assert_failed, base64, default_payload, field_names, merge_fields, pluck_sorted_strings, pluck_u64,
@@ -134,16 +137,18 @@ fn send_timeout_returns_error_and_retry_is_stored_once() {
         });
         w.api.post("/message/send", &body)
     };
-    // A failover can also exceed the shortened timeout. In that case, retry as the error message recommends.
+    // In a cluster, a leader failover can also take longer than the shortened timeout. In that case, retry with the
+    // same `client_msg_no`, as the error message recommends.
     let send_with_retries = |msg_no: &str, wait: u8| {
         let attempt = || Some(send(msg_no, wait)).filter(|response| !response.body.contains("no outcome within"));
         let response = wait_for("a response other than a timeout", TIMEOUT, attempt);
         assert_eq!((response.status, &response.json()["reason"]), (200, &json!(1)), "{response:?}");
         response.json()
     };
-    // No leader can be elected on stalled disks.
+    // Keep all nodes alive, because a cluster cannot elect a new leader while its disks are stalled.
     w.server.victim.suspend_kills();
     send_with_retries("no1", 1);
+    // The server's disk writes stall while this file exists.
     std::fs::write(&stall_file, "").expect("failed to create the stall file");
     let started = Instant::now();
     let (response, elapsed) = (send("no2", 1), started.elapsed());
@@ -183,7 +188,7 @@ fn system_sender_is_shown_with_empty_from_uid() {
     assert_eq!(w.post("/message/sendbatch", batch), json!({"fail_uids": [], "reason": []}));
     let system_page =
         w.post("/channel/messagesync", json!({"login_uid": "____system", "channel_id": "bob", "channel_type": 1}));
-    assert_eq!(pluck_u64(&system_page["messages"], "message_seq"), [1, 2, 3], "the system uid can read it too");
+    assert_eq!(pluck_u64(&system_page["messages"], "message_seq"), [1, 2, 3], "the system uid sees all three");
 }
 
 #[test]
@@ -215,7 +220,7 @@ fn commands_are_synced_until_acked() {
     assert_eq!(pluck_u64(&sync(1), "message_seq"), [1]);
     let ack = || w.post_ok("/message/syncack", json!({"uid": "bob", "last_message_seq": 7}));
     ack();
-    assert_eq!(pluck_u64(&sync(0), "message_seq"), [2], "only the commands of the last sync are acked");
+    assert_eq!(pluck_u64(&sync(0), "message_seq"), [2], "syncack covers only what the last sync returned");
     ack();
     assert_eq!(sync(0), json!([]));
     ack();
@@ -266,7 +271,7 @@ fn person_channel_command_id_matches_upstream() {
     w.api_send("ann", "bob", 1, json!({"header": {"sync_once": 1}}));
     let list = w.post("/message/sync", json!({"uid": "bob"}));
     let id = list[0]["channel_id"].as_str().unwrap_or_else(|| panic!("no command: {list}"));
-    assert!(id == "ann____cmd" || id == "bob____cmd", "expected the second uid with the command suffix: {id}");
+    assert!(id == "ann____cmd" || id == "bob____cmd", "expected a uid with the command suffix: {id}");
     assert_eq!(w.message_seqs("bob", "ann", 1), [0; 0]);
 }
 
@@ -433,7 +438,8 @@ fn message_is_found_by_client_msg_no() {
     }
 }
 
-/// Syncs one range of the group `g` and returns the seqs and the `more` flag.
+/// Reads one range of the group `g` with `/channel/messagesync`, and returns the seqs and the `more` flag. `pull_mode`
+/// is 0 to read downward from `start`, and 1 to read upward.
 fn sync_range(w: &World, start: u64, end: u64, limit: i64, pull_mode: u8) -> (Vec<u64>, u64) {
     let page = w.post("/channel/messagesync", json!({
         "login_uid": "ann", "channel_id": "g", "channel_type": 2, "start_message_seq": start, "end_message_seq": end,

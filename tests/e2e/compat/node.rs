@@ -8,8 +8,8 @@ use std::net::TcpStream;
 use wukong_proto::Flags;
 use wukong_tests::support::{Api, Options, TIMEOUT, wait_for};
 
-/// Gets a statistics route. Statistics are per node, so in a cluster this selects the node that the clients connect to.
-/// `path` must already have a query string.
+/// Sends a GET request to a statistics route. Statistics are per node, so in a cluster the request names the node that
+/// the clients connect to. `path` must already have a query string.
 fn get_node_stats(w: &World, path: &str) -> Value {
     if w.server.is_cluster() { w.get(&format!("{path}&node_id={}", w.server.node_id())) } else { w.get(path) }
 }
@@ -100,8 +100,8 @@ fn route_addresses_match_sdk_formats() {
     assert_eq!(w.get("/route?uid=ann"), external_addrs);
     assert_eq!(w.get("/route?intranet=2"), external_addrs);
     assert_eq!(w.get("/route?intranet=1")["ws_addr"], json!(""));
-    // A cluster returns one group per leader, so this test uses two uids in the same slot. tests/e2e/cluster.rs covers
-    // uids in different slots.
+    // A cluster groups the uids by the leader of their slot. `ann` and `bob70` are in the same slot, so they always
+    // form one group. tests/e2e/cluster.rs covers uids in different slots.
     let mut expected_batch = external_addrs;
     expected_batch["uids"] = json!(["ann", "bob70"]);
     assert_eq!(w.post("/route/batch", expected_batch["uids"].clone()), json!([expected_batch]));
@@ -113,6 +113,8 @@ fn route_addresses_match_sdk_formats() {
     w.post_err("/route/batch", json!({}));
     assert_failed(&w.api.get("/route?node_id=4711"));
     let wss = World::start_with(Options::default().env("WK_EXTERNAL_WSSADDR", "wss://im.example:443"));
+    // In the test mode that kills nodes, each server must see at least one kill, and this one gets too few requests to
+    // trigger it.
     wss.server.victim.kill();
     assert_eq!(wss.get("/route")["wss_addr"], json!("wss://im.example:443"));
 }
@@ -120,13 +122,13 @@ fn route_addresses_match_sdk_formats() {
 #[test]
 fn health_probes_and_metrics_respond() {
     let w = World::start();
-    // `/health` would report a killed node.
+    // Keep all nodes alive, because `/health` would report a killed node.
     w.server.victim.suspend_kills();
     assert_eq!(w.get("/health"), json!({"status": "ok"}));
     assert_eq!(w.get("/healthz"), json!({"status": "ok"}));
     assert_eq!(w.get("/readyz"), json!({"ready": true}));
     w.server.victim.kill();
-    // A shard that is slow to respond is omitted from the metrics, so retry until one is included.
+    // `/metrics` omits a shard that is slow to respond, so retry until the page includes at least one shard.
     let page = wait_for("the metrics of a shard", TIMEOUT, || {
         Some(w.api.get("/metrics"))
             .filter(|page| page.body.lines().any(|line| line.starts_with("wukongim_sends_total")))
@@ -207,6 +209,7 @@ fn unsupported_features_return_stub_responses() {
 #[test]
 fn oversized_body_or_list_is_rejected() {
     let w = World::start();
+    // The declared body size is one byte above the limit of 32 MiB.
     let headers = format!("POST /channel HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n", (32 << 20) + 1);
     let mut stream = TcpStream::connect(w.server.http()).expect("failed to connect to the API");
     stream.write_all(headers.as_bytes()).expect("failed to send the headers");
@@ -214,6 +217,7 @@ fn oversized_body_or_list_is_rejected() {
     stream.read_exact(&mut status).expect("the server responds without waiting for the body");
     assert_eq!(&status, b"HTTP/1.1 413");
     w.server.victim.kill();
+    // One uid more than `ONLINE_UIDS_MAX`.
     let too_many_uids: Vec<Value> = (0..10_001).map(|n| json!(format!("u{n}"))).collect();
     assert_failed(&w.api.post("/user/onlinestatus", &json!(too_many_uids)));
 }
@@ -243,7 +247,7 @@ fn bench_api_creates_users_channels_and_subscribers() {
     assert_eq!(w.sendack_reason("u0", "g", 2), 3);
     let reset = batch("items", json!([{"channel_id": "g", "channel_type": 2, "subscribers": ["u0"], "reset": true}]));
     assert_failed(&post("/bench/v1/channels/subscribers", reset));
-    // SENDs are counted on the node that owns the connection.
+    // SENDs are counted on the node that the client is connected to. In a cluster, `w.api` uses a different node.
     let snapshot = Api::new(&w.server.own_http()).request("GET", "/bench/v1/snapshot", &bearer, "").json();
     assert!(snapshot["counts"]["sends"].as_u64().is_some_and(|n| n >= 3));
 }

@@ -1,5 +1,8 @@
 //! Tests for access control features that upstream lacks (semantics 4.6.4, 4.11.7, 4.11.8): `whitelist_only` users, API
-//! sends that check the sender's permissions, and group messages with an audience.
+//! sends that check the sender's permissions, and group messages with an audience. The audience (`subscribers` in the
+//! request) lists the only users who may see the message.
+//!
+//! Reason code 1 means success; wire-protocol 6.1 lists the others.
 
 use super::world::{World, base64, merge_fields, pluck_u64};
 use serde_json::{Value, json};
@@ -51,7 +54,7 @@ fn check_option_enforces_sender_permissions() {
 fn message_with_audience_reaches_only_audience() {
     let w = World::start();
     w.create_group("g", &["ann", "bob"]);
-    // The text of an open stream is lost if its leader is killed.
+    // Keep all nodes alive, because a leader crash would lose the text of the open stream.
     w.server.victim.suspend_kills();
     let [mut ann, mut bob, mut non_member] = ["ann", "bob", "cid"].map(|uid| w.connect(uid));
     w.api_send("", "g", 2, json!({"subscribers": ["cid", "ann", "ann"], "client_msg_no": "n", "is_stream": 1}));
@@ -60,7 +63,8 @@ fn message_with_audience_reaches_only_audience() {
         "payload": {"kind": "text", "delta": "secret"},
     });
     w.post("/message/event", channel_body("g", 2, delta));
-    // Events are looked up by `client_msg_no`. Reusing it must not give another user access to them.
+    // Events are looked up by `client_msg_no`. A user outside the audience must not gain access to the events by
+    // sending a message with the same `client_msg_no`.
     w.api_send("bob", "g", 2, json!({"client_msg_no": "n", "is_stream": 1}));
     assert_eq!([&mut ann, &mut bob, &mut non_member].map(|client| client.recv_message().message_seq), [1, 2, 1]);
     let event = ann.conn.recv(TIMEOUT);
@@ -68,6 +72,7 @@ fn message_with_audience_reaches_only_audience() {
     assert_eq!(["ann", "bob"].map(|uid| can_read_text(&w, uid, "secret")), [true, false]);
     w.server.victim.kill();
 
+    // One uid more than `AUDIENCE_MAX`.
     let uids: Vec<String> = (0..1_001).map(|n| format!("{n:0120}")).collect();
     for (channel_type, audience) in
         [(1, json!(["ann"])), (2, json!(["a@b"])), (2, json!([""])), (2, json!([" ", null])), (2, json!(uids))]
@@ -77,6 +82,7 @@ fn message_with_audience_reaches_only_audience() {
             channel_body("g", channel_type, json!({"subscribers": audience, "payload": "aGk="})),
         );
     }
+    // The largest audience together with the largest payload is accepted.
     w.api_send("", "g", 2, json!({"subscribers": uids[1..], "payload": base64(&vec![b'x'; 700 * 1024])}));
     assert_eq!((w.message_seqs(&uids[0], "g", 2), w.message_seqs(&uids[1_000], "g", 2)), (vec![2], vec![2, 3]));
 }
@@ -102,7 +108,7 @@ fn can_read_text(w: &World, uid: &str, text: &str) -> bool {
 fn events_respect_audience_without_is_stream() {
     let w = World::start();
     w.create_group("g", &["ann", "eve"]);
-    // The text of an open stream is lost if its leader is killed.
+    // Keep all nodes alive, because a leader crash would lose the text of the open stream.
     w.server.victim.suspend_kills();
     let [mut ann, mut eve] = ["ann", "eve"].map(|uid| w.connect(uid));
     w.api_send("bot", "g", 2, json!({"subscribers": ["ann"], "client_msg_no": "n", "wait": 0}));
@@ -123,7 +129,7 @@ fn events_go_to_first_message_with_same_client_msg_no() {
     let stream_fields =
         |msg_no, audience: &[&str]| json!({"subscribers": audience, "client_msg_no": msg_no, "is_stream": 1});
     for (msg_no, audience) in [("some", &["eve"][..]), ("all", &[])] {
-        // The text of an open stream is lost if its leader is killed.
+        // Keep all nodes alive, because a leader crash would lose the text of the open stream.
         w.server.victim.suspend_kills();
         let first = w.api_send("bot", "g", 2, stream_fields(msg_no, audience))["message_id"].take();
         let second = w.api_send("other", "g", 2, stream_fields(msg_no, &["ann"]))["message_id"].take();
@@ -145,7 +151,8 @@ fn events_go_to_first_message_with_same_client_msg_no() {
     let selectors = ["eve", "ann"]
         .map(|recipient| json!({"from_uid": "bot", "message_id": send_no_persist(recipient)["message_id"]}));
     assert_eq!(selectors.map(|selector| try_add_delta(&w, "twice", "x", selector)), [true, false]);
-    // Here the first message has no stream session, like any message that a client sends.
+    // The first message is sent without `is_stream`, so it has no stream session (a stored row with its sender and id).
+    // The same is true of every message that a client sends.
     w.api_send("eve", "g", 2, json!({"client_msg_no": "plain"}));
     assert!(try_add_delta(&w, "plain", "x", json!({"from_uid": "eve"})));
     w.api_send("bot", "g", 2, stream_fields("plain", &["ann"]));

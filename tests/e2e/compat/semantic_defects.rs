@@ -22,7 +22,7 @@ const NO_TAGS_REASON: &str = "this server has no tags and reads recipients direc
 pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
     (
         1,
-        "A user's events are reordered.",
+        "The server processes a user's internal events out of order.",
         CoveredBy("sim/check/src/oracle/sendacks.rs sim/check/src/oracle/recv_order.rs"),
     ),
     (
@@ -32,7 +32,7 @@ pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
     ),
     (
         3,
-        "A batch of events is lost after it is dequeued.",
+        "A batch of internal events is lost after it is taken from its queue.",
         CoveredBy("sim/check/src/oracle/sendacks.rs mutant:PushDroppedWithoutCredit mutant:SendackDroppedOnPark"),
     ),
     (
@@ -45,7 +45,7 @@ pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
     ),
     (
         5,
-        "Events are dropped without a response while there is no leader.",
+        "Internal events are dropped without a response while there is no leader.",
         CoveredBy(
             "sim/check/src/oracle/sendacks.rs \
              core/tests/core/edge_cases.rs::channel_of_stopped_slot_rejects_sends_and_is_evicted",
@@ -54,8 +54,8 @@ pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
     (6, "The pushes of a channel are reordered.", CoveredBy("sim/check/src/oracle/recv_order.rs")),
     (
         7,
-        "Linear lists per user and channel slow the server down.",
-        NotCovered("this affects only performance, which the load generator measures"),
+        "Linear searches through per-user and per-channel lists slow the server down.",
+        NotCovered("this defect affects only performance, which the load generator measures"),
     ),
     (
         8,
@@ -153,7 +153,7 @@ pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
     ),
     (
         24,
-        "A message that is committed late is never delivered.",
+        "A message that is committed after its request timed out is never delivered.",
         CoveredBy("sim/check/src/oracle/delivery.rs sim/check/src/oracle/durability.rs"),
     ),
     (
@@ -198,7 +198,7 @@ pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
     ),
     (
         32,
-        "A message reaches no recipient.",
+        "A message reaches none of its recipients.",
         CoveredBy("core/tests/core/cluster/push.rs::stalled_node_blocks_no_other_slot_and_its_slots_catch_up_from_log"),
     ),
     (
@@ -222,7 +222,7 @@ pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
     ),
     (
         36,
-        "The command cursor is stored in the wrong slot, so acknowledged commands are returned again.",
+        "Command acknowledgements are stored in the wrong slot, so the commands are returned again.",
         CoveredBy("messages::only_master_device_recvack_acks_command"),
     ),
     (
@@ -261,7 +261,11 @@ pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
         CoveredBy("channels::new_member_has_no_unread_and_readded_member_keeps_unread"),
     ),
     (44, "`setUnread` underflows.", CoveredBy("conversations::set_unread_on_empty_channel_has_no_effect")),
-    (45, "A truncated command sync skips commands.", CoveredBy("messages::command_sync_with_limit_skips_no_command")),
+    (
+        45,
+        "Acknowledging a truncated `/message/sync` response skips commands.",
+        CoveredBy("messages::command_sync_with_limit_skips_no_command"),
+    ),
     (
         46,
         "`last_msg_seqs` is ignored for person channels.",
@@ -269,7 +273,7 @@ pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
     ),
     (
         47,
-        "A deleted conversation shows its last old message again.",
+        "A deleted conversation shows the last message from before the deletion again.",
         CoveredBy("conversations::deleted_conversation_reappears_with_next_message"),
     ),
     (48, "One failed node makes conversation sync fail.", CoveredBy(super::api_table::ANY_NODE_TEST)),
@@ -331,7 +335,7 @@ pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
     (
         59,
         "The server writes unused index rows and debug output.",
-        NotCovered("this has no effect that a test could observe"),
+        NotCovered("this defect has no effect that a test could observe"),
     ),
     (
         60,
@@ -345,7 +349,7 @@ pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
     ),
     (
         62,
-        "The webhook queue is acknowledged too early, so a crash loses calls.",
+        "Webhook calls are removed from their queue too early, so a crash loses them.",
         CoveredBy("tests/e2e/hooks/failures.rs::pending_events_survive_crash_and_shutdown"),
     ),
     (

@@ -1,4 +1,7 @@
 //! Tests for the user routes (http-api 8): tokens, devices, online status and system accounts.
+//!
+//! The device flags are 0 (app), 1 (web) and 2 (PC). The device levels are 0 (slave) and 1 (master). The reason codes
+//! include 2 (authentication failed), 12 (kicked) and 19 (banned); see wire-protocol 6.1.
 
 use super::world::World;
 use serde_json::{Value, json};
@@ -10,6 +13,7 @@ fn device_login(uid: &str, flag: u8, token: &str) -> Login {
     Login { token: token.to_owned(), device_flag: flag, device_id: format!("{uid}-{flag}"), ..Login::new(uid) }
 }
 
+/// Tries to log in, asserts that the server rejects the login, and returns the reason code.
 fn login_refusal_reason(w: &World, login: &Login) -> u8 {
     w.server.victim.step();
     match Connection::connect(&w.server.tcp(), login) {
@@ -100,7 +104,7 @@ fn device_quit_kicks_device_and_revokes_token() {
     assert_eq!(login_refusal_reason(&w, &device_login("ann", 1, "t")), 2, "the token is revoked");
     w.post_ok("/user/device_quit", json!({"uid": "ann", "device_flag": -1}));
     assert_eq!((app.expect_disconnect(), pc.expect_disconnect()), (12, 12));
-    // The flag -1 also covers application-defined device flags.
+    // The device flag -1 means all devices, including those with an application-defined flag.
     w.post_ok("/user/token", json!({"uid": "ann", "token": "t", "device_flag": 3}));
     let mut custom_device = w.login(&device_login("ann", 3, "t"));
     w.post_ok("/user/device_quit", json!({"uid": "ann", "device_flag": -1}));

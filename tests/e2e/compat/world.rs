@@ -1,4 +1,7 @@
 //! The test fixture for the compatibility tests: a dedicated server, helpers for its HTTP API, and a test client.
+//!
+//! `WUKONGIM_TEST_NODES` selects the test mode. The server is a standalone node by default, and a cluster with `3`.
+//! With `3+kill`, one node of the cluster (the [`Victim`]) is killed repeatedly during the test.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -49,7 +52,7 @@ impl World {
         assert_eq!((response.status, response.json()), (200, json!({"status": 200})), "{path} {body}");
     }
 
-    /// Posts `body` and asserts that the response is HTTP 400 with the error envelope.
+    /// Posts `body` and asserts that the response is HTTP 400 with an error message (see [`assert_failed`]).
     pub fn post_err(&self, path: &str, body: Value) {
         assert_failed(&self.api.post(path, &body));
     }
@@ -74,7 +77,7 @@ impl World {
     }
 
     /// Sends the default payload with `POST /message/send` and returns the `data` field of the response. The fields of
-    /// `extra` override those of the request.
+    /// `extra` are added to the request, replacing fields with the same name.
     pub fn api_send(&self, from: &str, channel_id: &str, channel_type: u8, extra: Value) -> Value {
         let mut body = json!({
             "from_uid": from, "channel_id": channel_id, "channel_type": channel_type, "payload": base64(b"hi"),
@@ -118,8 +121,8 @@ impl World {
         pluck_u64(&self.post("/channel/messagesync", body)["messages"], "message_seq")
     }
 
-    /// Returns the conversations of `uid` from `/conversation/sync`. The fields of `extra` override those of the
-    /// request.
+    /// Returns the conversations of `uid` from `/conversation/sync`. The fields of `extra` are added to the request,
+    /// replacing fields with the same name.
     pub fn sync_conversations(&self, uid: &str, extra: Value) -> Vec<Value> {
         let mut body = json!({"uid": uid, "msg_count": 10});
         merge_fields(&mut body, extra);
@@ -137,6 +140,7 @@ impl World {
     /// Waits until the conversation of `uid` with `channel_id` satisfies `predicate`, and returns the conversation.
     pub fn wait_for_conversation(&self, uid: &str, channel_id: &str, predicate: impl Fn(&Value) -> bool) -> Value {
         let mut last_rows = Vec::new();
+        // Catch the panic of a timeout, so that the failure message can show the last response.
         let found = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             wait_for("a matching conversation", TIMEOUT, || {
                 last_rows = self.sync_conversations(uid, json!({}));
@@ -152,12 +156,12 @@ pub struct TestClient {
     pub conn: Connection,
     client_seq: u32,
     victim: Victim,
-    /// Ids of the messages received so far. Only filled in test modes that kill a node.
+    /// Ids of the messages received so far. The set stays empty unless the test mode kills nodes.
     received_ids: HashSet<i64>,
 }
 
 impl TestClient {
-    /// Returns the next event, or `None` on timeout.
+    /// Returns the next event, or `None` on timeout. Fails if the connection is closed.
     ///
     /// If the test mode kills nodes, a new leader may redeliver a message with the DUP flag (semantics 5.9.4). Such
     /// duplicates are acknowledged and skipped.

@@ -6,6 +6,7 @@ use wukong_tests::server_binary;
 use wukong_tests::support::pages::with_console;
 use wukong_tests::support::{Api, HttpResponse, Options, Server, TIMEOUT, wait_for};
 
+/// Two accounts in the form `name:password:permissions`. The password of ann, `a,b:c`, contains separator characters.
 const ACCOUNTS: &str = "ann:a,b:c:* rita:reads:[*:r,slotMigrate:w]";
 
 fn console_addr(server: &Server) -> String {
@@ -82,14 +83,14 @@ fn sessions_have_account_permissions_and_end_on_logout_or_expiry() {
     assert_eq!(
         request_status(&server, &rita, "POST", "/cluster/transfer"),
         400,
-        "the request must reach the API, which rejects the empty body"
+        "rita is authorized, so the request must fail only because its body is empty"
     );
     let [(claims, _), (_, signature)] = [&ann, &logged_out].map(|token| token.rsplit_once('.').expect("a JWT"));
     for forged in [format!("{claims}.{signature}"), format!("{claims}."), claims.to_owned()] {
         assert_eq!(request_status(&server, &forged, "GET", "/varz"), 401);
     }
     let other = Server::start(server.options.clone());
-    assert_eq!(request_status(&other, &ann, "GET", "/varz"), 401, "each server must generate its own secret");
+    assert_eq!(request_status(&other, &ann, "GET", "/varz"), 401, "each server must have its own signing secret");
 
     assert_eq!(request_status(&server, &logged_out, "POST", "/manager/logout"), 200);
     let statuses =
@@ -114,9 +115,11 @@ fn logout_flood_does_not_end_sessions_of_other_accounts() {
     let server = Server::start(with_console().env("WK_AUTH_USERS", ACCOUNTS));
     let (ann, logged_out) = (new_session(&server, "ann", "a,b:c"), new_session(&server, "rita", "reads"));
     assert_eq!(request_status(&server, &logged_out, "POST", "/manager/logout"), 200);
-    // Sessions are ordered by their start time, which has a resolution of one second.
+    // Make the following sessions newer than the two above. Sessions are ordered by their start time, which has a
+    // resolution of one second.
     std::thread::sleep(std::time::Duration::from_secs(1));
-    // Fill the list of revoked sessions (`REVOKED_SESSIONS_MAX`).
+    // Fill rita's list of revoked sessions (`REVOKED_SESSIONS_MAX`), so that `logged_out` is dropped from it. That
+    // session must stay revoked.
     for _ in 0..1_024 {
         assert_eq!(request_status(&server, &new_session(&server, "rita", "reads"), "POST", "/manager/logout"), 200);
     }
@@ -129,6 +132,7 @@ fn manager_token_protects_console_and_guesses_are_rate_limited() {
     let status_with_token = |token| console_api(&server).request("GET", "/metrics", &[("token", token)], "").status;
     assert_eq!((console_api(&server).get("/metrics").status, status_with_token("the token")), (401, 200));
     let manager = new_session(&server, "____manager", "the token");
+    // Each iteration fails twice, so the loop reaches `FAILED_LOGINS_MAX` (10).
     for _ in 0..5 {
         assert_eq!((status_with_token("a guess"), login(&server, "____manager", "a guess").status), (401, 400));
     }

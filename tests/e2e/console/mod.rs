@@ -1,5 +1,5 @@
-//! Tests the console's access control and the routes that it reads (docs/operations/console.md). The console's pages
-//! are tested in `external/browser`.
+//! Tests the console's access control and the API routes that the console calls (docs/operations/console.md). The
+//! console's pages are tested in `tests/external/browser`.
 
 mod access;
 mod routes;

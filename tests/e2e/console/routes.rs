@@ -1,5 +1,5 @@
-//! Tests that the routes that scan the whole store return the same results on a standalone node and on each node of a
-//! cluster.
+//! Tests the console's listing and lookup routes, such as `/channels`, `/users` and `/message/locate`. They must return
+//! the same results on a standalone node and on each node of a cluster.
 
 use serde_json::{Value, json};
 use wukong_tests::support::{Api, Cluster, Options, Server, TIMEOUT, wait_for};
@@ -21,7 +21,8 @@ fn read_all_pages(api: &Api, path: &str, field: &str) -> Value {
     panic!("pagination of {path} does not end");
 }
 
-/// Polls `read` until it returns `expected`. The routes under test may lag by one second.
+/// Polls `read` until it returns `expected`. Polling is needed because the results of these routes may be one second
+/// out of date.
 fn wait_for_value(expected: &Value, read: impl Fn() -> Value) {
     let mut last = Value::Null;
     wait_for(&expected.to_string(), TIMEOUT, || {
@@ -59,8 +60,8 @@ fn populate(api: &Api) -> String {
     post("/channel/blacklist_add", json!({"channel_id": "u2", "channel_type": 1, "uids": ["u3"]}));
     api.set_token("u1", "a secret token", 1);
     api.set_token("loner", "a secret token", 0);
-    // Lookups must not find these deleted messages. The channel and user names stay in the store, so listings still
-    // show them.
+    // The next three messages are deleted, so lookups must not find them. The ids of the erased channel `gone` and the
+    // erased user `eve` stay in the store, so listings still show these ids.
     send("g8", 2, "twice");
     post("/message/delete", json!({"channel_id": "g8", "channel_type": 2, "message_seqs": [1]}));
     post("/channel", json!({"channel_id": "gone", "channel_type": 2, "subscribers": ["u1", "eve"]}));
@@ -75,9 +76,11 @@ fn populate(api: &Api) -> String {
     send("g7", 2, "12345")["data"]["message_id"].to_string()
 }
 
+/// Checks each route against the data that [`populate`] created. `id` is the message ID that it returned.
 fn check_routes(api: &Api, id: &str) {
     let numbered = |prefix| (0..GROUPS).map(|n| format!("{prefix}{n}")).collect::<Vec<_>>();
     let (mut channels, mut users) = (numbered('g'), numbered('u'));
+    // Listings put shorter ids first. `g7` appears twice, because it exists with two channel types.
     channels.insert(7, "g7".into());
     channels.extend(["gone", "u1@u1", "eve@u1"].map(String::from));
     users.insert(10, "eve".into());

@@ -1,11 +1,12 @@
-//! The corruption cases, each with its expected outcome.
+//! The ways in which the test corrupts a data directory, each with its expected outcome.
 
 use super::{db_files, free_bytes_in_block, last_wal};
 use Outcome::{RefusesToStart, ServesAll, ServesPartially};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The expected outcome of a case. `check-data` and the server must both agree with it.
+/// The expected outcome of a case. Both the result of `wukongim check-data` and the behavior of the server must match
+/// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// No data is lost, and the server serves all requests.
@@ -24,7 +25,8 @@ const RESTORE_SST_ADVICE: &str = "from any copy of the data directory";
 
 pub const CASES: &[CorruptionCase] = &[
     ("no corruption", |_| {}, ServesAll),
-    // Torn WAL tails, which a power loss can leave from a write that was never acknowledged.
+    // Torn tails of the write-ahead log (WAL). A power loss during a write can leave such a tail. The write was never
+    // acknowledged, so no data is lost.
     ("torn tail: a few bytes", |d| edit_file(&last_wal(d), |b| b.extend([0x55; 3])), ServesAll),
     ("torn tail: zeros", |d| edit_file(&last_wal(d), |b| b.extend([0; 9_000])), ServesAll),
     ("torn tail: header and zeros", |d| edit_file(&last_wal(d), |b| append_torn_record(b, 0)), ServesAll),
@@ -71,7 +73,8 @@ pub const CASES: &[CorruptionCase] = &[
         |d| edit_file(&last_wal(d), |b| b[4_096..8_192].fill(0)),
         RefusesToStart("accept the loss instead: truncate"),
     ),
-    // The metadata files in the data directory.
+    // The metadata files in the data directory. The file `floor` holds two copies of the highest RocksDB sequence
+    // number that is known to be synced.
     ("IDENTITY missing", |d| fs::remove_file(d.join("IDENTITY")).expect("remove"), ServesAll),
     ("IDENTITY corrupt", |d| edit_file(&d.join("IDENTITY"), |b| b[30] ^= 1), ServesAll),
     (
@@ -144,6 +147,7 @@ fn append_torn_record(wal: &mut Vec<u8>, written_bytes: usize) {
         "the WAL ({} bytes) has too little space in its last block",
         wal.len()
     );
+    // The record header: an arbitrary checksum (4 bytes), the length 1,000 (little-endian), and the type "full record".
     wal.extend([0x12, 0x34, 0x56, 0x78, 0xe8, 0x03, 1]);
     wal.extend((0..1_000).map(|n| if n < written_bytes { n as u8 } else { 0 }));
 }
@@ -158,7 +162,8 @@ fn first_sst_file(dir: &Path, column_family: &str) -> PathBuf {
     sst_files(dir, column_family).remove(0)
 }
 
-/// Returns the SST files of a column family. Each SST file has the column family's name in its table properties.
+/// Returns the SST files of a column family. It finds them by searching each file for the table property that holds the
+/// name of the column family.
 fn sst_files(dir: &Path, column_family: &str) -> Vec<PathBuf> {
     let property = format!("name{column_family}");
     let is_in_family = |path: &PathBuf| {

@@ -1,5 +1,8 @@
-//! Corrupts each kind of file in a data directory in several ways. Checks that `wukongim check-data` and `wukongim run`
-//! agree, that no acknowledged message is lost silently, and that a corrupt block does not make other data unavailable.
+//! Corrupts each kind of file in a data directory in several ways, and checks that:
+//!
+//! - `wukongim check-data` and `wukongim run` agree on whether the directory is usable.
+//! - No acknowledged message is lost silently.
+//! - A corrupt block does not make other data unavailable.
 
 mod cases;
 
@@ -16,6 +19,7 @@ use wukong_client::blocking::Connection;
 use wukong_client::{Event, Login};
 use wukong_tests::support::{Api, Options, Server, TIMEOUT, TempDir};
 
+/// Number of sender-recipient pairs. Each pair has its own person channel.
 const PAIRS: usize = 12;
 /// Size of a block in the RocksDB write-ahead log (WAL), in bytes.
 const WAL_BLOCK_BYTES: usize = 32_768;
@@ -38,7 +42,7 @@ fn connect_senders(server: &Server) -> Vec<Option<Connection>> {
 /// The `client_msg_no` of each acknowledged message, by pair and in seq order.
 type AckedMessages = BTreeMap<usize, Vec<String>>;
 
-/// Returns at most `len` characters of text that compresses poorly.
+/// Returns at most `len` characters of pseudo-random text that compresses poorly.
 fn random_text(len: usize) -> String {
     let mut state = len as u32 + 1;
     let mut next = || {
@@ -48,6 +52,7 @@ fn random_text(len: usize) -> String {
     (0..len).map(|_| next()).filter(|c| c.is_ascii_alphanumeric()).collect()
 }
 
+/// Sends six messages for each pair and records them in `acked`. The last of the six is stored in a blob file.
 fn send_round(server: &Server, acked: &mut AckedMessages, round: usize) {
     let mut senders = connect_senders(server);
     for n in 0..PAIRS {
@@ -69,7 +74,8 @@ fn send_round(server: &Server, acked: &mut AckedMessages, round: usize) {
     }
 }
 
-/// Creates a data directory in `to` with SST files, blob files and a WAL, in the state that a crash leaves.
+/// Creates a data directory at `to` with SST files, blob files and a WAL, as a crashed server leaves it. Returns the
+/// messages that the server acknowledged.
 fn create_data_dir(to: &Path) -> AckedMessages {
     let (mut server, mut acked) = (Server::start(Options::default()), AckedMessages::new());
     for round in 0..3 {
@@ -102,8 +108,10 @@ fn pad_wal(server: &Server) {
     }
 }
 
-/// Removes the SST files that the database does not need. RocksDB rewrites the first SST file of a column family soon
-/// after startup. A crash at that moment leaves both files, and corrupting the unused one would have no effect.
+/// Removes each SST file without which `check-data` still succeeds.
+///
+/// RocksDB rewrites the first SST file of a column family soon after startup. A crash at that moment leaves both the
+/// old and the new file. Corrupting the unused one would have no effect, and the case would fail.
 fn remove_obsolete_sst_files(dir: &Path) {
     for sst_file in db_files(dir, ".sst") {
         let bytes = fs::read(&sst_file).expect("read the SST file");
@@ -187,6 +195,7 @@ fn try_send(client: &mut Connection, to: &str) -> bool {
     }
 }
 
+/// Corrupts a copy of `intact_dir`, runs `check-data` and the server on the copy, and asserts the expected outcome.
 fn run_case(server: &mut Server, intact_dir: &Path, acked: &AckedMessages, (name, corrupt, expected): &CorruptionCase) {
     let dir = server.data_dir();
     let _ = fs::remove_dir_all(&dir);
@@ -238,8 +247,8 @@ fn run_case(server: &mut Server, intact_dir: &Path, acked: &AckedMessages, (name
     if *expected == ServesAll {
         assert_eq!((refused, accepted), (0, PAIRS), "{name}: {results:?}");
     } else {
-        // In such a small store, one block holds rows of most slots, and a message needs three slots. A dozen new users
-        // could all hit the corrupt block, so try many more.
+        // In such a small store, one block holds rows of most slots, and sending a message involves up to three slots.
+        // Even a dozen new users could all depend on the corrupt block, so try more than 100 users.
         let connect_new_user = |n: usize| Connection::connect(&server.tcp(), &Login::new(&format!("ann{n}"))).ok();
         let other_users_served = (PAIRS..10 * PAIRS)
             .any(|n| connect_new_user(n).is_some_and(|mut client| try_send(&mut client, &user_pair(n).1)));

@@ -23,17 +23,20 @@ fn send_stream(cluster: &Cluster, group: &str, text: &str) {
     call(2, "/message/event", json!({"event_id": "2", "event_type": "stream.close", "payload": {}}));
 }
 
+/// Chooses the fake backend's reply to a hook call.
 fn backend_handler(call: &Call) -> Reply {
     let allow = |allowed: bool| Reply::Success(json!({"allow": allowed, "reason": 77}).to_string());
     match call.event.as_str() {
         "user.check_token" => allow(call.body["token"] == "key"),
         "msg.before_send" => allow(call.body["payload"] != base64("darn")),
+        // A call without an event name is a datasource request for the system accounts.
         "" => Reply::Success(r#"["notices"]"#.to_owned()),
         NOTIFY if call.text.contains("poison") => Reply::Error,
         _ => OK,
     }
 }
 
+/// Starts a fake backend and a cluster that calls it. `URL` in `options` is replaced by the backend's address.
 fn start_with_backend(options: &str) -> (Cluster, SharedState, (Receiver, Port)) {
     let (port, state) = (Port::claim(), shared_state(backend_handler));
     let receiver = Receiver::start(port.number(), state.clone(), None);
@@ -42,7 +45,7 @@ fn start_with_backend(options: &str) -> (Cluster, SharedState, (Receiver, Port))
 }
 
 /// Waits until the backend has accepted at least `count_min` distinct items of `event` that contain `substring`, and
-/// returns them.
+/// returns them. An item is one element of a call's JSON array, or the whole body if that is not an array.
 fn wait_for_accepted_items(state: &SharedState, event: &str, substring: &str, count_min: usize) -> BTreeSet<String> {
     wait_for(&format!("{count_min} of {event} with {substring}"), HOOK_TIMEOUT, || {
         let state = state.lock().unwrap();
@@ -69,6 +72,7 @@ fn every_node_calls_backend_and_has_unique_conn_ids() {
         cluster.nodes.iter().all(|node| node.log().contains("system accounts from datasource count=1"))
     });
     for (n, node) in cluster.nodes.iter().enumerate() {
+        // A status line has the form `uid-deviceFlag-online-connId-connectionsOfThatFlag-connectionsOfTheUser`.
         wait_for_accepted_items(&state, STATUS, &format!("ann-{n}-1-{}-", conn_ids[n]), 1);
         assert!(login(node, "ann", "wrong", 0).is_none());
         let mut system_conn = login(node, "notices", "key", 0).unwrap();
@@ -106,6 +110,7 @@ fn hook_tasks_and_dead_letters_survive_node_failure() {
     let (mut cluster, state, _receiver) = start_with_backend("");
     let (groups, other_groups, mut round) = (create_groups(&cluster, "g"), create_groups(&cluster, "h"), 0);
     send(&cluster.nodes[0], &groups[2..], "poison");
+    // A message becomes a dead letter only if the backend accepts other messages between its failures, so keep sending.
     let id = wait_for("a dead letter", HOOK_TIMEOUT, || {
         round += 1;
         send(&cluster.nodes[0], &other_groups[2..], &format!("good {round}"));

@@ -8,6 +8,7 @@ use wukong_tests::support::run_in_parallel;
 
 #[test]
 fn events_arrive_in_order_after_backend_recovers() {
+    // Each failure is the backend's reply (`None` stops the backend) and a text that the reported error must contain.
     let common_failures = [
         (None, "no connection"),
         (Some(Reply::Error), "out of order"),
@@ -42,6 +43,7 @@ fn events_arrive_in_order_after_backend_recovers() {
         let mut offline = pluck(&w.wait_for_items(OFFLINE, 0), "message_id");
         offline.sort_by_key(Value::as_i64);
         assert_eq!(offline, sent);
+        // A redirected call would be recorded without an event name.
         assert!(w.calls("").is_empty(), "a redirect was followed");
     });
 }
@@ -98,8 +100,10 @@ fn crash_reports_old_connections_offline_before_new_logins() {
     let _new_conn = w.connect("bob", 1);
     w.wait_for_feed(STATUS, |_| w.wait_for_items(STATUS, 1).iter().any(|line| text(line).starts_with("bob-1-1-")));
     let mut lines = w.wait_for_items(STATUS, 0);
-    // The first event may be delivered twice if the crash happened before its completion was persisted.
+    // The online event of the old connection is delivered twice if the server crashed before it recorded the first
+    // delivery.
     lines.dedup();
+    // A status line has the form `uid-deviceFlag-online-connId-connectionsOfThatFlag-connectionsOfTheUser`.
     let id = text(&online).split('-').nth(3).unwrap();
     assert_eq!((lines.len(), text(&lines[1])), (3, &*format!("bob-0-0-{id}-0-0")), "{lines:?}");
 }

@@ -1,4 +1,8 @@
-//! Tests the hooks whose response the server uses: `beforeSend`, `tokenCheck` and the datasource for system accounts.
+//! Tests the hooks whose response changes what the server does: `beforeSend` (checks each message), `tokenCheck`
+//! (checks each login) and the datasource (lists the system accounts).
+//!
+//! The expected reason codes are 1 (success), 11 (sending is not allowed), 15 (system error) and 77 (chosen by the
+//! backend).
 
 use serde_json::{Value, json};
 use wukong_client::blocking::Connection;
@@ -18,6 +22,8 @@ fn before_send_allows_rejects_or_modifies_message() {
     for transport in TRANSPORTS {
         let w = World::new(&format!("--before-send-{transport} --before-send-timeout=5s"));
         let mut ann = w.connect("ann", 1);
+        // Each case holds the message text (also used as `client_msg_no`), the backend's response and the expected
+        // reason code.
         let cases = [
             ("fine", json!({"allow": true}), 1),
             ("rude", json!({"allow": true, "payload": base64("****")}), 1),
@@ -54,6 +60,7 @@ fn before_send_allows_rejects_or_modifies_message() {
 #[test]
 fn fail_open_does_not_override_backend_rejection() {
     let w = World::new("--before-send-http-addr=http://ADDR --before-send-timeout=5s --before-send-fail-open");
+    // Each case holds the backend's HTTP status and body, and the expected reason code.
     let cases = [
         (403, json!({"allow": false}), 11),
         (429, json!({"allow": false, "reason": 77}), 77),
@@ -135,7 +142,7 @@ fn token_check_delegates_login_to_backend() {
         );
         w.create_group("g", &["bob", "cy"]);
         w.send(json!({"channel_id": "g", "channel_type": 2}));
-        assert_eq!(w.wait_for_items(OFFLINE, 1)[0]["to_uids"], json!(["cy"]), "bob has a master device");
+        assert_eq!(w.wait_for_items(OFFLINE, 1)[0]["to_uids"], json!(["cy"]), "bob's master device is online");
         w.wait_for_log("interceptor call failed receiver=tokenCheck");
         assert!(!w.server.log().contains("sesame") && !w.server.log().contains("any web page"));
     }
@@ -153,7 +160,8 @@ fn datasource_system_uids_bypass_permission_checks() {
         (json_reply(Value::Null), false),
     ] {
         w.respond_with(move |_| response.clone());
-        // Once the second request from now arrives, the response to the first has been applied.
+        // Wait for two more requests. When the second one arrives, the server has applied the response to the first.
+        // Datasource requests have no event name.
         let expected_calls = w.calls("").len() + 2;
         wukong_tests::support::wait_for("two datasource requests", HOOK_TIMEOUT, || {
             (w.calls("").len() >= expected_calls).then_some(())

@@ -13,6 +13,7 @@ fn poison_messages_become_dead_letters_managed_by_cli() {
         w.send(json!({"channel_id": to, "client_msg_no": format!("bad-{to}")}));
     }
     let mut good_ids = vec![w.send(json!({}))["message_id"].take()];
+    // A message becomes a dead letter only if the backend accepts other messages between its failures, so keep sending.
     let dead_letters = wait_for("four dead letters", HOOK_TIMEOUT, || {
         good_ids.push(w.send(json!({"channel_id": "flo"}))["message_id"].take());
         w.wait_for_items(NOTIFY, good_ids.len() - 1);
@@ -83,6 +84,8 @@ fn upstream_metric_names_are_exported() {
 
 #[test]
 fn hook_settings_are_validated_and_secrets_are_masked() {
+    // Each case holds an environment variable, its value, the expected exit code and a text that the output must
+    // contain.
     for (name, value, code, expected) in [
         ("WK_WEBHOOK_HTTPADDR", "https://im:sesame@a/b?key=sesame", 0, "https://***@a/b?***"),
         ("WK_WEBHOOK_SECRET", "sesame", 0, "secret: \"***\""),

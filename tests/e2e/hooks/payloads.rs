@@ -11,7 +11,8 @@ fn header(no_persist: u8, red_dot: u8, sync_once: u8) -> Value {
     json!({"no_persist": no_persist, "red_dot": red_dot, "sync_once": sync_once})
 }
 
-/// Checks that each message produces exactly the expected `msg.notify` and `msg.offline` items.
+/// Checks that each message produces exactly the expected `msg.notify` and `msg.offline` items. An item is the JSON
+/// object that describes one message in a webhook call.
 struct PayloadVerifier {
     w: World,
     /// Number of `msg.notify` and `msg.offline` items expected so far.
@@ -21,9 +22,9 @@ struct PayloadVerifier {
 impl PayloadVerifier {
     /// Waits for the webhook items of message `id` and compares all their fields.
     ///
-    /// `overrides` holds the fields that differ from the default, which is the first "hi" from `ann` to `bob`.
-    /// `event_overrides` holds further differences for `msg.notify` and `msg.offline`. `Null` means that the event is
-    /// not expected.
+    /// By default, the items must describe the first "hi" from `ann` to `bob`. `overrides` holds the fields that differ
+    /// in both items. `event_overrides` holds further differences for `msg.notify` and `msg.offline`, in that order. An
+    /// entry that is `Null` means that the message must not cause that event.
     fn expect_events(&mut self, id: i64, overrides: Value, event_overrides: [Value; 2]) {
         let defaults = json!({
             "header": header(0, 0, 0), "setting": 0,
@@ -52,6 +53,8 @@ impl PayloadVerifier {
         }
     }
 
+    /// Sends `request` through the API and calls [`Self::expect_events`]. The items must also repeat the fields of
+    /// `request`.
     fn send_and_expect(&mut self, request: Value, overrides: Value, event_overrides: [Value; 2]) {
         let sent = self.w.send(request.clone());
         let mut overrides =
@@ -100,7 +103,8 @@ fn notify_and_offline_payloads_match_field_by_field() {
         let topic = with_fields(&group(), json!({"topic": "t1", "setting": 8, "expire": 3600}));
         verifier.send_and_expect(topic, json!({"message_seq": 2}), [same(), same()]);
         verifier.send_and_expect(json!({"header": header(1, 0, 0)}), json!({"message_seq": 0}), [none(), same()]);
-        // Like upstream, the event uses the second uid of the stored channel ID, which here is the sender's.
+        // As in upstream, the event uses the second uid of the stored channel ID (`uid1@uid2`). Here, that is the
+        // sender's uid.
         verifier.send_and_expect(json!({"header": header(0, 0, 1)}), same(), [with_channel_id("ann____cmd"), same()]);
         verifier.send_and_expect(json!({"from_uid": ""}), same(), [same(), json!({"from_uid": "____system"})]);
         let subscriber_command = |no_persist| {
@@ -136,6 +140,7 @@ fn notify_and_offline_payloads_match_field_by_field() {
     }
 }
 
+/// Streams "hello, 世界" to the message with the `client_msg_no` "s", and closes the stream.
 fn finish_stream(w: &World) {
     let delta = |text: &str| {
         json!({
@@ -186,6 +191,7 @@ fn online_status_reports_each_connect_and_disconnect() {
     w.wait_for_items(STATUS, 3);
     drop(app);
     let (app, web) = (conn_id("APP"), conn_id("WEB"));
+    // A status line has the form `uid-deviceFlag-online-connId-connectionsOfThatFlag-connectionsOfTheUser`.
     let lines = format!("bob-0-1-{app}-1-1 bob-1-1-{web}-1-2 bob-1-0-{web}-0-1 bob-0-0-{app}-0-0");
     assert_eq!(w.wait_for_items(STATUS, 4), lines.split(' ').collect::<Vec<_>>());
 }
@@ -225,6 +231,7 @@ fn compressed_offline_list_contains_all_recipients() {
         assert_eq!((&item["to_uids"], &item["compress"]), (&json!([]), &json!("gzip")));
         let gzip = STANDARD.decode(text(&item["compress_to_uids"])).unwrap();
         let uids: Vec<String> = serde_json::from_reader(flate2::read::GzDecoder::new(&gzip[..])).unwrap();
+        // The limit is `OFFLINE_RECIPIENTS_MAX`.
         assert!(uids.len() <= 512);
         all_uids.extend(uids);
         calls += 1;

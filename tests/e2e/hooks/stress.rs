@@ -1,5 +1,6 @@
-//! Stress test for webhook delivery. Sends 10,000 messages and kills the server ten times. Meanwhile, the receiver runs
-//! in a separate process that is down, slow, failing or killed.
+//! Stress test for webhook delivery. Sends 10,000 messages and kills the server ten times. The webhook receiver runs in
+//! a separate process, which the test repeatedly kills and restarts in a different mode, such as slow or failing. In
+//! the end, the receiver must have received every event.
 
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -15,20 +16,20 @@ use wukong_tests::support::hooks::{GRPC, HOOK_TIMEOUT, HTTP, NOTIFY, OFFLINE, ne
 use wukong_tests::support::ports::Port;
 use wukong_tests::support::{Server, wait_for};
 
-/// If this variable is set, the test process acts as the receiver. The value is the port and the mode.
+/// If this environment variable is set, the test process acts as the receiver. The value is the port and one of
+/// [`RECEIVER_MODES`], separated by a space.
 const RECEIVER_ENV: &str = "STRESS_RECEIVER";
-/// The file in the receiver's working directory that lists the accepted items. Each line has an event, a channel, a seq
-/// and a message ID.
+/// The file in the receiver's working directory that lists the accepted items. Each line has an event, a channel, a
+/// seq, a message ID and the word `end`, which shows that the line is complete.
 const JOURNAL_FILE: &str = "journal";
 const BURST_COUNT: usize = 200;
 const BURST_SIZE: usize = 50;
 /// Number of bursts between kills of the server.
 const BURSTS_PER_SERVER_KILL: usize = 20;
-/// Number of bursts between kills of the receiver. It is coprime with `BURSTS_PER_SERVER_KILL`, so that server kills
-/// happen in different receiver modes.
+/// Number of bursts between kills of the receiver. It has no common factor with `BURSTS_PER_SERVER_KILL`, so the server
+/// is killed during different receiver modes.
 const BURSTS_PER_RECEIVER_KILL: usize = 7;
 const RECEIVER_MODES: [&str; 6] = ["healthy", "down", "slow", "failing", "healthy", "hanging"];
-/// Number of groups.
 const GROUP_COUNT: usize = 20;
 /// Number of groups that have an offline member.
 const OFFLINE_GROUP_COUNT: usize = 4;
@@ -70,6 +71,7 @@ fn run_receiver(config: &str) {
         reply.clone()
     });
     let _receiver = Receiver::start(port.parse().unwrap(), state, None);
+    // Block until the parent process exits, which closes stdin.
     io::copy(&mut io::stdin(), &mut io::sink()).unwrap();
 }
 
@@ -96,7 +98,7 @@ impl Drop for ReceiverProcess {
     }
 }
 
-/// Sends one burst of messages. Returns the group index for each client seq.
+/// Sends one burst of messages without waiting for acks. Returns the group index of each message, by `client_seq`.
 fn send_burst(ann: &mut Connection, burst: usize) -> BTreeMap<u32, usize> {
     let send =
         |n: usize| (ann.send(&format!("g{}", n % GROUP_COUNT), 2, &n.to_string(), b"hi").unwrap(), n % GROUP_COUNT);
@@ -120,6 +122,7 @@ fn run_stress_test(test_name: &str, transport: &str) {
             receiver = (mode != "down").then(|| ReceiverProcess::start(test_name, server.dir(), &port, mode));
         }
         if burst % BURSTS_PER_SERVER_KILL == BURSTS_PER_SERVER_KILL - 1 {
+            // Kill the server in the middle of a burst. The same burst is sent again below.
             send_burst(&mut ann, burst);
             next_ack(&mut ann);
             server.restart();
@@ -154,7 +157,7 @@ struct DeliveryStats {
 fn count_deliveries(journal: &str, expected: &MessageIds, event_name: &str) -> DeliveryStats {
     let (mut stats, mut seen) = (DeliveryStats::default(), MessageIds::new());
     for line in journal.lines().filter(|line| line.starts_with(event_name)) {
-        // A kill may truncate a line. In that case, the receiver did not respond to the call.
+        // Skip a line that a kill truncated. The receiver did not respond to that call, so the server repeats it.
         let [event, channel, seq, id, "end"] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
         let (seq, id): (u64, i64) = (seq.parse().unwrap(), id.parse().unwrap());
         let key = |seq| (event.to_owned(), channel.to_owned(), seq);

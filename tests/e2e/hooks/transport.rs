@@ -27,6 +27,7 @@ fn http_calls_are_signed_and_keep_url_query_and_credentials() {
         assert_eq!(call.header("authorization"), format!("Basic {}", base64("im:pass@word")));
         assert_eq!((call.header("content-type"), call.header("auth_token")), ("application/json", ""));
         assert_eq!(call.header("x-call-id").len(), 32);
+        // Two calls have the same call id if and only if they have the same body.
         assert_eq!(call.header("x-call-id") == calls[0].header("x-call-id"), call.text == calls[0].text);
     }
     let log = w.server.log();
@@ -71,8 +72,10 @@ fn webhook_thread_has_lower_cpu_priority_than_interceptors() {
         let tasks = std::fs::read_dir(format!("/proc/{}/task", w.server.pid())).unwrap();
         let mut stats = tasks.filter_map(|task| std::fs::read_to_string(task.ok()?.path().join("stat")).ok());
         let stat = stats.find(|stat| stat.contains(&format!("({name})"))).expect(name);
+        // The nice value is the 19th field of `stat`.
         stat.split(' ').nth(18).unwrap().parse().unwrap()
     };
+    // Interceptors run on the thread `hooks`.
     assert_eq!((nice("hooks"), nice("webhooks")), (nice("shard-0"), (nice("shard-0") + 10).min(19)));
 }
 
@@ -111,7 +114,8 @@ fn connections_are_reused_and_closed_connection_fails_no_call() {
                 deliver(&w);
                 w.restart_receiver();
                 wait_until("the server to close its end", || !is_connected_to(w.port.number()));
-                // A slower attempt is inconclusive: the idle timeout may have removed the connection.
+                // If this attempt took longer than the idle timeout, the server may have closed the connection because
+                // it was idle. Such an attempt proves nothing, so it is repeated.
                 let conclusive = started.elapsed() < HTTP_IDLE_TIMEOUT;
                 deliver(&w);
                 conclusive

@@ -13,15 +13,17 @@ use std::time::Duration;
 use wukong_tests::support::wait_for;
 
 pub const TOKEN: &str = "source token";
+/// Maximum time for which a request is held (blocked), or for which a test waits for a held request.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
 pub struct SourceChannel {
-    /// The `ban` and `disband` flags. `None` if the channel has no record.
+    /// The `ban` and `disband` flags of the channel's record, which is upstream's row of channel settings. `None` if
+    /// the channel has no record.
     pub record: Option<(u8, u8)>,
     /// If `true`, listings omit the record. Upstream does this for records that were created by adding members.
     pub unlisted: bool,
-    /// If `true`, the listing counts the channel's messages, but reading them returns nothing.
+    /// If `true`, the channel listing reports a last seq, but reading the messages returns nothing.
     pub unreadable: bool,
     /// The uids in the `subscribers`, `denylist` and `allowlist` lists, by list name.
     pub lists: BTreeMap<&'static str, Vec<&'static str>>,
@@ -37,10 +39,11 @@ pub struct SourceData {
     pub read_positions: Vec<(&'static str, &'static str, u8, u64)>,
     /// If `true`, node 2 is reported as offline.
     pub node_offline: bool,
-    /// The target and body of each request received so far.
+    /// The URL path, query and body of each request received so far.
     pub requests: Vec<String>,
-    /// Requests that contain this text are blocked until the pattern changes.
+    /// Requests that contain this text are held: they get no response until the pattern changes.
     pub hold_pattern: Option<&'static str>,
+    /// Whether a request has been held since the pattern was set.
     has_held_request: bool,
     last_id: i64,
 }
@@ -74,6 +77,7 @@ impl SourceData {
         Some(json!({"more": u8::from(page.len() == limit), "messages": page}))
     }
 
+    /// Returns the response body for a request, or `None` if the route is unknown or the request is invalid.
     fn respond(&self, target: &str, body: &Value) -> Option<Value> {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let param = |name: &str| query.split('&').find_map(|p| p.strip_prefix(name)?.strip_prefix('=')).map(url_decode);
@@ -131,7 +135,10 @@ fn url_decode(text: &str) -> String {
     String::from_utf8(percent_encoding::percent_decode_str(text).collect()).expect("valid UTF-8")
 }
 
-/// Returns one page of `rows`, newest first. Each run of 600 rows has the same creation time.
+/// Returns the first `limit` of the `rows` that were created before the time `before` (0 means no bound), newest first.
+///
+/// Every 600 consecutive rows get the same creation time. That is more than the importer's page size, so the importer
+/// must request larger pages.
 fn paginate(mut rows: Vec<Value>, before: usize, limit: usize) -> Value {
     rows.iter_mut().enumerate().for_each(|(index, row)| row["created_at"] = json!(1_000 - index / 600));
     rows.retain(|row| before == 0 || row["created_at"].as_u64() < Some(before as u64));
@@ -168,7 +175,7 @@ impl FakeSource {
         self.data.lock().expect("mutex is not poisoned")
     }
 
-    /// Waits until a request is blocked by the hold pattern.
+    /// Waits until a request matches the pattern that was passed to [`Self::hold_requests`].
     pub fn wait_for_held_request(&self) {
         wait_for("a held request", HOLD_TIMEOUT, || self.data().has_held_request.then_some(()));
     }
@@ -179,6 +186,7 @@ impl FakeSource {
         (data.hold_pattern, data.has_held_request) = (pattern, false);
     }
 
+    /// Reads one request and responds to it. Returns `None` if the connection is closed or the request is malformed.
     fn serve_request(&self, stream: &mut BufReader<TcpStream>) -> Option<()> {
         let head: Vec<String> = stream.lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
         let header = |name: &str| head.iter().find_map(|line| line.strip_prefix(name));

@@ -1,4 +1,7 @@
-//! Tests `wukongim import` from a fake WuKongIM v2 server into real servers (docs/operations/import.md).
+//! Tests `wukongim import` from a fake WuKongIM v2 server (the *source*) into real servers (docs/operations/import.md).
+//!
+//! To pause an import at a chosen point, a test makes the source hold (block) a matching request. The import exits with
+//! 0 on success, 1 on an error, and 3 if it finished but reported differences or skipped data.
 
 mod fake_source;
 
@@ -50,8 +53,8 @@ fn set_stream(message: &mut Value, status: &str, text: &str) {
     }
 }
 
-/// Starts a source with sample data. `eve` is banned, `dan` is on the denylist of `team`, `fay` has left `team`, and
-/// `cid` has no token.
+/// Starts a source with sample data, including `team_messages` messages in the group `team`. `eve` is banned, `dan` is
+/// on the deny list of `team`, `fay` has left `team`, and `cid` has no token.
 fn start_sample_source(team_messages: usize) -> FakeSource {
     let mut data = SourceData::default();
     let devices = [("ann", 0, "a0"), ("ann", 1, "a1"), ("bob", 0, "b0"), ("eve", 0, "e0"), ("fay", 0, "")];
@@ -87,6 +90,7 @@ fn options() -> Options {
     Options::default().env("WK_TOKENAUTHON", "true")
 }
 
+/// Returns the field `name` of each object in `rows`, as a JSON array.
 fn column(rows: &Value, name: &str) -> Value {
     rows.as_array().unwrap_or_else(|| panic!("not an array: {rows}")).iter().map(|row| row[name].clone()).collect()
 }
@@ -168,6 +172,7 @@ fn import_is_exactly_once_when_importer_and_server_are_killed() {
     source.wait_for_held_request();
     drop(retrying);
     assert_eq!(send(&server.api(), "eve", "ann", 1), (19, 0), "bans must be imported before tokens");
+    // The resumed import must not list the users again, nor read `team` from its first message.
     let is_repeated = |r: &&String| r.contains("/cluster/users") || r.contains("\"team\"") && r.contains("_seq\":1}");
     assert_eq!(source.data().requests.iter().find(is_repeated), None);
 
@@ -205,7 +210,7 @@ fn import_is_exactly_once_when_cluster_leader_is_killed() {
 fn second_run_imports_changes_and_keeps_bans() {
     let (source, dir, server) = (start_sample_source(10), TempDir::new(), Server::start(options()));
     let (to, api) = (server.http(), server.api());
-    // The channels are already copied when the importer requests devices.
+    // Change the source while the importer requests devices. At that point, it has already copied the channels.
     source.hold_requests(Some("devices?uid=ann"));
     let first = ImportProcess::start(&source, &to, &dir, &[]);
     source.wait_for_held_request();

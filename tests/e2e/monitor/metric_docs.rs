@@ -11,6 +11,7 @@ fn metric_names_types_and_labels_match_docs() {
         (fs::read_to_string(workspace_root().join("docs/operations/operating.md")).unwrap(), BTreeSet::new());
     let section = docs.split("\n## ").find(|section| section.starts_with("All metrics")).unwrap();
     for row in section.lines().filter(|line| line.starts_with('|')) {
+        // Cell 2 is the metric type, cell 3 lists the labels, and cell 4 lists the metric names in backticks.
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
         for name in cells[4].split('`').skip(1).step_by(2) {
             let has_own_prefix = ["process_", "app_", "system_"].iter().any(|prefix| name.starts_with(prefix));

@@ -1,5 +1,6 @@
-//! Health checks, alert rules and the dashboard refer to metrics by name, and a stale name silently disables them.
-//! These tests compare those names with the metrics of a real node. The console reads no metric by name.
+//! Health checks, alert rules and the dashboard refer to metrics by name. If such a name is out of date, the check,
+//! rule or panel silently stops working. These tests compare the names with the metrics of a real node. The console
+//! needs no such test, because it reads no metric by name.
 
 use serde_json::Value;
 use std::fs;
@@ -41,10 +42,12 @@ fn selectors(expr: &str) -> Vec<(&str, &str)> {
     found
 }
 
-/// Returns `true` if a real node serves the metric `name` with the label values of all `label="value"` matchers.
+/// Returns `true` if a real node serves the metric `name` with labels that satisfy every `label="value"` in `matchers`.
+/// Other kinds of matchers are ignored.
 fn is_served(name: &str, matchers: &str) -> bool {
     let labels: Vec<&str> = matchers.split(',').map(str::trim).filter(|m| m.contains("=\"")).collect();
-    // A counter or gauge can be declared without any series, for example one per interceptor if none is configured.
+    // A counter or gauge can be declared without having any series. For example, a metric with one series per
+    // interceptor has none if no interceptor is configured.
     let is_declared = served_metrics().iter().any(|(served, kind)| served == name && *kind != "histogram");
     let has_series = series(&SAMPLE_METRICS).any(|(served, _)| {
         served.split('{').next() == Some(name) && labels.iter().all(|label| served.contains(*label))
@@ -100,6 +103,6 @@ fn unknown_metrics_and_label_values_are_detected() {
     assert_eq!(selectors(expr), [("a_total", r#"reason="X""#), ("misspelled", "")]);
     assert!(is_served("wukongim_sends_refused_total", r#"reason="SystemError",instance=~"$instance""#));
     assert!(!is_served("wukongim_sends_refused_total", r#"reason="NoSuchReason""#));
-    // A counter needs its `_total` suffix, and a histogram the suffix of one of its series.
+    // The name of a counter needs the suffix `_total`. The name of a histogram needs a suffix such as `_count`.
     assert!(!is_served("wukongim_sends", "") && !is_served("wukongim_sendack_seconds", ""));
 }

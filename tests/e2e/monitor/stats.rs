@@ -41,7 +41,8 @@ fn metrics_varz_and_stats_report_same_counts() {
     ] {
         assert_eq!(metric(&server, name), count, "{name}");
     }
-    // The latency that the server measures cannot exceed the time that the clients waited.
+    // The latencies that the server measures cannot exceed the time that the clients waited. Each message has two
+    // recipients, so the RECV latencies can add up to twice that time.
     for (name, concurrency) in [("wukongim_sendack_seconds_sum", 1.0), ("wukongim_recv_seconds_sum", 2.0)] {
         let sum = metric(&server, name);
         assert!(0.0 < sum && sum < concurrency * started.elapsed().as_secs_f64(), "{name} {sum}");
@@ -70,6 +71,7 @@ fn history_survives_crash_and_shows_gap_for_downtime() {
     server.kill9();
     let downtime_second = unix_seconds() + 1;
     std::thread::sleep(Duration::from_secs(2));
+    // No disk has this much free space, so the health check below reports `disk_full`.
     server.options = options().env("WK_STORAGE_RESERVE", "1000TiB");
     server.launch();
 
@@ -79,6 +81,7 @@ fn history_survives_crash_and_shows_gap_for_downtime() {
     assert_eq!(list(&history["series"]["sendack_p50_ms"]).iter().filter(|ms| ms.is_number()).count(), 1);
     let gap = list(&history["at"]).iter().position(|at| *at == downtime_second).unwrap();
     assert!(history["series"].as_object().unwrap().values().all(|series| list(series)[gap].is_null()), "{history}");
+    // The file has a fixed size: `HISTORY_SAMPLES` samples of `SAMPLE_BYTES` each.
     assert_eq!(server.data_dir().join("history").metadata().unwrap().len(), 8_640 * 512);
     assert_eq!(
         wait_for_json(&server, "/stats", |stats| stats["health"]["code"] == "disk_full")["health"]["state"],

@@ -1,4 +1,5 @@
-//! Tests the timeline of messages and users, and the traces that are built from it.
+//! Tests the timeline, in which a node records the recent *steps* of messages and users, such as `sent`, `stored` and
+//! `pushed`. Also tests the OpenTelemetry traces that are built from these steps.
 
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::common::v1::any_value::Value::IntValue;
@@ -21,7 +22,7 @@ fn has_step(timeline: &Value, pattern: &Value) -> bool {
         .any(|step| pattern.as_object().unwrap().iter().all(|(name, value)| step[name] == *value))
 }
 
-/// Polls the timeline until it has a match for every pattern in `steps`, and returns it.
+/// Polls `/timeline` with `query` until every pattern in `steps` matches a step, and returns that timeline.
 fn wait_for_steps(server: &Server, query: &str, steps: Value) -> Value {
     wait_for_json(server, &format!("/timeline?limit=2000&{query}"), |timeline| {
         list(&steps).iter().all(|pattern| has_step(timeline, pattern))
@@ -41,8 +42,8 @@ fn tracing_options(backend: &Sink, collector: &Sink) -> Options {
         .arg("--trace-follow=debug-")
 }
 
-/// Sends a group message, checks its timeline, and returns its ID. `bob` acknowledges the message, `cat` does not,
-/// `dan` is offline, and the backend fails at first.
+/// Sends a group message, checks its timeline, and returns the message ID. `bob` acknowledges the message, `cat` does
+/// not, and `dan` is offline. The webhook backend fails at first and then recovers.
 fn send_and_check_timeline([node1, node2, node3]: [&Server; 3], backend: &Sink) -> i64 {
     create_group(node1, json!(["ann", "bob", "cat", "dan"]));
     let (mut ann, mut bob, cat) = (connect(node1, "ann"), connect(node2, "bob"), connect(node3, "cat"));
@@ -145,7 +146,7 @@ fn timeline_is_reported_incomplete_after_steps_are_overwritten() {
     let mut client = connect(&server, "u0");
     send_to_group(&mut client, "first");
     let first = wait_for_steps(&server, "client_msg_no=first", json!([{"step": "offline", "uid": "u89"}]));
-    // Each message adds 89 steps of about 270 bytes.
+    // Each message adds 89 `offline` steps of about 270 bytes each, so ten messages overwrite the 128 KiB timeline.
     let msg_no = |n: u32| format!("{n:0250}");
     for n in 0..10 {
         send_to_group(&mut client, &msg_no(n));
@@ -159,6 +160,7 @@ fn timeline_is_reported_incomplete_after_steps_are_overwritten() {
     let newest = server.api().get("/timeline?uid=u7&limit=1").json();
     assert!(newest["more"] == true && newest["steps"][0]["client_msg_no"] == msg_no(9), "{newest}");
 
+    // Above `TIMELINE_OFFLINE_UIDS_MAX` offline recipients, the timeline records only their count.
     create_group(&server, (0..150).map(|n| format!("u{n}")).collect());
     send_to_group(&mut client, "large");
     wait_for_steps(&server, "client_msg_no=large&uid=u7", json!([{"step": "offline", "uid": "", "count": 149}]));

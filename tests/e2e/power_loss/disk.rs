@@ -1,11 +1,13 @@
-//! Simulates the effect of a power loss on a data directory, using the sync log that `shim.c` writes.
+//! Simulates the effect of a power loss on a data directory. The input is the sync log, in which the `LD_PRELOAD`
+//! library `shim.c` records each `fsync` and `fdatasync` of the server.
 //!
 //! Each file is truncated to the length that it had when its last sync started. A file that was never synced becomes
 //! empty. A file or directory is removed if it did not exist when its parent directory was last synced, as POSIX
 //! allows.
 //!
-//! Two effects are not modeled: lost in-place overwrites (only the checksummed `floor` file is written that way), and
-//! deleted files that reappear.
+//! Two effects are not modeled: deleted files that reappear, and lost in-place overwrites. The server overwrites only
+//! two files in place, and neither holds messages: `floor` (the synced sequence number, with checksums) and `history`
+//! (samples of metrics).
 
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File};
@@ -59,6 +61,7 @@ struct SyncedState {
     dir_entries: HashMap<FileId, HashSet<String>>,
 }
 
+/// Parses the sync log, whose format is described in `shim.c`. The last line for a file or directory wins.
 fn parse_sync_log(log: &str) -> SyncedState {
     let mut synced = SyncedState::default();
     for line in log.lines() {

@@ -19,13 +19,14 @@ use wukong_tests::support::{
     ConsistencyReport, Options, SenderLog, Server, StoredMessage, TIMEOUT, TempDir, consistency, wait_for,
 };
 
+/// Number of pairs of users who send messages to each other.
 const PAIRS: usize = 4;
 /// Maximum number of power losses in the control test.
 const CONTROL_ROUNDS: usize = 3;
 
 struct World {
     server: Server,
-    /// The log that the shim writes. It is outside the server's directory.
+    /// The file in which `shim.c`, preloaded into the server, records each sync. It is outside the server's directory.
     sync_log: PathBuf,
     _log_dir: TempDir,
     senders: Vec<Sender>,
@@ -92,8 +93,8 @@ impl World {
     }
 }
 
-/// Describes each received message that is not stored exactly as it was delivered. There must be none, because the
-/// server delivers a message only after it is committed.
+/// Returns a description of each received message that is not stored exactly as it was delivered. The result must be
+/// empty, because the server delivers a message only after it is committed.
 fn find_unstored(received: &[StoredMessage], stored: &[StoredMessage]) -> Vec<String> {
     let by_id: HashMap<i64, &StoredMessage> = stored.iter().map(|s| (s.id, s)).collect();
     let missing = received.iter().filter(|r| by_id.get(&r.id) != Some(r));

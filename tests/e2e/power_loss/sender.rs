@@ -1,4 +1,7 @@
-//! A client that sends messages until the server is killed, and records the acks and deliveries.
+//! A client for the power loss tests. It sends messages until the server is killed, and records the acks and
+//! deliveries.
+//!
+//! A test consists of rounds. In each round, the senders connect to a newly started server.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -9,11 +12,13 @@ use wukong_tests::support::{SenderLog, SentMessage, StoredMessage, TIMEOUT};
 
 /// Maximum number of unacknowledged messages.
 const UNACKED_MAX: usize = 6;
-/// Minimum time between new messages. It limits the number of messages to check.
+/// Minimum time between two new messages. This keeps the number of messages that the test must check small.
 const SEND_INTERVAL: Duration = Duration::from_millis(4);
 
+/// One user who sends messages to another user. The recorded messages accumulate over all rounds.
 pub struct Sender {
     pub log: SenderLog,
+    /// The uid of the recipient.
     peer: String,
     /// The messages that were delivered to this user.
     pub received: Vec<StoredMessage>,
@@ -33,8 +38,8 @@ impl Sender {
         Sender { log: SenderLog::new(uid), peer: peer.to_owned(), received: Vec::new() }
     }
 
-    /// Connects, resends the unacknowledged messages, and sends new ones. Returns when the connection closes or
-    /// draining is complete.
+    /// Connects, resends the unacknowledged messages, and sends new ones. Returns when the connection closes, or when
+    /// [`RoundState::draining`] is set and all messages are acknowledged.
     pub fn run(&mut self, addr: &str, round_state: &RoundState) {
         let mut client = self.connect(addr);
         let mut unacked: Vec<usize> =
@@ -44,7 +49,7 @@ impl Sender {
                 return;
             }
         }
-        let (mut last_send, mut counted) = (Instant::now(), false);
+        let (mut last_send, mut is_counted_as_active) = (Instant::now(), false);
         loop {
             let draining = round_state.draining.load(Ordering::Relaxed);
             if draining && unacked.is_empty() {
@@ -70,8 +75,8 @@ impl Sender {
                     );
                     sent.ack = Some(id_and_seq);
                     unacked.retain(|other| *other != index);
-                    if !counted {
-                        counted = true;
+                    if !is_counted_as_active {
+                        is_counted_as_active = true;
                         round_state.active_senders.fetch_add(1, Ordering::Relaxed);
                     }
                 }
@@ -108,6 +113,7 @@ impl Sender {
         }
     }
 
+    /// Appends a new message to the log without sending it, and returns its index.
     fn new_message(&mut self) -> usize {
         let index = self.log.sent.len();
         // Every 16th payload is large enough to be stored in a blob file.

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use wukong_tests::server_binary;
 use wukong_tests::support::{Api, HttpResponse, Options, Server, TIMEOUT};
 
-/// The routes that read or change data.
+/// The routes that a cross-origin request must not reach: those that read or change data, and one that does not exist.
 const ROUTES: &[(&str, &str)] = &[
     ("POST", "/message/send"),
     ("POST", "/message/sendbatch"),
@@ -84,8 +84,8 @@ fn send_request(api: &Api, request_line: &str, headers: &str, body: &str) -> Htt
     ))
 }
 
-/// Asserts a 403 response that names the option to set and has no CORS header, so that a browser hides it from the
-/// page.
+/// Asserts that `response` has status 403 and recommends `--manager-token`. It must have no CORS header, so that a
+/// browser hides the response from the web page.
 fn assert_refused(response: &HttpResponse, context: &str) {
     assert_eq!(response.status, 403, "{context}: {response:?}");
     assert!(response.header("access-control-allow-origin").is_none(), "{context}: {response:?}");

@@ -10,8 +10,10 @@ use wukong_tests::support::process::lock_many_sockets;
 use wukong_tests::support::{Options, Server, TIMEOUT};
 
 const MIB: usize = 1 << 20;
-/// Returns a lower bound for the server's connection limit, and a number of connections that exceeds the limit. The
-/// server has the same file descriptor limit as this process, which holds the client ends.
+/// Returns a lower bound for the server's HTTP connection limit, and a number of connections that exceeds that limit.
+///
+/// Both depend on the file descriptor limit. The server inherits that limit from this process, which needs a descriptor
+/// for each connection too.
 fn capacity_and_flood_size() -> (usize, usize) {
     let limit = getrlimit(Resource::Nofile);
 
@@ -53,7 +55,8 @@ fn idle_and_slow_connections_do_not_block_backend() {
     for _ in 0..5 {
         assert_eq!(post_token(&server, &[]), 200);
     }
-    // The other connections are still open. This shows that eviction, not a timeout, freed the capacity.
+    // Most of the slow connections are still open, so no timeout has closed them. The server must therefore have
+    // evicted a few of them to admit the requests above. Its default limit is 1,024 connections.
     let waiting = count_waiting(&slow_conns);
     assert!(
         (capacity..1_024).contains(&waiting),

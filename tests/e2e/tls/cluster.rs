@@ -6,6 +6,7 @@ use std::io::Read;
 use wukong_tests::support::tls::{CertAuthority, WsClient, certificate, certificate_for, enable_tls, get};
 use wukong_tests::support::{Cluster, Options, Server, wait_until};
 
+/// Replaces the file that lists the CAs that `node` trusts for connections between nodes.
 fn trust_cas(node: &Server, cas: &[&CertAuthority]) {
     let bundle: Vec<u8> = cas.iter().flat_map(|ca| fs::read(ca.file("ca.pem")).unwrap()).collect();
     fs::write(node.dir().join("ca.pem"), bundle).unwrap();
@@ -47,8 +48,8 @@ fn cluster_serves_with_tls_on_all_ports_and_rotates_ca() {
     }
     bob.send("ann", "links stay");
     ann.expect_message("links stay");
-    // The restarted node trusts only the new CA. It dials one peer and is dialed by the other, so both directions are
-    // tested.
+    // The restarted node trusts only the new CA. It connects to one peer and accepts a connection from the other, so
+    // this tests the new certificates in both directions.
     cluster.nodes[1].sigterm();
     cluster.launch();
     let mut carol = WsClient::connect(&cluster.nodes[1], &new_ca, "carol");
@@ -89,7 +90,8 @@ fn wrong_ca_or_hostname_is_logged_and_fixable_without_restart() {
     wait_for_dial_error(&cluster, 1, "the peer rejected this node's certificate");
 
     cluster_ca.issue(cluster.nodes[1].dir(), certificate_for(&["elsewhere"]));
-    // SIGHUP avoids waiting for the periodic file check. The next certificate change relies on that check instead.
+    // SIGHUP reloads the certificate immediately. For the next certificate change, the test sends no signal and waits
+    // until the server's periodic check finds the new file.
     cluster.nodes[1].signal(Signal::HUP);
     wait_for_dial_error(&cluster, 0, "the peer's certificate is not valid for 127.0.0.1, the name that was dialed");
     cluster_ca.issue(cluster.nodes[1].dir(), certificate());

@@ -81,7 +81,8 @@ fn log_explains_each_kind_of_handshake_failure() {
     let _plain = send_raw("203.0.113.1", b"GET / HTTP/1.1\r\n\r\n");
     server.wait_for_log("203.0.113.1 (TLS: this port requires TLS, but the client sent plaintext)");
 
-    // A 60 KiB ClientHello. Without the server's own limit, rustls would wait for the rest of it.
+    // The first 48 KiB of a ClientHello that announces 60 KiB. Without the server's own size limit, rustls would wait
+    // for the rest.
     let record = [&[0x16, 3, 1, 0x10, 0, 1, 0, 0xF0, 0][..], &[0; 4_092]].concat();
     let _oversized = send_raw("203.0.113.2", &record.repeat(12));
     server.wait_for_log("203.0.113.2 (TLS: the peer sent too much ciphertext without application data)");
@@ -91,7 +92,7 @@ fn log_explains_each_kind_of_handshake_failure() {
     server.wait_for_log("203.0.113.3 (TLS: the client rejected the server certificate");
 }
 
-/// Starts a server that has too few file descriptors for [`start_handshakes`].
+/// Starts a server that has fewer file descriptors than the number of connections that [`start_handshakes`] opens.
 fn start_with_low_fd_limit(options: Options) -> (Server, CertAuthority) {
     let ulimit_wrapper = ["sh", "-c", "ulimit -n 300 && exec \"$@\"", "sh"].map(Into::into).into();
     start(Options { wrapper: ulimit_wrapper, ..options }.arg("--shards=1"))
@@ -154,7 +155,8 @@ fn https_flag_enables_tls_only_on_listed_ports() {
 
 #[test]
 fn api_requires_tls_from_remote_hosts_and_cli_supports_it() {
-    // Connections to 127.0.0.2 come from 127.0.0.1, so the server treats them as remote.
+    // The API accepts plaintext only if the client's IP address equals the server's. Connections to 127.0.0.2 come from
+    // 127.0.0.1, so the server treats them as remote and requires TLS.
     let (server, ca) = start(Options::default().env("WK_HTTPADDR", "127.0.0.2:0"));
     let api = addr_of(&server, "http");
     let response = get(ca.connect(&api), "/openapi.json");

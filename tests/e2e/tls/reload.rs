@@ -81,7 +81,8 @@ fn reload_config(server: &mut Server, text: &str) -> String {
 #[test]
 fn log_level_is_reloaded_unless_config_is_invalid() {
     let mut server = start_with_config("log: warn");
-    // The server logs an invalid handshake at level `info` before it closes the connection.
+    // Tests whether the log level `info` is enabled. The server logs an invalid handshake at that level before it
+    // closes the connection.
     let is_logged = |server: &Server, ip: &str| {
         let mut stream = connect_plain(&server.ws());
         stream.write_all(format!("PROXY TCP4 {ip} 10.0.0.1 7 8\r\n\0\0").as_bytes()).unwrap();

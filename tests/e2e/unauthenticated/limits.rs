@@ -18,7 +18,8 @@ fn rss_anon_bytes(pid: u32) -> u64 {
 #[test]
 fn oversized_input_before_login_closes_connection() {
     let server = Server::start(Options::default().arg("--token-auth"));
-    // The length in the header is enough: it announces a 16 KiB CONNECT, or a 5,000-byte WebSocket message.
+    // Before login, the limit is 4 KiB. The server must close the connection as soon as a header announces more: here,
+    // a 16 KiB CONNECT or a 5,000-byte WebSocket message.
     let mut tcp = RawClient::tcp(&server);
     assert!(tcp.send_raw(&[0x10, 0x80, 0x80, 0x01]));
     assert_eq!(tcp.read_until_closed(), Some(Vec::new()));
@@ -41,7 +42,7 @@ fn oversized_input_before_login_closes_connection() {
     assert!(acked);
 }
 
-/// Each connection sends as many bytes as the server accepts.
+/// Each connection sends as much of an oversized frame or JSON document as the server accepts.
 #[test]
 fn unauthenticated_connections_use_little_memory() {
     const CONNECTIONS: usize = 400;

@@ -10,6 +10,7 @@ use wukong_proto::ReasonCode;
 use wukong_tests::support::process::lock_many_sockets;
 use wukong_tests::support::{Options, Server, SetOnDrop, TIMEOUT, wait_for};
 
+/// Logs in over TCP. Returns the reason code if the server rejects the login, or `None` if it succeeds.
 fn login_refusal(server: &Server, uid: &str, token: &str) -> Option<ReasonCode> {
     match Connection::connect(&server.tcp(), &Login { token: token.to_owned(), ..Login::new(uid) }) {
         Ok(_) => None,
@@ -58,7 +59,8 @@ fn client_cannot_spoof_address_with_x_forwarded_for() {
         ip
     };
     let server = Server::start(Options::default());
-    // The proxy, which is the local host here, appends the address that it saw to the client's own header.
+    // The test acts as a trusted proxy. A proxy appends the client's real address to the header, so the server must
+    // ignore the earlier addresses, which the client could have forged.
     assert_eq!(reported_ip(&server, "X-Forwarded-For: 198.51.100.1, 203.0.113.9\r\n"), "203.0.113.9");
     assert_eq!(
         reported_ip(&server, "X-Forwarded-For: 198.51.100.1\r\nX-Forwarded-For: 203.0.113.9, 10.0.0.1\r\n"),
@@ -129,18 +131,18 @@ fn rate_limit_and_log_use_address_from_proxy_header() {
         assert!(client.send_raw(&[&proxy_headers(host)[0][..], &connect_frame("eve", "wrong")].concat()));
         client
     };
-    // The attempts are sequential, but none waits for the previous connection to close.
+    // The attempts are made in quick succession: none of them waits for a response. The first three share one address.
     let started = Instant::now();
     let clients = ["203.0.113.9", "203.0.113.9", "203.0.113.9", "203.0.113.10"].map(attempt);
-    let [first @ .., other] = clients.map(|mut client| client.read_response().is_some());
-    // The limit is the burst size, plus one for each second that the attempts took.
+    let [same_address @ .., other_address] = clients.map(|mut client| client.read_response().is_some());
+    // The server may admit the burst of two, plus one attempt for each second that has passed.
     let (admitted, admitted_max) =
-        (first.iter().filter(|responded| **responded).count(), 2 + started.elapsed().as_secs() as usize);
+        (same_address.iter().filter(|responded| **responded).count(), 2 + started.elapsed().as_secs() as usize);
     assert!(
         (2..=admitted_max).contains(&admitted),
-        "{first:?}: the burst must be admitted, and further attempts rate-limited"
+        "{same_address:?}: the burst must be admitted, and further attempts rate-limited"
     );
-    assert!(other, "another address has its own limit");
+    assert!(other_address, "another address has its own limit");
     let hosts: Vec<String> = logged_refusals(&server.log()).into_iter().map(|(host, _)| host).collect();
     assert_eq!(hosts, ["203.0.113.9", "203.0.113.10"]);
 }
@@ -205,7 +207,8 @@ fn failed_login_flood_does_not_affect_targeted_user() {
     assert_eq!(login_refusal(&server, "ann", "right"), None, "a valid login from the same address must succeed");
 }
 
-/// Returns the host and the rest of each log line that the fail2ban filter matches.
+/// Finds the `login refused for` lines, which the fail2ban filter in docs/operations/security.md matches. Returns the
+/// client's address and the remaining text of each line.
 fn logged_refusals(log: &str) -> Vec<(String, String)> {
     let parse_line = |line: &str| {
         let (_, rest) = line.split_once(" login refused for ")?;

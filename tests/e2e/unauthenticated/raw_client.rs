@@ -9,6 +9,7 @@ use tungstenite::protocol::frame::coding::{Data, OpCode};
 use wukong_proto::{Connect, encode_connect};
 use wukong_tests::support::{Server, TIMEOUT};
 
+/// A connection to one of the server's client ports.
 pub struct RawClient(pub TcpStream);
 
 impl RawClient {

@@ -1,5 +1,5 @@
-//! Checks that the server reacts on a live connection with the outcome that a wire vector specifies. Each check returns
-//! a description of the mismatch as its error.
+//! Checks that the server's reaction on a live connection is the one that a test vector specifies. If it is not, a
+//! check returns an error that describes the difference.
 
 use super::raw_conn::{RawConn, ReadResult};
 use std::time::Duration;
@@ -9,7 +9,8 @@ use wukong_tests::support::TIMEOUT;
 /// Time to wait before concluding that the server does not react.
 const SILENCE_WINDOW: Duration = Duration::from_millis(400);
 
-/// The server's `refused-close` timeout in milliseconds. Must be longer than `SILENCE_WINDOW`.
+/// The time for which the server keeps a connection open after it has rejected the login, in milliseconds. The tests
+/// set it as the server's `refused-close` timeout. It must be longer than `SILENCE_WINDOW`.
 pub const REFUSED_CLOSE_MS: u64 = 600;
 
 type CheckResult = Result<(), String>;
@@ -22,8 +23,8 @@ pub fn closed(conn: &mut RawConn) -> CheckResult {
     }
 }
 
-/// Expects the server to close the connection after a delay. After a rejected login, the delay lets the client close
-/// first.
+/// Expects the server to close the connection, but no earlier than `SILENCE_WINDOW` after the last write. The server
+/// delays the close after a rejected login, so that the client can close first.
 pub fn delayed_close(conn: &mut RawConn) -> CheckResult {
     match conn.read_frame(TIMEOUT) {
         ReadResult::Closed if conn.last_write.elapsed() < SILENCE_WINDOW => {
@@ -104,9 +105,11 @@ pub fn outcome(conn: &mut RawConn, expected: &str, unauthenticated: bool, has_se
         "ignore" => silence(conn).and_then(|()| alive(conn)),
         "pong" => pong(conn).and_then(|()| alive(conn)),
         "pong, then close (type 0)" => pong(conn).and_then(|()| closed(conn)),
+        // Reason code 1 means success.
         "accept" if unauthenticated => conn_ack(conn, 1).and_then(|_| alive(conn)),
         "accept" if has_send => send_ack(conn, |r| r == 1).and_then(|_| alive(conn)),
         "accept" => alive(conn),
+        // The vector is a CONNECT followed by a PING. The server must hold the PING until it has sent the CONNACK.
         _ if expected.starts_with("hold:") => conn_ack(conn, 1).and_then(|_| pong(conn)).and_then(|()| alive(conn)),
         _ if expected.starts_with("suback or ignore") => {
             conn.write(&[0x70]);

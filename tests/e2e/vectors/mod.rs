@@ -1,6 +1,9 @@
 //! Runs the wire protocol test vectors against a live server, over both TCP and WebSocket.
 //!
-//! Each malformed input must have the outcome that the spec defines, and each valid client frame must be accepted.
+//! A vector is an entry of `proto/tests/vectors/wire-vectors.json`: a byte sequence with its expected meaning. Each
+//! malformed input must have the outcome that the spec defines, and each valid client frame must be accepted.
+//!
+//! The tests use these reason codes: 1 (`Success`), 9 (`PayloadDecodeError`) and 21 (`ClientKeyIsEmpty`).
 
 mod expect;
 mod raw_conn;
@@ -92,6 +95,7 @@ fn malformed_input_has_specified_outcome() {
     run_cases("malformed", &cases, |case| {
         let bytes = unhex(case.str_field("hex"));
         let expected = case.str_field("expected");
+        // The upper four bits of the first byte are the frame type, and type 3 is SEND.
         let has_send = bytes[0] >> 4 == 3;
         if case.str_field("state") == "unauthenticated" {
             let mut conn = RawConn::open(&server, case.transport, case.version());
@@ -163,9 +167,9 @@ fn every_client_frame_is_accepted() {
     });
 }
 
-/// When the published SDK reconnects, it sends a message with the keys of the previous session before the CONNACK
-/// arrives. It then resends the message with the new keys. The server may reject or drop the first copy, and must store
-/// the second copy exactly once.
+/// When the published SDK reconnects, it may send a message before the CONNACK arrives. That copy is encrypted with the
+/// keys of the previous session. After the CONNACK, the SDK resends the message with the new keys. The server may
+/// reject or drop the first copy, and must store the second copy exactly once.
 #[test]
 fn send_before_connack_is_stored_once_when_resent() {
     let vectors = load_vectors();

@@ -113,10 +113,11 @@ impl RawConn {
         }
     }
 
-    /// Moves one WebSocket message into the decoder.
+    /// Moves the payload of one buffered WebSocket message into the decoder.
     ///
-    /// Returns `Some(ReadResult::Timeout)` if a message was moved, so that the caller decodes again. Returns `None` if
-    /// no complete message is buffered or the transport is TCP.
+    /// Returns `Some(ReadResult::Timeout)` if a payload was moved. Here, that value is not a real timeout: it tells the
+    /// caller to decode again. Any other `Some` is a close or a protocol error. Returns `None` if no complete message
+    /// is buffered or the transport is TCP.
     fn poll_websocket(&mut self) -> Option<ReadResult> {
         match self.ws.as_mut()?.poll() {
             Ok(Some(payload)) => {

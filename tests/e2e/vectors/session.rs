@@ -1,7 +1,7 @@
-//! Logs in with the fixed client key pair of the vectors.
+//! Logs in with the fixed client key pair from the wire protocol test vectors.
 //!
-//! The vectors were encrypted and signed for a fixed server key pair, but a live server generates a random one. This
-//! module therefore re-encrypts and re-signs SEND frames with the keys of the live session.
+//! The SEND frames in the vectors were encrypted and signed for a fixed server key pair, but a live server generates a
+//! random key pair. This module therefore re-encrypts and re-signs those frames with the keys of the live session.
 
 use super::raw_conn::{RawConn, ReadResult, Transport};
 use aes::cipher::block_padding::NoPadding;
@@ -14,7 +14,7 @@ use wukong_client::crypto::{KeyPair, Keys};
 use wukong_proto::{ConnAck, Connect, Frame, ReasonCode, Send, Text, decode_one, encode_connect, encode_send};
 use wukong_tests::support::{Server, TIMEOUT};
 
-/// The key exchange with which the vectors were generated.
+/// The keys with which the vectors were generated.
 pub struct FixedKeys {
     /// The client's private key.
     secret: [u8; 32],
@@ -22,7 +22,8 @@ pub struct FixedKeys {
     pub client_key: String,
     aes_key: String,
     salt: String,
-    keys: Keys,
+    /// The session keys with which the vectors were encrypted and signed.
+    session_keys: Keys,
 }
 
 impl FixedKeys {
@@ -32,10 +33,10 @@ impl FixedKeys {
             exchange[name].as_str().unwrap_or_else(|| panic!("key_exchange has no field {name}")).to_owned()
         };
         let secret: [u8; 32] = unhex(&field("clientPrivHex")).try_into().expect("the private key has 32 bytes");
-        let keys =
+        let session_keys =
             KeyPair::new(secret).derive_keys(&field("serverKey"), &field("salt")).expect("the fixed keys are valid");
         let (client_key, aes_key, salt) = (field("clientKey"), field("aesKey"), field("salt"));
-        FixedKeys { secret, client_key, aes_key, salt, keys }
+        FixedKeys { secret, client_key, aes_key, salt, session_keys }
     }
 
     /// Derives the session keys from the fixed client key and the CONNACK of a live server.
@@ -59,8 +60,10 @@ impl FixedKeys {
             return bytes.to_vec();
         };
         let mut new = Send { payload: self.reencrypt_payload(&old.payload, live_keys), ..old.clone() };
-        let (old_signature, new_signature) =
-            (signature_to_string(self.keys.send_signature(&old)), signature_to_string(live_keys.send_signature(&new)));
+        let (old_signature, new_signature) = (
+            signature_to_string(self.session_keys.send_signature(&old)),
+            signature_to_string(live_keys.send_signature(&new)),
+        );
         if *old.msg_key == *old_signature {
             new.msg_key = new_signature.as_str().into();
         } else if *old.msg_key == *old_signature.to_uppercase() {
@@ -77,8 +80,8 @@ impl FixedKeys {
         let Some(plaintext) = ciphertext.and_then(|c| self.decrypt(&c)) else {
             return payload.clone();
         };
-        // `plaintext` still has its original padding, and `encrypt` appends another padding block. In CBC mode,
-        // dropping that last block leaves the ciphertext of exactly `plaintext`.
+        // `plaintext` still has its original padding, which may be deliberately invalid. `encrypt` appends a further
+        // block of padding. In CBC mode, dropping the last block of ciphertext removes exactly that extra padding.
         let ciphertext = STANDARD.decode(live_keys.encrypt(&plaintext)).expect("encrypt returns base64");
         STANDARD.encode(&ciphertext[..plaintext.len()]).into()
     }

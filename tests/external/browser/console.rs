@@ -14,7 +14,8 @@ use wukong_tests::workspace_root;
 struct Fixture {
     /// The port on which the browser script runs a webhook backend.
     backend_port: Port,
-    /// A directory with two plugins: one prints its secret config value, and the other always fails to start.
+    /// A directory with two plugins. The first prints its configuration, including a secret value. The second always
+    /// fails to start.
     plugin_dir: TempDir,
 }
 

@@ -1,4 +1,7 @@
 //! Tests plugins in a cluster of three nodes, including node crashes and restarts (docs/operations/cluster.md).
+//!
+//! The tests use the probe plugin in `probe.py`, which records the calls that it receives. A plugin number is
+//! upstream's term for a plugin's id.
 
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -10,7 +13,8 @@ use wukong_tests::support::hooks::{pluck, send_text, text};
 use wukong_tests::support::plugins::probe_script;
 use wukong_tests::support::{Cluster, Server, wait_until};
 
-/// Installs `probe.py` on each node under the corresponding plugin number, and waits until all three are running.
+/// Installs a probe on each node, and waits until all three probes are running. The node at index `i` gets the plugin
+/// number `plugin_nos[i]`.
 fn install(cluster: &Cluster, plugin_nos: [&str; 3]) {
     for (node, plugin_no) in cluster.nodes.iter().zip(plugin_nos) {
         let file = node.dir().join(format!("plugins/{plugin_no}.wkp"));
@@ -26,7 +30,7 @@ fn install(cluster: &Cluster, plugin_nos: [&str; 3]) {
     }
 }
 
-/// Returns the list or value `key` that the probe plugin `plugin_no` has recorded on `node`.
+/// Returns the field `key` of the data that the probe `plugin_no` has recorded on `node`.
 fn probe_observed(node: &Server, plugin_no: &str, key: &str) -> Value {
     get(node, &format!("/plugins/{plugin_no}/seen"))[key].take()
 }
@@ -65,8 +69,8 @@ fn plugin_config_and_bindings_are_consistent_across_nodes() {
         assert!(text(&page[0]).contains(text(&probe_observed(node, "a", "socket"))));
     }
 
-    // A hook task that node 3 recorded must reach the same plugin on another node, although that node installed the
-    // plugins in a different order.
+    // Stop plugin a on node 3, so that a hook task for it stays pending there. After node 3 is killed, the task must
+    // reach plugin a on another node, although that node installed the plugins in a different order.
     fs::remove_file(cluster.nodes[2].dir().join("plugins/a.wkp")).unwrap();
     wait_until("plugin a to stop", || get(&cluster.nodes[2], "/plugins")[0]["status"] != 1);
     send(&cluster.nodes[0], &groups[2..], "pending");

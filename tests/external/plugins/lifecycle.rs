@@ -1,4 +1,10 @@
 //! Tests how the server starts, restarts and stops plugins, and how it handles plugins that fail.
+//!
+//! The tests use the probe plugin in `probe.py`. It runs certain message payloads, such as `crash`, as commands. To any
+//! other payload it appends `+` and its plugin number (its id), so the stored payload shows which plugins ran.
+//!
+//! `send_to_bob` returns the reason code of the SENDACK: 1 is `Success` and 15 is `SystemError`. `processes` returns
+//! how many processes of a plugin were started, and how many are still alive.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -96,7 +102,8 @@ fn fail_open_plugin_failure_rejects_no_message() {
 fn server_restarts_leave_one_process_per_plugin() {
     let mut w = World::start(Options::default(), &[("a", 1), ("b", 0)]);
     for restart in 1..=10 {
-        // On other systems, an orphaned plugin is only stopped if it reconnects, which the probe does not do.
+        // Crash the server only on Linux, where the kernel then kills its plugins. On other systems, the new server can
+        // stop an orphaned plugin only if that plugin reconnects, and the probe does not reconnect.
         if restart % 2 == 0 && cfg!(target_os = "linux") {
             w.server.kill9();
         } else {
@@ -109,9 +116,14 @@ fn server_restarts_leave_one_process_per_plugin() {
         w.wait_until_running("a");
         w.wait_until_running("b");
     }
-    // On a busy host, the server may stop waiting for a plugin, in which case it logs a warning.
-    let checked = w.history().iter().filter(|payload| *payload == "hi+a+b").count();
-    assert!(checked + w.server.log().matches("messages no longer wait for it").count() >= 10, "{:?}", w.history());
+    // Each message should have passed through both plugins. On a busy host, however, the server may stop waiting for a
+    // plugin to start, and then logs a warning instead.
+    let intercepted_by_both = w.history().iter().filter(|payload| *payload == "hi+a+b").count();
+    assert!(
+        intercepted_by_both + w.server.log().matches("messages no longer wait for it").count() >= 10,
+        "{:?}",
+        w.history()
+    );
     assert_eq!([w.processes("a"), w.processes("b")], [(11, 1); 2]);
 }
 
@@ -129,7 +141,8 @@ fn plugin_ignoring_stop_and_sigterm_is_killed_with_its_wrapper() {
 /// Starts a server and keeps appending to the file of plugin `a`. Asserts that the plugin does not start during the
 /// writes.
 ///
-/// Returns `None` if this thread stalled for so long that the server was allowed to start the plugin.
+/// Returns `None` if this thread stalled between two writes for so long that the server may legitimately have started
+/// the plugin. The caller must then retry.
 fn install_slowly() -> Option<World> {
     /// The server starts a plugin once its file has not changed for this long (`plugins::limits::FILE_STABLE_DELAY`).
     const DEBOUNCE: Duration = Duration::from_secs(1);
@@ -207,8 +220,8 @@ fn each_server_has_private_socket_for_any_data_dir() {
     assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("capital letters"));
 }
 
-/// Connects with the uid `wk.demo`, using the test vectors of backend-integration 3.2, and sends `/plugin/start` with
-/// `plugin_no`.
+/// Acts as a plugin that the server did not start. Connects to `socket` with the uid `wk.demo`, and sends
+/// `/plugin/start` with `plugin_no`. The frames are the test vectors of backend-integration 3.2.
 fn connect_manually(socket: &Path, plugin_no: &[u8; 7]) -> UnixStream {
     let mut stream = UnixStream::connect(socket).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
@@ -236,8 +249,8 @@ fn only_configured_socket_accepts_manually_started_plugins() {
     read_until(&mut manual_plugin, b"did not start the plugin");
     read_until(&mut manual_plugin, b"/stop");
 
-    // Use `/tmp` directly: the default temporary directory may contain uppercase characters, which socket paths must
-    // not.
+    // Use `/tmp` directly. The path of the default temporary directory may contain uppercase characters, and the server
+    // rejects those in a socket path.
     let socket = PathBuf::from(format!("/tmp/wukongim-test-{}.sock", std::process::id()));
     let mut w = World::start(Options::default().env("WK_PLUGIN_SOCKETPATH", &socket), &[]);
     wait_until("the socket", || UnixStream::connect(&socket).is_ok());

@@ -1,7 +1,13 @@
-//! Tests plugins as real processes (items 6 to 10 of backend-integration 10).
+//! Tests plugins as real processes (backend-integration section 10, checklist items 6 to 10).
 //!
-//! This module covers the plugin API, and `lifecycle` covers startup, failures and shutdown. Most tests use the probe
-//! plugin in `probe.py`, which interprets message payloads as commands and records the calls that it receives.
+//! This module covers the plugin API. `lifecycle` covers startup, failures and shutdown, and `cluster` covers several
+//! nodes.
+//!
+//! Most tests use the probe plugin in `probe.py`, which records the calls that it receives. It runs certain message
+//! payloads, such as `crash`, as commands. To any other payload it appends `+` and its plugin number (its id).
+//!
+//! The numeric keys in JSON objects are protobuf field numbers. Among the SENDACK reason codes, 1 is `Success` and 15
+//! is `SystemError`.
 
 mod cluster;
 mod lifecycle;

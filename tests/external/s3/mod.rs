@@ -25,7 +25,7 @@ fn backup_and_restore_work_with_s3_bucket() {
     let s3 = Api::new(&addr);
     assert_eq!(s3.request("PUT", "/bucket", &[], "").status, 200);
 
-    // Write messages to almost all slots, so that the objects do not fit in one page of an S3 listing.
+    // Write messages to almost all slots, so that the backup has more objects than fit in one page of an S3 listing.
     for n in 0..128 {
         let message = json!({"from_uid": "carl", "channel_id": format!("u{n}"), "channel_type": 1, "payload": "aGk="});
         post(&server.api(), "/message/send", &message);

@@ -10,8 +10,8 @@ use super::user::SdkUser;
 use serde_json::json;
 use wukong_tests::support::{Server, consistency, wait_for};
 
-/// Calls `send`. For [`Client::Go`], which handles only one inbound frame at a time, also waits until the message is
-/// acknowledged and all `recipients` have received it.
+/// Calls `send`, which must send one message. The Go SDK handles only one inbound frame at a time. For that SDK, this
+/// function therefore also waits until the message is acknowledged and all `recipients` have received it.
 fn send_step(client: Client, from: &SdkUser, recipients: &[&SdkUser], send: impl FnOnce()) {
     let received_counts: Vec<usize> = recipients.iter().map(|p| p.state().received.len()).collect();
     send();
@@ -21,7 +21,8 @@ fn send_step(client: Client, from: &SdkUser, recipients: &[&SdkUser], send: impl
     }
 }
 
-/// Suspends node kills for [`Client::Go`]. A new leader may push several messages at once, which that SDK cannot read.
+/// If `client` is the Go SDK, stops the test harness from killing a cluster node (see `support::Victim`). After a
+/// failover, the new leader may push several messages at once, which that SDK cannot read.
 fn suspend_kills_for_go_sdk(server: &Server, client: Client) {
     if client == Client::Go {
         server.victim.suspend_kills();
@@ -118,9 +119,10 @@ pub fn kicked_client_does_not_reconnect(client: Client) {
         token_auth_options()
     });
     let [ann, bob] = connect_users(&server, client, ["ann", "bob"]);
-    // Setting a new token at the master level kicks the connected device.
+    // Setting a new token with `device_level` 1 (master) kicks the connected device.
     let token = json!({"uid": "ann", "token": "new", "device_flag": client.device_flag(), "device_level": 1});
     post_ok(&server, "/user/token", &token);
+    // The Go SDK reports a rejected login (status 3, `AuthFail`), and the others a kick (status 4, `ConnectKick`).
     let (status, reason) = if client == Client::Go { (3, 2) } else { (4, 12) };
     let kicked = wait_for("the kick", SDK_TIMEOUT, || ann.state().statuses.iter().find(|s| s.0 == status).copied());
     assert_eq!(kicked.1, reason);
@@ -155,11 +157,12 @@ pub fn server_crash_loses_no_messages(client: Client) {
     assert_no_errors(&[&ann, &bob]);
 }
 
-/// Runs the crash case for [`Client::Go`], which handles only one inbound frame at a time (docs/guide/integrating.md).
+/// The variant of [`server_crash_loses_no_messages`] for [`Client::Go`], which handles only one inbound frame at a time
+/// (docs/guide/integrating.md).
 ///
 /// After a crash, the server redelivers recent messages to all recipients at once, including a sender who is also a
-/// recipient (semantics 4.10.5). The users therefore send to an info channel of which they are not members, so that
-/// they receive only SENDACKs. The SDK cannot handle redelivery, and this test does not cover it.
+/// recipient (semantics 4.10.5). The SDK cannot handle that, so this test avoids redelivery. The users send to an info
+/// channel, which accepts messages from non-members. Because they are not members, they receive only SENDACKs.
 fn run_crash_case_with_send_only_users(client: Client) {
     const INFO: u8 = 6;
     let mut server = Server::service_to_kill(token_auth_options());

@@ -39,7 +39,8 @@ impl Client {
 
     /// Returns the command that starts the driver. Panics with installation instructions if the SDK is not installed.
     pub fn command(self) -> Command {
-        /// The program and the optional script argument of each driver, indexed by `Client`.
+        /// The program and the optional script argument of each driver. The index is the `Client` variant as an
+        /// integer.
         static DRIVERS: [OnceLock<(PathBuf, Option<PathBuf>)>; 5] = [const { OnceLock::new() }; 5];
         let node = |driver, name, alias| (PathBuf::from("node"), Some(bundle(driver, name, alias)));
         let (program, script) = DRIVERS[self as usize].get_or_init(|| match self {

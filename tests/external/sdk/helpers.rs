@@ -48,8 +48,8 @@ pub fn wait_for_received(user: &SdkUser, count: usize) {
     wait_for("messages to arrive", SDK_TIMEOUT, || (user.state().received.len() >= count).then_some(()));
 }
 
-/// Asserts that a kicked user does not reconnect. The wait is longer than the first reconnect delay of every SDK. The
-/// longest such delay is 3 s, in wukongimjssdk.
+/// Asserts that a kicked user does not reconnect within 4 s. That is longer than any SDK waits before its first
+/// reconnect attempt: the slowest, wukongimjssdk, waits 3 s.
 pub fn assert_stays_disconnected(user: &SdkUser) {
     sleep(4.0);
     assert_eq!(user.state().connect_count(), 1, "a kicked client must not reconnect");

@@ -9,7 +9,8 @@ use std::collections::HashSet;
 use std::time::Duration;
 use wukong_tests::support::{Cluster, Server, consistency, wait_for};
 
-/// The node of one user is killed and does not restart. The SDK must request a new route and continue on another node.
+/// The node to which one user is connected is killed and does not restart. That user's SDK must call `/route` again and
+/// continue on another node.
 #[test]
 #[ignore = "needs Node.js and `scripts/clients.sh js`"]
 fn sdk_reconnects_to_another_node_after_node_crash() {
@@ -65,9 +66,9 @@ fn sdk_reconnects_to_another_node_after_node_crash() {
     assert_eq!(synced, stored.iter().map(|s| s.id).collect::<Vec<_>>());
 }
 
-/// Keeps clients idle for 60 s behind a proxy with an idle timeout of 30 s. Such proxies exist, so the gap between two
-/// frames from the server must never be longer. The SDKs and the server use their default timers. [`Client::Go`] is
-/// excluded because it cannot stay connected while idle.
+/// Keeps clients idle for 60 s behind a proxy that closes a connection after 30 s without data from the server. Real
+/// deployments have such proxies, so the server must send a frame at least every 30 s. The SDKs and the server use
+/// their default timers. [`Client::Go`] is excluded because it cannot stay connected while idle.
 ///
 /// The test cannot be shortened because it also covers the SDKs' heartbeats, and easyjssdk has a fixed ping interval
 /// (25 s) and pong timeout (10 s).

@@ -1,5 +1,5 @@
 //! A TCP proxy between clients and a server. Like a typical load balancer, it closes a connection on which the server
-//! has been idle for too long. Tests can also make it drop the server's responses.
+//! has sent nothing for too long. Tests can also make the proxy drop the server's responses.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -20,7 +20,7 @@ struct ProxyState {
     drop_responses: AtomicBool,
     /// Number of connections that were closed by the idle timeout.
     idle_timeouts: AtomicUsize,
-    /// The server-side socket of each connection opened since the last `close_all`.
+    /// The proxy's socket to the server, for each connection that was opened since the last `close_all`.
     server_conns: Mutex<Vec<TcpStream>>,
 }
 

@@ -1,4 +1,7 @@
-//! [`SdkUser`] runs the driver process of a published SDK, sends it requests and records the events that it reports.
+//! [`SdkUser`] controls one user of a published SDK.
+//!
+//! The SDK runs in a driver: a child process that reads requests and reports events as lines of JSON. [`SdkUser`]
+//! writes the requests and records the events.
 
 use super::client::Client;
 use super::helpers::SDK_TIMEOUT;
@@ -46,14 +49,14 @@ pub struct SdkState {
     pub sender_log: SenderLog,
     /// Maps a client seq to the index of the message in `sender_log.sent`.
     by_client_seq: HashMap<u64, usize>,
-    /// If `true`, a redelivered message with the DUP flag is dropped, as an application would do (semantics 5.9.4). Set
-    /// in test modes that kill a node.
+    /// If `true`, a message that arrives again with the DUP flag is not added to `received`. An application would drop
+    /// it too (semantics 5.9.4). The field is set if the test harness kills a cluster node during the test.
     allow_redelivery: bool,
     pub received: Vec<ReceivedMessage>,
     /// The command messages received, each with its content, channel id and channel type.
     pub commands: Vec<Value>,
-    /// Connection status changes as (status, server reason code, time). The status is 0 for closed, 1 for connected, 3
-    /// for login rejected and 4 for kicked.
+    /// Connection status changes as (status, server reason code, time). The status is 0 (closed), 1 (connected), 3
+    /// (login rejected) or 4 (kicked).
     pub statuses: Vec<(i64, i64, Instant)>,
     /// Responses that [`SdkUser::call`] has not consumed yet.
     responses: Vec<Value>,
@@ -101,8 +104,9 @@ impl SdkState {
                         sent.refused = true;
                         self.denied_reasons.push(number("reason"));
                     }
-                    // A message that is sent between opening the socket and CONNACK uses the keys of the previous
-                    // session. The SDK resends it after CONNACK, so the message stays pending until the second SENDACK.
+                    // The SDK sent the message after it opened the socket but before the CONNACK, so it used the keys
+                    // of the previous session. The SDK resends the message after the CONNACK, so the message stays
+                    // pending until the second SENDACK.
                     9 => self.stale_key_rejections += 1,
                     _ => self.errors.push(format!("unexpected rejection: {event}")),
                 }
@@ -130,6 +134,8 @@ pub struct SdkUser {
     send_count: AtomicUsize,
     /// Holds `sdk.log`, the stderr of the driver.
     dir: TempDir,
+    /// The cluster node that the test harness kills, if there is one. Each request counts as a step toward the next
+    /// kill.
     victim: Victim,
 }
 
@@ -187,8 +193,8 @@ impl SdkUser {
 
     fn write_request(&self, request: &Value) {
         if self.victim.exists() {
-            // Slow down the requests. Otherwise a burst could still be in the pipe when the node is killed, and no
-            // message would be in flight.
+            // Slow down the requests. Otherwise a whole burst of requests could still be waiting in the driver's stdin
+            // when the node is killed, and the kill would not hit any message in flight.
             std::thread::sleep(Duration::from_millis(15));
             self.victim.step();
         }

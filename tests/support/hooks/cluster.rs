@@ -36,6 +36,8 @@ pub fn create_groups(c: &Cluster, name: &str) -> Vec<String> {
     let group = |node: &Server| {
         let (mut ids, own_route) = ((0..).map(|n| format!("{name}{n}")), get(node, "/route"));
         let id = wait_for("a group id that this node leads", HOOK_TIMEOUT, || {
+            // `/route` returns the node that leads the slot of a uid. A group with the same id belongs to the same
+            // slot.
             ids.next().filter(|id| get(node, &format!("/route?uid={id}")) == own_route)
         });
         post(node, "/channel", json!({"channel_id": id, "channel_type": 2, "subscribers": ["ann", "bob"]}));

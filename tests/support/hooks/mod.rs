@@ -31,7 +31,8 @@ pub const GRPC: &str = "--webhook-grpc-addr=ADDR";
 
 /// Starts a server with short webhook delays.
 ///
-/// `options` holds extra arguments, separated by whitespace. `ADDR` in them is replaced by the address of `backend`.
+/// `options` holds extra arguments, separated by whitespace. The text `ADDR` in an argument is replaced by the address
+/// of `backend`.
 pub fn server(options: &str, backend: &Port) -> Server {
     let options = options.replace("ADDR", &format!("127.0.0.1:{}", backend.number()));
     let fast =
@@ -75,7 +76,8 @@ impl World {
         self.state.lock().unwrap().calls.iter().filter(|call| call.event == event).cloned().collect()
     }
 
-    /// Waits until the backend has accepted at least `count_min` items of `event`, and returns all accepted items.
+    /// Waits until the backend has accepted at least `count_min` items of `event`, and returns all accepted items. One
+    /// call can carry several items, such as messages (see [`Call::items`]).
     pub fn wait_for_items(&self, event: &str, count_min: usize) -> Vec<Value> {
         wait_for(&format!("{count_min} items of {event}"), HOOK_TIMEOUT, || {
             let items: Vec<Value> = self.calls(event).iter().filter(|c| c.accepted).flat_map(Call::items).collect();

@@ -48,7 +48,7 @@ pub const OK: Reply = Reply::Success(String::new());
 pub struct Call {
     /// The request's method, URI and headers.
     pub head: Parts,
-    /// Index of the connection that carried the call. Each [`Receiver`] counts from 0.
+    /// Index of the connection that carried the call. Each [`Receiver`] numbers its connections from 0.
     pub connection: usize,
     /// The event name, such as `msg.notify`.
     pub event: String,
@@ -56,7 +56,7 @@ pub struct Call {
     pub text: String,
     /// `text` parsed as JSON, or null if it is not valid JSON.
     pub body: Value,
-    /// Whether the handler chose `Success`, `Slow`, or a `Status` below 300.
+    /// Whether the backend accepted the call: the handler chose `Success`, `Slow`, or a `Status` below 300.
     pub accepted: bool,
 }
 
@@ -90,8 +90,9 @@ pub fn shared_state(handler: impl FnMut(&Call) -> Reply + Send + 'static) -> Sha
 
 /// A running backend. Dropping it closes its port and all of its connections.
 pub struct Receiver {
+    /// The sender that stops the serving thread, and the handle of that thread. `None` only during drop.
     serving: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
-    _port: Listener,
+    _listener: Listener,
 }
 
 impl Receiver {
@@ -99,12 +100,12 @@ impl Receiver {
     pub fn start(port: u16, state: SharedState, tls: Option<TlsAcceptor>) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let port = Listener::bind(port).unwrap();
-        let handle = port.handle().unwrap();
+        let handle = port.duplicate_socket().unwrap();
         handle.set_nonblocking(true).unwrap();
         runtime.spawn(async { accept(TcpListener::from_std(handle).unwrap(), state, tls).await });
         let (stop, stopped) = oneshot::channel();
         let thread = std::thread::spawn(move || runtime.block_on(stopped).unwrap());
-        Self { serving: Some((stop, thread)), _port: port }
+        Self { serving: Some((stop, thread)), _listener: port }
     }
 }
 
@@ -140,6 +141,7 @@ async fn serve(request: Request<Incoming>, connection: usize, state: SharedState
     let grpc = head.version == Version::HTTP_2;
     let (event, text) = if grpc {
         assert_eq!(head.uri.path(), "/wkhook.WebhookService/SendWebhook");
+        // A gRPC message starts with a compression flag (one byte, 0 here) and its length (four bytes, big-endian).
         assert_eq!(bytes[..5], (bytes.len() as u64 - 5).to_be_bytes()[3..]);
         let mut rest = &bytes[5..];
         (read_field(1, &mut rest), read_field(2, &mut rest))
@@ -169,9 +171,10 @@ async fn serve(request: Request<Incoming>, connection: usize, state: SharedState
 
 /// Removes the protobuf string field `number` from the front of `rest`, and returns its value.
 fn read_field(number: u8, rest: &mut &[u8]) -> String {
+    // The tag holds the field number and wire type 2 (length-delimited). The length follows as a varint.
     assert_eq!(rest.split_off_first(), Some(&(number << 3 | 2)));
-    let digits = rest.split_off(..=rest.iter().position(|byte| *byte < 0x80).unwrap()).unwrap();
-    let length = digits.iter().rev().fold(0, |sum, byte| sum << 7 | usize::from(byte & 0x7f));
+    let varint_bytes = rest.split_off(..=rest.iter().position(|byte| *byte < 0x80).unwrap()).unwrap();
+    let length = varint_bytes.iter().rev().fold(0, |sum, byte| sum << 7 | usize::from(byte & 0x7f));
     String::from_utf8(rest.split_off(..length).unwrap().to_vec()).unwrap()
 }
 
@@ -190,6 +193,8 @@ fn http_response(reply: Reply) -> BoxResponse {
 fn grpc_response(reply: Reply) -> BoxResponse {
     let head = || Response::builder().header("content-type", "application/grpc");
     let error = |status: u16| head().header("grpc-status", status).header("grpc-message", "out%20of order");
+    // A hand-encoded protobuf `EventResp`. The bytes `8, 1` set `status` to success, and `0x12` starts the `data`
+    // field.
     let message = match reply {
         Reply::Error => return error(2).body(BoxBody::default()).unwrap(),
         Reply::Busy => return error(14).body(BoxBody::default()).unwrap(),

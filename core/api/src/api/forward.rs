@@ -13,7 +13,8 @@ use wukong_proto::ReasonCode;
 pub enum RetryPolicy {
     /// The request may be executed any number of times and in any order.
     AnyOrder,
-    /// Retries are deduplicated, so the request takes effect once. Later requests must not overtake it.
+    /// The request may be retried, because retries are deduplicated and it takes effect at most once. Later requests
+    /// must not overtake it.
     InOrder,
     /// The request must not be retried, because it could take effect twice.
     Never,
@@ -26,8 +27,8 @@ impl ApiRequest {
         match self {
             Self::CloseConn { .. } | Self::Hooks(HookRequest::State { .. }) => None,
             Self::Retention(request) if matches!(**request, RetentionRequest::LocalStatus { .. }) => None,
-            // These requests are split up among several leaders. Forwarding the whole request would forward each part
-            // twice.
+            // The receiving shard splits these requests among several leaders. If it forwarded the whole request first,
+            // each part would be forwarded twice.
             Self::OnlineStatus { .. } | Self::SendBatch { .. } => None,
             _ => Some(self.slot(slots)).filter(|slot| slot.0 < slots),
         }
@@ -35,10 +36,10 @@ impl ApiRequest {
 
     pub(crate) fn retry_policy(&self) -> RetryPolicy {
         match self {
-            // Deduplication needs a stored message with a `client_msg_no`.
+            // The server can detect a duplicate only if the message is stored and has a `client_msg_no`.
             Self::Send(s) if s.flags.no_persist() || s.client_msg_no.trim().is_empty() => RetryPolicy::Never,
             Self::Send(_) => RetryPolicy::InOrder,
-            // These requests can change state even where `is_write` is false.
+            // These requests can change state even if `is_write` returns `false` for them.
             Self::SendBatch { .. }
             | Self::CommandSync { .. }
             | Self::Hooks(HookRequest::Retry(_) | HookRequest::Drop(_)) => RetryPolicy::Never,
@@ -52,8 +53,10 @@ impl ApiRequest {
         }
     }
 
-    /// Returns whether the response depends on the slot's tables, and no later commit proves that the rows were
-    /// current. The leader must confirm its leadership before it serves such a request.
+    /// Returns whether the leader must confirm its leadership before it serves the request.
+    ///
+    /// This is necessary if the response depends on the slot's tables, because a deposed leader could have stale rows.
+    /// It is not necessary if the request always commits an entry afterward, because the commit proves the leadership.
     pub(crate) fn reads_slot(&self) -> bool {
         match self {
             Self::Send(send) => send.check,
@@ -92,7 +95,8 @@ impl ApiRequest {
 }
 
 impl ApiResponse {
-    /// Turns a failure into an unknown outcome, because an earlier attempt may have stored the message.
+    /// Changes a failure into an unknown outcome. This is used for the response to a retry, because an earlier attempt
+    /// may have stored the message even though the retry failed.
     ///
     /// Successes and validation errors stay unchanged.
     pub fn mark_outcome_unknown(&mut self) {

@@ -1,7 +1,10 @@
 //! Hook calls from a shard to external receivers, and administrative requests about hooks (docs/guide/hooks.md).
 //!
-//! A receiver is a webhook, a plugin or the search index. The core tracks which items are pending for each receiver and
-//! decides when to retry. The runtime makes each call once and reports the result.
+//! A *receiver* is a webhook, a plugin or the search index. A *feed* delivers one kind of event to one receiver, and
+//! each event is an *item*. The core tracks the pending items in *hook tasks* and decides when to retry. Items that it
+//! stops retrying become a *dead letter*. An *interceptor* is a receiver that can reject a message or a login.
+//!
+//! The runtime makes each call once and reports the result.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -16,7 +19,7 @@ use wukong_store::hooks::{DeadLetter, EndedStream, OfflineRecipient, StatusLine}
 /// One call to a receiver. The runtime completes it with one [`HookResult`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HookCall {
-    /// The receiver to call.
+    /// The hook receiver to call.
     pub to: Receiver,
     /// The time after which the call counts as failed. The runtime may then cancel it.
     pub timeout: Duration,
@@ -31,7 +34,8 @@ pub enum HookPayload {
     Notify {
         /// The feed that the items belong to.
         feed: Feed,
-        /// At least one item. All items are of the feed's kind, and are in order for each channel or user.
+        /// The items to deliver, at least one. All are of the feed's kind. Items of the same channel or user are in the
+        /// order in which they occurred.
         items: Vec<HookItem>,
     },
     /// Checks whether a message may be sent. The expected result is [`HookResult::Allowed`] or [`HookResult::Denied`].
@@ -135,8 +139,8 @@ pub enum HookResult {
         /// The level of the device: 0 slave, 1 master.
         level: u8,
     },
-    /// The call ended with an error, a broken connection or a timeout. The call's content may be the cause. The text
-    /// describes the error for operators.
+    /// The call ended with an error, a broken connection or a timeout. Unlike with `Unavailable`, the content of the
+    /// call may have caused the failure. The text describes the error for operators.
     Failed(Text),
     /// The receiver did not process the call: there was no connection, or the receiver reported that it is busy. The
     /// text describes the error for operators.
@@ -163,7 +167,7 @@ pub enum HookRequest {
     },
     /// Reads one dead letter with its items. Returns [`HookReport::DeadLetter`].
     DeadLetter(DeadLetterId),
-    /// Turns a dead letter back into a pending hook task. Its retry age starts again at zero.
+    /// Turns a dead letter back into a pending hook task. The task is retried for the full maximum retry age again.
     Retry(DeadLetterId),
     /// Deletes a dead letter without delivering it.
     Drop(DeadLetterId),
@@ -196,7 +200,7 @@ pub enum HookReport {
     },
     /// One page of dead letters, oldest first.
     DeadLetters(Vec<(DeadLetterId, DeadLetter)>),
-    /// One dead letter, and those of its items that can still be read.
+    /// One dead letter with its items. Items that can no longer be read are omitted.
     DeadLetter(DeadLetter, Vec<HookItem>),
 }
 
@@ -226,8 +230,8 @@ pub struct FeedCounts {
     pub accepted: u64,
     /// Items that became dead letters.
     pub dead_lettered: u64,
-    /// Items that were dropped: memory-only items that could not be delivered in time, and status lines that newer ones
-    /// displaced.
+    /// Items that were dropped without becoming dead letters: memory-only items that expired, failed or did not fit in
+    /// the buffer, and online status events that newer ones evicted.
     pub lost: u64,
 }
 

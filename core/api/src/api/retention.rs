@@ -2,6 +2,8 @@
 //!
 //! Long operations are split into steps. Each step is one request with a bounded cost, and its response says how to
 //! continue. Any step may be retried, and an interrupted operation may be restarted.
+//!
+//! All channel ids are in *stored form*, which is the same for all users, for example `alice@bob` for a person channel.
 
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -11,7 +13,7 @@ use wukong_proto::Text;
 use wukong_store::lists::ListKind;
 use wukong_store::retention::{Deletions, RetentionRule};
 
-/// A request about retention or deletion. All channels are in stored form.
+/// A request about retention or deletion.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RetentionRequest {
     /// Sets or removes a retention rule.
@@ -29,7 +31,8 @@ pub enum RetentionRequest {
     },
     /// Runs one step of a deletion.
     Delete(Deletion),
-    /// Reports whether this node leads a slot, and how many logs the slot's shard still has to prune.
+    /// Reports whether this node leads a slot, and how many channel logs the slot's shard still has to prune. Pruning
+    /// removes the rows of deleted messages from storage.
     LocalStatus {
         /// The slot to report on.
         slot: SlotId,
@@ -41,7 +44,7 @@ pub enum RetentionRequest {
         /// The channel generation at which the page starts (inclusive).
         from: u64,
     },
-    /// Scans one page of a slot's channels for lists that contain a user.
+    /// Scans one page of a slot's channels for member lists, deny lists and allow lists that contain a user.
     Lists {
         /// The slot to scan.
         slot: SlotId,
@@ -63,18 +66,19 @@ pub enum RetentionRequest {
     },
 }
 
-/// The response to the [`RetentionRequest`] variant of the same name.
+/// The response to a [`RetentionRequest`]. Each variant belongs to the request variant of the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RetentionResponse {
     /// The rules, each with its channel type.
     Rules(Vec<(u8, RetentionRule)>),
-    /// The state of the deletion after this step. Send it again until [`Deletion::is_done`] returns `true`.
+    /// The state of the deletion after this step. The caller sends it in the next request, until [`Deletion::is_done`]
+    /// returns `true`.
     Delete(Deletion),
     /// The status of a slot on this node.
     LocalStatus {
         /// Whether this node leads the slot.
         is_leader: bool,
-        /// The number of logs that the slot's shard still has to prune.
+        /// The number of channel logs that the slot's shard still has to prune.
         unpruned: u64,
     },
     /// One page of deleted seq ranges.
@@ -86,7 +90,7 @@ pub enum RetentionResponse {
     },
     /// The result of scanning one page of channels for a user.
     Lists {
-        /// The lists that contain the user.
+        /// The lists that contain the user, each identified by its channel and kind.
         lists: Vec<(ChannelKey, ListKind)>,
         /// The `after` for the next request, or `None` on the last page.
         next: Option<ChannelKey>,
@@ -125,7 +129,7 @@ pub enum Selection {
         /// The last seq to delete (inclusive).
         to: u64,
     },
-    /// The messages that match any of three lists.
+    /// The messages whose seq, id or `client_msg_no` is listed.
     Explicit {
         /// The seqs to delete.
         seqs: Vec<u64>,
@@ -136,8 +140,8 @@ pub enum Selection {
     },
     /// All messages that this user sent.
     Sender(Text),
-    /// The messages that have expired or exceed the channel's retention rule. The given rule applies if the channel has
-    /// none.
+    /// The messages that have expired or exceed the channel's retention rule. The rule in this variant is the default
+    /// for a channel that has no rule of its own.
     ///
     /// Messages that still have to be delivered to a recipient or a hook receiver are kept.
     Rule(RetentionRule),
@@ -154,7 +158,7 @@ pub struct Deletion {
     pub dry_run: bool,
     /// The number of messages deleted so far. It omits the messages of a step whose response was lost.
     pub count: u64,
-    /// Whether a rule skipped messages because they have not been delivered to a hook receiver yet.
+    /// Whether a deletion by rule skipped messages that have not been delivered to a hook receiver yet.
     pub blocked_by_hooks: bool,
     /// The position at which the next step continues.
     pub progress: DeletionProgress,
@@ -196,9 +200,10 @@ pub struct DeletionProgress {
     pub rule: RetentionRule,
     /// All messages up to this seq exceed the rule's count limit or byte limit.
     pub cutoff_seq: u64,
-    /// Whether the rule retains a message below `from`.
+    /// Whether the rule is known to keep a message below `from`. If so, later messages are deleted only if they have
+    /// expired.
     pub retained: bool,
-    /// Whether a retained message below `from` will expire later.
+    /// Whether a message below `from` was kept but will expire later.
     pub retained_expiring: bool,
     /// Whether `to` is known to be below all messages that have pending hook tasks.
     pub hook_tasks_checked: bool,
@@ -219,7 +224,8 @@ pub enum DeletionStage {
         /// The payload bytes of the messages above `seq`.
         bytes: u64,
     },
-    /// Scans the tables of hook tasks and dead letters for messages that must not be deleted yet.
+    /// Scans the tables of hook tasks and dead letters for messages that a hook receiver still needs. Lowers
+    /// [`DeletionProgress::to`] so that these messages are kept.
     HookTasks {
         /// The index of the current table in the sequence of tables to scan.
         table: usize,

@@ -1,4 +1,5 @@
-//! Validates message and event requests without reading stored data (http-api 4.1, 4.2, 5.2, 5.3).
+//! Validates API requests, mainly those that send messages and events, without reading stored data (http-api 4.1, 4.2,
+//! 5.2, 5.3).
 //!
 //! The HTTP layer runs these checks before a shard spends time on a request. The shard runs them again, because it does
 //! not trust its callers. Only the first error is reported.
@@ -7,7 +8,7 @@ use super::hooks::HookRequest;
 use super::{ApiRequest, EventRequest, EventSync, SendRequest};
 use wukong_base::error::Refusal;
 use wukong_base::ids::ChannelKey;
-use wukong_base::ids::channel::{self, has_reserved};
+use wukong_base::ids::channel::{self, has_reserved_char};
 use wukong_base::ids::kind;
 use wukong_base::limits;
 use wukong_proto::Text;
@@ -65,11 +66,11 @@ impl ApiRequest {
         }
     }
 
-    /// Checks the length of the names that a read looks up. The names need not be valid, but storage keys are built
-    /// from them.
+    /// Checks the length of the uids, channel ids and `client_msg_no` values that a read looks up. They need not be
+    /// valid otherwise, but their length must be limited because storage keys are built from them.
     ///
     /// # Errors
-    /// Returns [`Refusal::Invalid`] if a name is too long.
+    /// Returns [`Refusal::Invalid`] if a value is too long.
     pub fn check_lookup_keys(&self) -> CheckResult {
         let is_too_long = |name: &Text| name.len() > limits::LINK_CHANNEL_ID_MAX;
         match self {
@@ -118,7 +119,7 @@ impl SendRequest {
         }
         if self.channel_id.is_empty() {
             self.channel_type = 0;
-        } else if has_reserved(&self.channel_id) {
+        } else if has_reserved_char(&self.channel_id) {
             return invalid("channel_id must not contain @, # or &");
         } else if self.channel_type == 0 {
             return invalid("channel_type is required");
@@ -152,6 +153,8 @@ impl SendRequest {
         check_sender(&self.from_uid)
     }
 
+    /// Validates a request that has both a `channel_id` and `subscribers`. The subscribers are then the message's
+    /// audience: the users in the channel who may see it.
     fn check_audience(&self) -> CheckResult {
         if self.flags.sync_once() {
             return invalid("a command (sync_once) takes either channel_id or subscribers, not both");

@@ -1,5 +1,8 @@
-//! The hook configuration: which receivers are notified of events, and which check messages and logins
-//! (docs/guide/hooks.md).
+//! The hook configuration (docs/guide/hooks.md).
+//!
+//! A *receiver* is a target of hook calls: a webhook, a plugin or the search index. A *feed* delivers one kind of event
+//! to one receiver, and stores its pending events as *hook tasks*. An *interceptor* is a receiver that checks each
+//! message before the server accepts it.
 //!
 //! Plugins can start and stop at any time, so the runtime may replace the configuration while a shard runs.
 
@@ -19,12 +22,13 @@ pub struct HookConfig {
     pub feeds: Vec<FeedConfig>,
     /// The interceptors that check each message before it is accepted, in call order.
     pub interceptors: Vec<Interceptor>,
-    /// If set, [`Receiver::TOKEN_CHECK`] validates logins instead of the stored tokens, with this timeout.
+    /// The timeout of the external token check. If set, [`Receiver::TOKEN_CHECK`] validates logins, and the stored
+    /// tokens are not used.
     pub token_check: Option<Duration>,
-    /// The time for which stored messages are batched if other messages were reported just before. `None` means
-    /// `limits::HOOK_BATCH_DELAY`.
+    /// The time for which newly stored messages are collected into one batch, if the previous batch was just reported.
+    /// It grows under high load. `None` means `limits::HOOK_BATCH_DELAY`.
     pub batch_delay: Option<Duration>,
-    /// The system accounts that the data source provides, sorted.
+    /// The uids of the system accounts that were fetched from the backend (`datasource.addr`), sorted.
     pub system_uids: Vec<Text>,
 }
 
@@ -69,7 +73,7 @@ impl ChannelTypes {
 pub struct FeedConfig {
     /// The feed's receiver and event kind.
     pub feed: Feed,
-    /// The maximum number of items per call.
+    /// The maximum number of events per call.
     pub batch_size: u32,
     /// The maximum number of calls in flight per shard.
     pub concurrency: u32,
@@ -77,18 +81,19 @@ pub struct FeedConfig {
     pub timeout: Duration,
     /// The maximum backoff between retries.
     pub max_backoff: Duration,
-    /// An item that fails when it is older than this becomes a dead letter.
+    /// The age limit for retries. If the delivery of an older event fails, the event becomes a dead letter and is no
+    /// longer retried automatically.
     pub max_retry_age: Duration,
     /// The channel types whose messages are delivered.
     pub channel_types: ChannelTypes,
-    /// The commands to deliver, matched against the `cmd` field of the payload. `None` delivers all commands like other
-    /// messages.
+    /// The names of the commands (`sync_once` messages) to deliver, matched against the `cmd` field of the payload.
+    /// `None` delivers all commands. Other messages are not affected.
     pub commands: Option<Vec<Text>>,
-    /// If `true`, a user with any connection counts as online. If `false`, only a master device counts. Applies to
-    /// `Offline` feeds only.
+    /// If `true`, a user with any connection counts as online. If `false`, only a connection whose device level is
+    /// master counts. Applies to `Offline` feeds only.
     pub any_connection: bool,
-    /// If set, the feed reports only these bots (sorted by uid), and omits messages from plugins and system accounts.
-    /// Applies to `Offline` feeds only.
+    /// The uids of bots, sorted. If set, the feed reports only these recipients. It also omits messages from plugins
+    /// and system accounts, because automatic replies could loop forever. Applies to `Offline` feeds only.
     pub bots: Option<Vec<Text>>,
 }
 
@@ -119,12 +124,14 @@ impl FeedConfig {
     #[must_use]
     pub fn accepts_channel(&self, key: &ChannelKey) -> bool {
         let no_commands = self.commands.as_ref().is_some_and(Vec::is_empty);
+        // Only the id of a command channel is longer than its base id.
         self.channel_types.contains(key.kind) && !(no_commands && channel::base_id(&key.id).len() < key.id.len())
     }
 
     /// Returns whether the feed delivers this message, given that it accepts the message's channel.
     #[must_use]
     pub fn accepts_record(&self, record: &Record) -> bool {
+        // The previous server already ran the hooks of an imported message. Only the search index still needs it.
         if record.is_imported() && self.feed.to != Receiver::SEARCH {
             return false;
         }
@@ -142,7 +149,7 @@ pub struct Interceptor {
     pub timeout: Duration,
     /// The channel types whose messages are checked.
     pub channel_types: ChannelTypes,
-    /// The channel types whose messages pass if the interceptor does not respond. Other messages are then rejected with
-    /// `SystemError`.
+    /// The channel types whose messages are accepted if the interceptor does not respond. Messages of other channel
+    /// types are rejected with `SystemError` in that case.
     pub fail_open: ChannelTypes,
 }

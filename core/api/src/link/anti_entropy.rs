@@ -1,25 +1,28 @@
-//! Messages with which the members of a slot compare their quiesced channels (cluster-and-raft 4.19).
+//! Anti-entropy messages, with which the nodes of a slot compare their replicas of quiesced channels (cluster-and-raft
+//! 4.19).
 //!
-//! Each channel hashes to a bucket. The slot's leader first requests a checksum per bucket from a member, and then the
-//! rows of the buckets that differ.
+//! A quiesced channel is idle and sends no Raft messages, so Raft alone would not repair a replica that is behind.
+//!
+//! Each channel hashes to a bucket. The slot's leader first requests one checksum per bucket from another node. It then
+//! requests the *rows* of the buckets that differ: one [`ReplicaSummary`] per channel.
 
 use alloc::vec::Vec;
 use wukong_base::ids::{ChannelKey, Epoch, Position};
 use wukong_base::limits;
 
-/// The state in which a scan finds a channel's replica.
+/// The state of a channel's replica at the time of an anti-entropy scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaState {
     /// The replica is idle, and its whole log is known to be committed.
     Quiesced,
     /// The replica was never informed that its whole log is committed, or has lost that information.
     Dirty,
-    /// The replica is loading, or is a leader that is not quiesced. Normal replication already updates lagging
-    /// followers.
+    /// The replica is loading, or is a leader that is not quiesced. Anti-entropy skips the channel, because normal
+    /// replication updates any followers that are behind.
     Active,
 }
 
-/// A summary of a channel's replica, taken from its head row.
+/// A summary of a channel's replica, taken from its head row (the stored row that summarizes the log).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaSummary {
     /// The channel, in stored form.

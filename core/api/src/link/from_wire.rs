@@ -1,4 +1,7 @@
-//! Converts the protobuf messages of a frame into [`Item`]s. Invalid input returns an error and never panics.
+//! Converts the protobuf messages of a frame into [`Item`]s. Invalid input causes an error, never a panic.
+//!
+//! An unknown kind or enum value causes [`FrameError::Version`], because a newer wire version may define it. The
+//! numeric codes must match those in `to_wire.rs`.
 
 use super::{FrameError, Group, Item, Ping, anti_entropy};
 use alloc::sync::Arc;
@@ -66,6 +69,7 @@ impl Endpoints {
                 Group::Channel { channel, generation }
             }
         };
+        // The sender omits the address if the message is for this node's current replica.
         let to = g.to.map_or(Ok(self.to), replica)?;
         if to.node != self.to.node {
             return Err(FrameError::Malformed);
@@ -80,8 +84,8 @@ impl Endpoints {
     }
 }
 
-fn raft_message(raft_message: GroupMessage) -> Result<Message, FrameError> {
-    Ok(match raft_message {
+fn raft_message(message: GroupMessage) -> Result<Message, FrameError> {
+    Ok(match message {
         GroupMessage::PreVoteReq(m) => Message::PreVoteReq { next_epoch: Epoch(m.next_epoch), pos: position(m.pos) },
         GroupMessage::PreVoteResp(m) => Message::PreVoteResp {
             next_epoch: Epoch(m.next_epoch),
@@ -218,13 +222,13 @@ fn report(epoch: Epoch, kind: ReportKind) -> Result<Report, FrameError> {
     })
 }
 
-fn channel_name(channel_name: p::ChannelName) -> Result<(ChannelKey, u64), FrameError> {
-    if channel_name.id.len() > limits::LINK_CHANNEL_ID_MAX {
+fn channel_name(name: p::ChannelName) -> Result<(ChannelKey, u64), FrameError> {
+    if name.id.len() > limits::LINK_CHANNEL_ID_MAX {
         return Err(FrameError::TooLarge);
     }
-    let id = Text::try_from(channel_name.id).map_err(|_| FrameError::Malformed)?;
-    let kind = u8::try_from(channel_name.kind).map_err(|_| FrameError::Malformed)?;
-    Ok((ChannelKey { id, kind }, channel_name.generation))
+    let id = Text::try_from(name.id).map_err(|_| FrameError::Malformed)?;
+    let kind = u8::try_from(name.kind).map_err(|_| FrameError::Malformed)?;
+    Ok((ChannelKey { id, kind }, name.generation))
 }
 
 const fn position(pos: p::Position) -> Position {
@@ -275,6 +279,7 @@ fn assignment(a: p::Assignment) -> Result<Assignment, FrameError> {
         voters_out: replicas(a.voters_out)?,
         learners: replicas(a.learners)?,
         retention_floor: a.retention_floor,
+        // This flag is not sent over links. Each node reads it from its own replica of the slot.
         has_deletions: false,
         deleted: a.deleted,
         last_seq: a.last_seq,

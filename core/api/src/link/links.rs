@@ -1,4 +1,7 @@
 //! Manages one shard's Raft links to all other nodes: link state, backpressure, and the validation of incoming frames.
+//!
+//! An [`Item`] is one message, and a frame carries many items. Each item has a *class* (control, data or bulk) with its
+//! own queue. *Credit* is the number of bytes that a class may send before the peer must acknowledge them.
 
 use super::from_wire::Endpoints;
 use super::raft_link::{LinkBroken, LinkRoute, LocalEndpoint, RaftLink};
@@ -16,10 +19,12 @@ use wukong_raft::config::Replica;
 #[derive(Clone, Debug)]
 struct Peer {
     process: PeerProcess,
+    /// Whether a link to this process is open.
     up: bool,
     /// The session number, incremented for each new link to this peer.
     session: u64,
-    /// The links by remote shard. There is only one if both nodes have the same number of shards.
+    /// The state of the link for each remote shard. If both nodes have the same number of shards, there is only one
+    /// entry, because each slot then has the same shard number on both.
     links: BTreeMap<u8, RaftLink>,
 }
 
@@ -49,7 +54,7 @@ pub struct Links {
     /// The nodes whose links the next flush must reset.
     broken: Vec<NodeId>,
     /// Whether a flush may have work to do, because items were queued or credit arrived.
-    dirty: bool,
+    needs_flush: bool,
     /// The nodes with so much queued data that replication to them is paused.
     full_peers: Vec<NodeId>,
     /// The bytes of queued data at which a node is added to `full_peers`.
@@ -62,7 +67,8 @@ pub struct Links {
 }
 
 impl Links {
-    /// Creates the links of shard `shard` out of `shards`, for the process that `local` and `incarnation` identify.
+    /// Creates the links of one shard, on a node that has `shards` shards. `local` and `incarnation` identify this
+    /// process, and `cluster` is the cluster id.
     #[must_use]
     pub fn new(local: Replica, incarnation: Incarnation, cluster: u128, shards: u8, shard: ShardId) -> Self {
         Self {
@@ -70,7 +76,7 @@ impl Links {
             shards,
             peers: BTreeMap::new(),
             broken: Vec::new(),
-            dirty: false,
+            needs_flush: false,
             full_peers: Vec::new(),
             pause_bytes: limits::LINK_DATA_PAUSE_BYTES,
             drained: false,
@@ -98,7 +104,8 @@ impl Links {
 
     /// Handles a newly opened link. Items that were sent on an earlier link count as lost.
     ///
-    /// The call is ignored if a newer incarnation of the same store is already known.
+    /// The call is ignored if the peer is already known to have restarted since, which means that it has a newer
+    /// incarnation with the same store (data directory).
     pub fn on_link_up(&mut self, process: PeerProcess) {
         let Some(peer) = self.peers.get_mut(&process.node) else {
             let peer = Peer { process, up: true, session: 1, links: BTreeMap::new() };
@@ -131,8 +138,10 @@ impl Links {
         }
     }
 
-    /// Queues an item for the shard of node `to` that owns `slot`. If there is no link, the item is dropped, which is
-    /// safe for every item.
+    /// Queues an item for the shard of node `to` that hosts `slot`.
+    ///
+    /// The item is dropped if no link is open, if the link's wire version does not support the item, or if the item has
+    /// the wrong addresses. This is safe, because the senders of all items tolerate loss.
     pub fn send(&mut self, to: NodeId, slot: SlotId, item: Item) {
         let Some(peer) = self.peers.get_mut(&to).filter(|p| p.up) else {
             self.counters.dropped_not_up += 1;
@@ -149,7 +158,7 @@ impl Links {
         let shard = shard_of(slot, peer.process.shards);
         let link = peer.links.entry(shard.0).or_insert_with(RaftLink::new);
         let route = LinkRoute { local: &self.local, peer: &peer.process, shard, session: peer.session };
-        self.dirty = true;
+        self.needs_flush = true;
         if link.push(route, item, &mut self.counters).is_err() {
             peer.close(&mut self.counters);
             self.broken.push(to);
@@ -171,12 +180,13 @@ impl Links {
         &self.full_peers
     }
 
-    /// Returns `true` once after a full peer has drained. Paused Raft groups can then resume.
+    /// Returns whether a node was removed from [`Self::full_peers`] since the last call. Paused Raft groups can then
+    /// resume.
     pub fn take_drained(&mut self) -> bool {
         core::mem::take(&mut self.drained)
     }
 
-    /// Removes the peers from `full_peers` that are down or whose queues are below half of `pause_bytes`.
+    /// Removes a peer from `full_peers` if it is down, or if each of its data queues is below half of `pause_bytes`.
     fn update_drained(&mut self) {
         let Self { full_peers, pause_bytes, peers, drained, .. } = self;
         let before = full_peers.len();
@@ -185,20 +195,21 @@ impl Links {
         *drained |= full_peers.len() < before;
     }
 
-    /// Appends the frames and resets that are due to `out`. The shard calls this at the end of each step.
+    /// Appends the frames and link resets that are due to `out`. The shard calls this at the end of each step.
     ///
-    /// Emits at most one frame per peer, class and remote shard, as far as credit allows.
+    /// Emits at most one frame for each combination of peer, remote shard and class. A class without enough credit
+    /// sends no items.
     pub fn flush(&mut self, now: Instant, out: &mut Vec<Output>) {
-        if !self.dirty && now < self.deadline() {
+        if !self.needs_flush && now < self.deadline() {
             return;
         }
-        self.dirty = false;
+        self.needs_flush = false;
         for (node, peer) in self.peers.iter_mut().filter(|(_, p)| p.up) {
             if write_frames(now, &self.local, peer, &mut self.buf, &mut self.counters, out).is_err() {
                 peer.close(&mut self.counters);
                 self.broken.push(*node);
             }
-            self.dirty |= peer.links.values().any(RaftLink::has_sendable);
+            self.needs_flush |= peer.links.values().any(RaftLink::has_sendable);
         }
         for node in self.broken.drain(..) {
             if let Some(peer) = self.peers.get(&node) {
@@ -214,20 +225,20 @@ impl Links {
     /// Returns the time at which [`Self::flush`] must run even without new input. `Instant(0)` means immediately.
     #[must_use]
     pub fn deadline(&self) -> Instant {
-        if self.dirty {
+        if self.needs_flush {
             return Instant(0);
         }
         let links = self.peers.values().filter(|p| p.up).flat_map(|p| p.links.values());
         links.map(RaftLink::deadline).min().unwrap_or(Instant::NEVER)
     }
 
-    /// Decodes a frame and appends its items to `items`, keeping the order within each group.
+    /// Decodes a frame and appends its items to `items`, keeping the order within each Raft group.
     ///
     /// A frame that is stale or not addressed to this process is counted and ignored.
     ///
     /// # Errors
-    /// Returns an error if the frame cannot be decoded or contains an unknown kind. The next [`Self::flush`] then
-    /// resets the link.
+    /// Returns an error if the frame cannot be decoded or contains an unknown kind of item. The next [`Self::flush`]
+    /// then resets the link.
     pub fn receive(
         &mut self,
         node: NodeId,
@@ -246,14 +257,15 @@ impl Links {
             {
                 peer.close(&mut self.counters);
                 self.broken.push(node);
-                self.dirty = true;
+                self.needs_flush = true;
             }
         }
         self.counters.items_in += (items.len() - before) as u64;
         result
     }
 
-    /// Stops reporting received snapshot bytes to peers. Only a mutant (a deliberate bug for testing) calls this.
+    /// Forgets the bytes received in the bulk class, so that peers get no more credit for snapshots. Only a mutant (a
+    /// deliberate bug for testing) calls this.
     pub fn withhold_bulk_credit(&mut self) {
         self.peers.values_mut().flat_map(|p| p.links.values_mut()).for_each(RaftLink::withhold_bulk_credit);
     }
@@ -291,16 +303,17 @@ impl Links {
         let endpoints = Endpoints { from: peer.replica(), from_incarnation: sender, to: self.local.replica };
         let link = peer.links.entry(shard).or_insert_with(RaftLink::new);
         let before = items.len();
-        let current = link.receive(&endpoints, peer.session, frame, bytes.len(), &mut self.counters, items)?;
-        if !current {
+        let is_current = link.receive(&endpoints, peer.session, frame, bytes.len(), &mut self.counters, items)?;
+        if !is_current {
             self.counters.frames_stale += 1;
         }
-        self.dirty |= link.has_sendable();
+        self.needs_flush |= link.has_sendable();
         self.drop_misrouted(before, items);
         Ok(())
     }
 
-    /// Returns whether the frame is from `node` and is addressed to this cluster, process and shard. Counts it if not.
+    /// Returns whether the frame is from `node` and is addressed to this cluster, process and shard. If not, increments
+    /// the counter for the reason.
     fn check_addressing(&mut self, node: NodeId, frame: &Frame) -> bool {
         let head = &frame.head;
         let cluster = u128::from(head.cluster_high) << 64 | u128::from(head.cluster_low);
@@ -316,7 +329,7 @@ impl Links {
         addressed_here
     }
 
-    /// Removes the items from index `from` on whose slot belongs to another shard of this node.
+    /// Removes the Raft messages for slots that belong to another shard of this node. Checks only `items[from..]`.
     fn drop_misrouted(&mut self, from: usize, items: &mut Vec<Item>) {
         let (shard, shards) = (self.local.shard, self.shards);
         let is_misrouted =

@@ -1,9 +1,12 @@
 //! Links between nodes: packs the messages of a shard's Raft groups into frames, and unpacks them on the peer
 //! (cluster-and-raft 4.20, 4.21, 4.26).
 //!
-//! Each shard has one [`Links`] state machine. It delivers each item at most once, and in order within a group and
-//! class. Items may be lost, because Raft resends what it needs. Shard messages need reliable delivery and use
-//! [`shard_msg`] instead.
+//! An [`Item`] is one message, and a frame carries many items. Each item has a *class* (control, data or bulk). Each
+//! class is a separate stream with its own flow control.
+//!
+//! Each shard has one [`Links`] value, which delivers each item at most once. Items of the same Raft group and class
+//! arrive in order. Items may be lost, which is safe because Raft resends them if necessary. Shard messages need
+//! reliable delivery and use [`shard_msg`] instead.
 
 pub mod anti_entropy;
 mod from_wire;
@@ -50,11 +53,11 @@ pub enum Item {
         /// The message with its sender, receiver and epoch.
         envelope: Envelope,
     },
-    /// A channel's committed assignment, sent by the slot leader to a replica of the channel.
+    /// A channel's committed assignment (its leader and replicas), sent by the slot leader to a replica of the channel.
     Assign {
         /// The channel, in stored form.
         channel: ChannelKey,
-        /// The channel's generation, epoch, leader and members.
+        /// The channel's generation, epoch, leader and replicas.
         assignment: Arc<Assignment>,
     },
     /// A request from the slot leader to a channel's leader to hand over its leadership.
@@ -77,7 +80,8 @@ pub enum Item {
         /// The reported event.
         report: Report,
     },
-    /// A message between a slot's leader and another member, which compare their quiesced channels.
+    /// An anti-entropy message between a slot's leader and another replica of the slot. The two nodes compare their
+    /// replicas of the slot's quiesced channels.
     AntiEntropy {
         /// The slot that is being compared.
         slot: SlotId,
@@ -93,11 +97,13 @@ pub enum Item {
 }
 
 /// A liveness report from a process. The frame's header identifies the process.
+///
+/// The server currently sends no pings, and ignores any that it receives.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ping {
     /// The sender's wall clock, in Unix milliseconds.
     pub clock_ms: u64,
-    /// The sender's load. Receivers currently ignore it.
+    /// The sender's load.
     pub load: u32,
     /// A counter that increases as long as the sender's shards make progress.
     pub progress: u64,
@@ -169,7 +175,7 @@ fn assignment_size(a: &Assignment) -> usize {
     64 + 24 * (a.voters.len() + a.voters_out.len() + a.learners.len())
 }
 
-/// An action that a link state machine requests from the runtime.
+/// An action that [`Links`] or [`shard_msg::ShardLinks`] requests from the runtime.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Sends a frame to another node.
@@ -201,19 +207,20 @@ counters! {
     bytes_out,
     /// Bytes of frames received.
     bytes_in,
-    /// Items sent, including packed heartbeats and fetches.
+    /// Items sent, including heartbeats and fetches in packs. A pack is a compressed set of the heartbeats or fetches
+    /// of many slots, with one row per slot (see `pack.rs`).
     items_out,
-    /// Items received, including packed heartbeats and fetches.
+    /// Items received, including heartbeats and fetches in packs.
     items_in,
     /// Heartbeats and fetches that were sent as rows of a pack.
     rows_packed,
-    /// Received packs that referred to a cached row list.
+    /// Received packs whose digest referred to a cached list of rows.
     digests_hit,
-    /// Received packs that were dropped because their row list was not cached.
+    /// Received packs that were dropped because their digest referred to a list of rows that was not cached.
     digests_missed,
-    /// Row lists that were sent for the peer to cache.
+    /// Lists of rows that were sent for the peer to cache.
     lists_offered,
-    /// Times that a class started to wait for credit.
+    /// Times that a link class (control, data or bulk) started to wait for credit from the peer.
     credit_waits,
     /// Times that replication to a peer was paused because too much data was queued.
     data_pauses,

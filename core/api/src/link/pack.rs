@@ -1,12 +1,16 @@
-//! Delta compression for the heartbeats and fetches of many slot groups (cluster-and-raft 4.20).
+//! Delta compression for the Raft heartbeats and fetches of many slots (cluster-and-raft 4.20). A fetch is a follower's
+//! request for log entries.
 //!
-//! Each heartbeat or fetch is a *row*, and the rows of one step are sent together as a *pack*. The rows of idle groups
-//! differ from earlier rows only in counters that advance together. The sender therefore occasionally offers a full
-//! list of rows, which the receiver caches under its digest and acknowledges. Later packs contain only the digest, the
-//! common advance of the counters, a bitmap of the list's rows that are present, and any rows that differ.
+//! Each heartbeat or fetch is a *row*. The rows that a shard produces in one step are sent together as a *pack*. While
+//! slots are idle, only the sequence counters in their rows change, and they advance by the same amount in all slots.
 //!
-//! The digest covers every field, so a pack either expands to exactly the original rows or is dropped. If the receiver
-//! does not have the list, it reports the missed digest and the sender offers a new list.
+//! The sender therefore occasionally *offers* a full list of rows. The receiver caches the list under its *digest* (a
+//! hash) and acknowledges it. The acknowledged list becomes the *base list*. Later packs contain only its digest, the
+//! common advance of the counters, and a bitmap that selects rows of the list. These rows are *covered* by the list.
+//! All other rows are sent in full.
+//!
+//! The digest is computed from every field, so a pack either expands to exactly the original rows or is dropped. If the
+//! receiver does not have the list, it reports the digest as missed, and the sender offers a new list.
 
 use super::{FrameError, LinkCounters};
 use alloc::vec::Vec;
@@ -15,28 +19,28 @@ use wukong_base::ids::{Epoch, Position, SlotId};
 use wukong_proto::peer as p;
 use wukong_raft::message::{Fetch, Message};
 
-/// The fields of one slot group's heartbeat or fetch. A heartbeat leaves `heartbeat`, the positions and the flags at
-/// zero.
+/// The fields of one slot's heartbeat or fetch. A heartbeat uses only `slot`, `epoch`, `hw` and `seq`; its other fields
+/// are zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Row {
     pub slot: SlotId,
     pub epoch: Epoch,
     pub hw: u64,
     pub seq: u64,
-    pub heartbeat: u64,
+    pub heartbeat_seq: u64,
     pub pos: Position,
     pub durable: Position,
     pub respond_now: bool,
     pub corrupt: bool,
 }
 
-/// The increase of a row's counters, as (`seq`, `heartbeat`).
+/// The increase of a row's counters, as (`seq`, `heartbeat_seq`).
 type Advance = (u64, u64);
 
 impl Row {
     pub const fn from_heartbeat(slot: SlotId, epoch: Epoch, seq: u64, hw: u64) -> Self {
         const ZERO: Position = Position { epoch: Epoch(0), index: 0 };
-        Self { slot, epoch, hw, seq, heartbeat: 0, pos: ZERO, durable: ZERO, respond_now: false, corrupt: false }
+        Self { slot, epoch, hw, seq, heartbeat_seq: 0, pos: ZERO, durable: ZERO, respond_now: false, corrupt: false }
     }
 
     pub const fn from_fetch(slot: SlotId, epoch: Epoch, f: &Fetch) -> Self {
@@ -45,7 +49,7 @@ impl Row {
             epoch,
             hw: f.hw,
             seq: f.seq,
-            heartbeat: f.heartbeat_seq,
+            heartbeat_seq: f.heartbeat_seq,
             pos: f.pos,
             durable: f.durable,
             respond_now: f.respond_now,
@@ -63,7 +67,7 @@ impl Row {
             pos: self.pos,
             durable: self.durable,
             hw: self.hw,
-            heartbeat_seq: self.heartbeat,
+            heartbeat_seq: self.heartbeat_seq,
             respond_now: self.respond_now,
             corrupt: self.corrupt,
         })
@@ -71,14 +75,14 @@ impl Row {
 
     /// Returns how far the counters have advanced since `base`, or `None` if they decreased or another field differs.
     fn advance_since(&self, base: &Self) -> Option<Advance> {
-        let advance = (self.seq.checked_sub(base.seq)?, self.heartbeat.checked_sub(base.heartbeat)?);
-        (Self { seq: base.seq, heartbeat: base.heartbeat, ..*self } == *base).then_some(advance)
+        let advance = (self.seq.checked_sub(base.seq)?, self.heartbeat_seq.checked_sub(base.heartbeat_seq)?);
+        (Self { seq: base.seq, heartbeat_seq: base.heartbeat_seq, ..*self } == *base).then_some(advance)
     }
 
     fn advanced(&self, advance: Advance) -> Result<Self, FrameError> {
         let seq = self.seq.checked_add(advance.0).ok_or(FrameError::Malformed)?;
-        let heartbeat = self.heartbeat.checked_add(advance.1).ok_or(FrameError::Malformed)?;
-        Ok(Self { seq, heartbeat, ..*self })
+        let heartbeat_seq = self.heartbeat_seq.checked_add(advance.1).ok_or(FrameError::Malformed)?;
+        Ok(Self { seq, heartbeat_seq, ..*self })
     }
 
     fn to_wire(self) -> p::Row {
@@ -87,7 +91,7 @@ impl Row {
             epoch: self.epoch.0,
             hw: self.hw,
             seq: self.seq,
-            heartbeat_seq: self.heartbeat,
+            heartbeat_seq: self.heartbeat_seq,
             pos_epoch: self.pos.epoch.0,
             pos_index: self.pos.index,
             durable_epoch: self.durable.epoch.0,
@@ -103,7 +107,7 @@ impl Row {
             epoch: Epoch(r.epoch),
             hw: r.hw,
             seq: r.seq,
-            heartbeat: r.heartbeat_seq,
+            heartbeat_seq: r.heartbeat_seq,
             pos: Position { epoch: Epoch(r.pos_epoch), index: r.pos_index },
             durable: Position { epoch: Epoch(r.durable_epoch), index: r.durable_index },
             respond_now: r.respond_now,
@@ -125,7 +129,8 @@ impl RowList {
         for r in &self.rows {
             let flags = u64::from(r.slot.0) << 2 | u64::from(r.respond_now) << 1 | u64::from(r.corrupt);
             let positions = [r.pos.epoch.0, r.pos.index, r.durable.epoch.0, r.durable.index];
-            for word in [flags, r.epoch.0, r.hw, r.seq, r.heartbeat].into_iter().chain(positions) {
+            for word in [flags, r.epoch.0, r.hw, r.seq, r.heartbeat_seq].into_iter().chain(positions) {
+                // The multiplier is 2^64 divided by the golden ratio, a common constant for mixing bits.
                 h = (h ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
                 h ^= h >> 32;
             }
@@ -139,7 +144,7 @@ impl RowList {
     }
 }
 
-/// The approximate encoded size of a row. It is used only to decide whether a new list saves bytes.
+/// The approximate encoded size of a row. It is used only to estimate which form of a pack is the smallest.
 const ROW_BYTES: usize = 16;
 /// The number of packs after which an unacknowledged list is considered lost.
 const OFFER_RETRY_PACKS: u32 = 16;
@@ -149,7 +154,8 @@ const OFFER_RETRY_PACKS: u32 = 16;
 pub(super) struct Packer {
     /// The rows to send at the end of this step, sorted by slot, with at most one per slot.
     pending: Vec<Row>,
-    /// The last row sent for each slot, and whether it was sent since the last offer. Sorted by slot.
+    /// The last row sent for each slot, with a flag that is `true` if the row was sent after the last offer. Sorted by
+    /// slot.
     latest: Vec<(Row, bool)>,
     /// The list that the peer has acknowledged.
     base: RowList,
@@ -157,7 +163,7 @@ pub(super) struct Packer {
     offered: RowList,
     /// The number of packs sent since the last offer.
     packs_since_offer: u32,
-    /// The bytes spent since the last list on rows that the list did not cover.
+    /// The estimated bytes of the rows that the base list did not cover, since a list was last offered or acknowledged.
     uncovered_bytes: usize,
 }
 
@@ -204,7 +210,8 @@ impl Packer {
         }
     }
 
-    /// Drains the pending rows into a pack: a new list, a delta against the base list, or plain rows.
+    /// Moves the pending rows into a pack. The pack is an offer of a new list, a delta against the base list, or only
+    /// full rows.
     pub fn pack(&mut self, counters: &mut LinkCounters) -> p::Pack {
         self.record_latest();
         let advance = self.common_advance();
@@ -212,12 +219,14 @@ impl Packer {
         let uncovered = self.pending.len() - covered;
         self.uncovered_bytes += uncovered * ROW_BYTES;
         self.packs_since_offer += 1;
+        // A new list is worth sending once the uncovered rows have cost as many bytes as the list would.
         let needs_new_list = self.base.digest == 0 || self.uncovered_bytes >= self.latest.len() * ROW_BYTES;
         let may_offer = self.offered.digest == 0 || self.packs_since_offer > OFFER_RETRY_PACKS;
         let pack = if needs_new_list && may_offer {
             counters.lists_offered += 1;
             self.offer()
         } else if covered * ROW_BYTES > ROW_BYTES + self.base.rows.len() / 8 {
+            // The covered rows save more bytes than the digest and the bitmap cost.
             self.pack_delta(advance, covered)
         } else {
             let rows = p::List(self.pending.iter().map(|r| r.to_wire()).collect());
@@ -241,7 +250,8 @@ impl Packer {
         }
     }
 
-    /// Returns each pending row together with its slot's index and row in the base list.
+    /// Returns each pending row as (index of its slot in the base list, pending row, base row). The base row is `None`
+    /// if the base list does not contain the slot.
     fn zip_with_base(&self) -> impl Iterator<Item = (usize, &Row, Option<&Row>)> {
         let mut at = 0;
         self.pending.iter().map(move |row| {
@@ -250,7 +260,8 @@ impl Packer {
         })
     }
 
-    /// Returns the advance that a majority of the rows share, if there is a majority (Boyer-Moore majority vote).
+    /// Returns the advance that a majority of the rows share (Boyer-Moore majority vote). Without a majority, the
+    /// result is arbitrary, which only makes the pack larger.
     fn common_advance(&self) -> Advance {
         let (mut advance, mut votes) = ((0, 0), 0_u32);
         for (_, row, base) in self.zip_with_base() {
@@ -268,8 +279,9 @@ impl Packer {
         self.zip_with_base().filter(|(_, row, base)| base.and_then(|b| row.advance_since(b)) == Some(advance)).count()
     }
 
-    /// Builds a pack that offers a new list. The list has the latest row of each slot that sent one since the last
-    /// offer, including the pending rows.
+    /// Builds a pack that offers a new list. The list contains the latest row of each slot that had a row since the
+    /// last offer, including the pending rows. The bitmap selects the pending rows, because the receiver must deliver
+    /// only those.
     fn offer(&mut self) -> p::Pack {
         self.latest.retain(|(_, fresh)| *fresh);
         self.offered.rows.clear();
@@ -281,7 +293,7 @@ impl Packer {
         let present = if self.pending.len() == self.offered.rows.len() {
             Bytes::new()
         } else {
-            bits(
+            build_bitmap(
                 self.offered.rows.len(),
                 self.offered.rows.iter().enumerate().filter(|(_, r)| is_pending(r)).map(|(i, _)| i),
             )
@@ -296,7 +308,7 @@ impl Packer {
             Bytes::new()
         } else {
             let positions = self.zip_with_base().filter(|(_, row, base)| is_covered(row, *base)).map(|(at, _, _)| at);
-            bits(self.base.rows.len(), positions)
+            build_bitmap(self.base.rows.len(), positions)
         };
         let uncovered =
             self.zip_with_base().filter(|(_, row, base)| !is_covered(row, *base)).map(|(_, row, _)| row.to_wire());
@@ -312,7 +324,7 @@ impl Packer {
 }
 
 /// Returns a bitmap of `count` bits in which the given indices are set.
-fn bits(count: usize, set: impl Iterator<Item = usize>) -> Bytes {
+fn build_bitmap(count: usize, set: impl Iterator<Item = usize>) -> Bytes {
     let mut bits = alloc::vec![0_u8; count.div_ceil(8)];
     set.for_each(|at| bits[at / 8] |= 1 << (at % 8));
     Bytes::from(bits)
@@ -325,9 +337,11 @@ pub(super) struct Unpacker {
     current: RowList,
     /// The most recently offered list. It becomes `current` when a pack first refers to it.
     next: RowList,
-    /// The digest to acknowledge until a pack refers to it, or 0.
+    /// The digest of the most recently offered list. It is acknowledged repeatedly until a pack refers to it, and is 0
+    /// after that.
     pub acked_digest: u64,
-    /// The digest to report as missing, or 0.
+    /// The digest of a list that a pack referred to but that was not cached. It must be reported to the sender. 0 means
+    /// none.
     pub missed_digest: u64,
 }
 

@@ -1,9 +1,14 @@
 //! The Raft link between one local shard and one remote shard: queues, credit-based flow control and sessions
 //! (cluster-and-raft 4.20, 4.21).
 //!
-//! Each class (control, data, bulk) has its own queue and window. Every frame header reports the bytes received, which
-//! returns credit to the peer. A session lasts for one connection between the nodes; frames of older sessions are
-//! ignored.
+//! Each class of items (control, data, bulk) has its own queue and its own *window*, which limits the unacknowledged
+//! bytes. *Credit* is the unused part of the window. Every frame header reports how many bytes have been received, and
+//! this *report* returns credit to the peer.
+//!
+//! The heartbeats and fetches of slots normally bypass the queues. They become *rows* of a compressed *pack* (see
+//! `pack.rs`).
+//!
+//! A *session* lasts for one connection between the nodes. Frames of older sessions are ignored.
 
 use super::from_wire::Endpoints;
 use super::pack::{Packer, Row, Unpacker};
@@ -36,13 +41,14 @@ pub(super) struct LocalEndpoint {
 pub(super) struct LinkRoute<'a> {
     pub local: &'a LocalEndpoint,
     pub peer: &'a PeerProcess,
+    /// The remote shard.
     pub shard: ShardId,
     /// The local session number, incremented for each new link to the peer.
     pub session: u64,
 }
 
 impl LinkRoute<'_> {
-    const fn replica(&self) -> Replica {
+    const fn peer_replica(&self) -> Replica {
         Replica { node: self.peer.node, store: self.peer.store }
     }
 }
@@ -52,8 +58,7 @@ impl LinkRoute<'_> {
 enum CreditCheck {
     /// There was enough credit for everything that fits in one frame.
     Sufficient,
-    /// Credit ran out. Retrying is useless with less than this many bytes of credit. 0 means that the amount is
-    /// unknown.
+    /// Credit ran out. Holds the minimum credit in bytes that the next attempt needs, or 0 if that amount is unknown.
     Needs(u64),
 }
 
@@ -92,7 +97,8 @@ struct Outgoing {
     acked: u64,
     /// The minimum credit that the next frame needs, in bytes. 0 unless an attempt ran out of credit.
     credit_needed: u64,
-    /// The time since which the class has waited without receiving credit, or `Instant::NEVER` if it is not waiting.
+    /// The time at which the class started to wait for credit, or `Instant::NEVER` if it is not waiting. Any new credit
+    /// ends the wait.
     blocked_since: Instant,
 }
 
@@ -202,11 +208,11 @@ impl RaftLink {
         if class == LinkClass::Control
             && let Item::Group { group: Group::Slot(slot), envelope } = &item
         {
-            // A frame's rows are delivered after its items. Queue the group's pending rows first, so that this later
-            // message does not overtake them.
+            // The receiver delivers a frame's rows after its items. Move the slot's pending rows to the queue first, so
+            // that this newer message does not overtake them.
             self.move_rows_to_queue(route, *slot);
             let epoch = envelope.epoch;
-            let packed = envelope.to == route.replica()
+            let packed = envelope.to == route.peer_replica()
                 && match &envelope.message {
                     Message::Heartbeat { seq, hw } => self.heartbeats.add(Row::from_heartbeat(*slot, epoch, *seq, *hw)),
                     Message::Fetch(f) => self.fetches.add(Row::from_fetch(*slot, epoch, f)),
@@ -223,8 +229,11 @@ impl RaftLink {
         if self.heartbeats.is_empty() && self.fetches.is_empty() {
             return;
         }
-        let endpoints =
-            Endpoints { from: route.local.replica, from_incarnation: route.local.incarnation, to: route.replica() };
+        let endpoints = Endpoints {
+            from: route.local.replica,
+            from_incarnation: route.local.incarnation,
+            to: route.peer_replica(),
+        };
         let heartbeat = self.heartbeats.take(slot).map(|r| (r.epoch, r.to_heartbeat()));
         let fetch = self.fetches.take(slot).map(|r| (r.epoch, r.to_fetch()));
         for (epoch, message) in heartbeat.into_iter().chain(fetch) {
@@ -235,8 +244,8 @@ impl RaftLink {
         }
     }
 
-    /// Appends an item to the queue of its class. A full control queue breaks the link; other full queues drop their
-    /// oldest items.
+    /// Appends an item to the queue of its class. If the control queue overflows, the link must be reset. If another
+    /// queue overflows, its oldest items are dropped.
     fn enqueue(&mut self, class: LinkClass, item: Item, counters: &mut LinkCounters) -> Result<(), LinkBroken> {
         let out = &mut self.out[class as usize];
         out.queued_bytes += item.estimated_size();
@@ -362,14 +371,15 @@ impl RaftLink {
     ) -> CreditCheck {
         let out = &mut self.out[class as usize];
         let credit = out.credit(class);
-        let (mut items, mut weight) = (0, 0);
+        let (mut item_count, mut weight) = (0, 0);
         let mut credit_check = CreditCheck::Sufficient;
         while let Some(item) = out.queue.front()
             && buf.len() < limits::LINK_FRAME_BYTES
         {
             let at = buf.len();
-            let item = to_wire::item(item, route.replica());
-            if weight + item.weight() > p::FRAME_ITEMS_MAX && items > 0 {
+            let item = to_wire::item(item, route.peer_replica());
+            // The weight counts an item and its nested elements, such as log entries.
+            if weight + item.weight() > p::FRAME_ITEMS_MAX && item_count > 0 {
                 break;
             }
             weight += item.weight();
@@ -381,14 +391,14 @@ impl RaftLink {
                 continue;
             }
             if buf.len() as u64 > credit {
-                credit_check = CreditCheck::Needs(if items == 0 { buf.len() as u64 } else { 0 });
+                credit_check = CreditCheck::Needs(if item_count == 0 { buf.len() as u64 } else { 0 });
                 buf.truncate(at);
                 break;
             }
             out.pop();
-            items += 1;
+            item_count += 1;
         }
-        counters.items_out += items;
+        counters.items_out += item_count;
         credit_check
     }
 
@@ -408,7 +418,8 @@ impl RaftLink {
         CreditCheck::Sufficient
     }
 
-    /// Records that a frame has reported the received bytes and, in the control class, the digests.
+    /// Records that an outgoing frame has reported the received bytes. A control frame has also reported the missed
+    /// digests.
     fn mark_reported(&mut self, is_control: bool) {
         self.incoming.iter_mut().for_each(|i| i.reported = i.received);
         if is_control {
@@ -437,12 +448,14 @@ impl RaftLink {
 
     /// Processes a frame from the peer and appends its items to `items`. Returns `false` if the frame is stale and was
     /// ignored.
+    ///
+    /// `session` is the local session number, and `frame_len` is the encoded size of the frame in bytes.
     pub fn receive(
         &mut self,
         endpoints: &Endpoints,
         session: u64,
         frame: p::Frame,
-        bytes: usize,
+        frame_len: usize,
         counters: &mut LinkCounters,
         items: &mut Vec<Item>,
     ) -> Result<bool, FrameError> {
@@ -460,7 +473,7 @@ impl RaftLink {
         incoming.seq = head.seq;
         let has_content = !frame.items.is_empty() || frame.heartbeats.is_some() || frame.fetches.is_some();
         if has_content {
-            let end = head.offset.checked_add(bytes as u64).ok_or(FrameError::Malformed)?;
+            let end = head.offset.checked_add(frame_len as u64).ok_or(FrameError::Malformed)?;
             incoming.received = incoming.received.max(end);
         }
         self.report_due |= incoming.received - incoming.reported >= unreported_bytes_max(class);
@@ -484,12 +497,14 @@ impl RaftLink {
         Ok(true)
     }
 
-    /// Forgets the bytes received in the bulk class, so that the peer gets no credit. Only a mutant uses this.
+    /// Forgets the bytes received in the bulk class, so that the peer gets no credit. Only a mutant (a deliberate bug
+    /// for testing) uses this.
     pub fn withhold_bulk_credit(&mut self) {
         self.incoming[LinkClass::Bulk as usize] = Incoming::default();
     }
 
-    /// Applies the credit and the digest reports that the peer sent for the current local session.
+    /// Applies the report in a frame header: the bytes that the peer has received, and the digests that it has cached
+    /// or missed. The report must belong to the current local session.
     fn on_peer_report(&mut self, head: &p::FrameHead) {
         let received = [head.received_control, head.received_data, head.received_bulk];
         for (out, received) in self.out.iter_mut().zip(received) {

@@ -1,4 +1,4 @@
-//! Converts [`Item`]s into the protobuf messages of a frame.
+//! Converts [`Item`]s into the protobuf messages of a frame. The numeric codes must match those in `from_wire.rs`.
 
 use super::{Group, Item, anti_entropy};
 use wukong_base::ids::{ChannelKey, Position};
@@ -9,8 +9,8 @@ use wukong_raft::group::Report;
 use wukong_raft::message::{Body, Envelope, Fetch, Item as LogItem, Message, RefuseKind, Snapshot};
 use wukong_store::rows::Assignment;
 
-/// Converts one item. `to` is the replica that receives the frame; an envelope that is addressed to it omits the
-/// address.
+/// Converts one item. `to` is the replica that receives the frame. If a Raft message is addressed to that replica, its
+/// address is omitted to save bytes.
 pub(super) fn item(item: &Item, to: Replica) -> p::Item {
     let kind = match item {
         Item::Group { group, envelope } => ItemKind::Group(group_item(group, envelope, to)),
@@ -110,6 +110,7 @@ fn raft_message(message: &Message) -> GroupMessage {
             durable: position(*durable),
             hw: *hw,
             corrupt: *corrupt,
+            // Receivers do not read this field, here or in `Quiesce`.
             distributed: 0,
         }),
         Message::Quiesce { pos, hw } => {

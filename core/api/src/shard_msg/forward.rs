@@ -1,8 +1,8 @@
-//! Types for forwarding a SEND in a cluster, from the shard that owns the connection to the channel authority
-//! (semantics 4.4.7).
+//! Types for forwarding a SEND in a cluster (semantics 4.4.7). The *owner* (the shard that holds the client's
+//! connection) forwards it to the channel authority (the shard that leads the channel's slot).
 //!
-//! The owner buffers the unacknowledged SENDs of one sender to one channel in a *send window*. After a failure, it
-//! resends them in order, starting with the oldest.
+//! For each pair of sender and channel, the owner buffers the unacknowledged SENDs in a *send window*. After a failure,
+//! the owner resends them in order, starting with the oldest.
 
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::Epoch;
@@ -17,11 +17,11 @@ pub struct Forward {
     pub attempt: u32,
     /// The position of the SEND within the attempt, starting at 0.
     pub position: u64,
-    /// The slot's epoch. The SEND is rejected in any other epoch, because another leader may have responded to the
-    /// owner in the meantime.
+    /// The epoch of the channel's slot, as the owner knows it. The SEND is rejected in any other epoch, because the
+    /// owner may already have retried it with another leader.
     pub epoch: Epoch,
-    /// The id that the message gets if this attempt stores it. An earlier attempt may have used its own id in a log
-    /// that has since been deleted (INV-11).
+    /// The id that the message gets if this attempt stores it. It can differ between attempts: an earlier attempt may
+    /// have stored the message in a log that has since been deleted, and an id must never be used twice (INV-11).
     pub message_id: i64,
 }
 
@@ -37,10 +37,11 @@ pub enum SendOutcome {
     },
     /// The channel rejected the message for this reason.
     Refused(ReasonCode),
-    /// The SEND was not processed, because this shard does not currently serve the channel.
+    /// The SEND was not processed, because the target shard does not serve the channel in the requested epoch.
     Moved,
-    /// The SEND was not processed, because an earlier SEND of the same attempt was not.
+    /// The SEND was not processed, because an earlier SEND of the same attempt was not accepted.
     OutOfOrder,
-    /// The message was appended, but this shard then lost the leadership. The message may still be committed.
+    /// The message was appended to the log, but the target shard then lost the leadership. The message may still be
+    /// committed.
     Unknown,
 }

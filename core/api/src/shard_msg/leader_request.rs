@@ -1,7 +1,7 @@
-//! The envelopes that carry a [`ShardRequest`] to a slot's leader and its response back, and the handling of each
-//! request kind (cluster-and-raft 4.24).
+//! The envelopes that carry a [`ShardRequest`] to a slot's leader and carry the response back (cluster-and-raft 4.24).
+//! This file also defines how each kind of request is retried and how it fails.
 //!
-//! A new request kind needs a match arm in `reply_to_mut`, `into_refusal` and `ShardResponse::matches_request`. A
+//! A new kind of request needs a match arm in `reply_to_mut`, `into_refusal` and `ShardResponse::matches_request`. A
 //! read-only kind also needs one in `retry_policy` and `reads_slot`.
 
 use super::{ContactMetadata, ReadResponse, ShardRequest, ShardResponse};
@@ -31,8 +31,8 @@ pub struct LeaderRequest {
     pub id: RequestId,
     /// The slot whose leader must serve the request.
     pub slot: SlotId,
-    /// The only epoch in which the request is accepted. Otherwise a re-elected leader could accept a request that was
-    /// sent after one that it rejected.
+    /// The only epoch in which the request is accepted. This keeps requests in order. Otherwise a leader could reject
+    /// one request, be elected again, and then accept a later request before the first one is retried.
     pub epoch: Epoch,
     /// The time after which the leader must not start the request.
     pub deadline: Instant,
@@ -49,12 +49,13 @@ pub struct LeaderResponse {
     pub result: Result<ShardResponse, RejectReason>,
 }
 
-/// The reason why a leader request has no response. Except for [`Self::Unknown`], the request had no effect.
+/// The reason why a leader request did not produce a [`ShardResponse`]. The request had no effect, unless the reason is
+/// [`Self::Unknown`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RejectReason {
-    /// The slot has this leader, in a later epoch.
+    /// The slot has a leader in a later epoch. Holds the route to that leader.
     Moved(Route),
-    /// This shard does not serve the slot and knows no newer leader.
+    /// The target shard does not serve the slot and knows no newer leader.
     NoLeader,
     /// Too many requests are in flight, or no majority confirmed the leadership.
     Busy,
@@ -80,7 +81,8 @@ impl ShardRequest {
         })
     }
 
-    /// Converts the request into the failure response of its kind, or `None` if it is not a request to a slot's leader.
+    /// Converts the request into the response that reports its failure. Returns `None` if this kind of request is not
+    /// sent to a slot's leader.
     ///
     /// [`Refusal::Timeout`] means that the request may have taken effect.
     pub fn into_refusal(self, refusal: Refusal) -> Option<ShardResponse> {
@@ -119,7 +121,7 @@ impl ShardRequest {
             Self::SendBan { .. } | Self::ContactCheck(_) | Self::Read(_) | Self::Online { .. } => RetryPolicy::AnyOrder,
             // Membership rows are versioned, so a duplicate or late write has no effect.
             Self::Membership { .. } | Self::Memberships(_) => RetryPolicy::AnyOrder,
-            // A command cursor only moves forward.
+            // A user's command cursor only moves forward, so a duplicate or late acknowledgment has no effect.
             Self::Propose { command, .. }
                 if matches!(**command, Command::User(UserCommand::AckCommands { clear_unacked: false, .. })) =>
             {
@@ -130,8 +132,9 @@ impl ShardRequest {
         }
     }
 
-    /// Returns whether the response comes from the slot's tables or connection registry, so that the leader must
-    /// confirm its leadership first. Channels confirm their own reads.
+    /// Returns whether the request reads the slot's tables or its registry of connections. The leader must confirm its
+    /// leadership before it serves such a request. Channel reads return `false`, because the channel confirms its own
+    /// leadership.
     pub fn reads_slot(&self) -> bool {
         match self {
             Self::SendBan { .. } | Self::ContactCheck(_) | Self::Online { .. } => true,

@@ -1,4 +1,5 @@
-//! Messages between state machines, on the same shard or on different shards (docs/internals/architecture.md).
+//! Messages between the components of shards, such as connections, channels and slots (docs/internals/architecture.md).
+//! The sender and the receiver may be on the same shard or on different shards.
 //!
 //! The docs in this module use three roles. The *owner* is the shard that holds a client's connection. The *user
 //! authority* and the *channel authority* are the shards that lead the slot of a user or of a channel.
@@ -6,7 +7,8 @@
 //! Shard messages may travel to another node, so these rules apply to their types:
 //!
 //! - They derive `Serialize` and `Deserialize`. An `Arc` field needs `#[serde(with = "wukong_base::shared")]`.
-//! - An `Instant` needs no special handling. It is converted to the receiver's clock and keeps its remaining time.
+//! - An `Instant` needs no special handling. It is converted to the receiver's clock, so a deadline keeps its remaining
+//!   time.
 //! - Fields and variants are encoded by position. Changing a released type needs a new wire version
 //!   (`link::WIRE_VERSION`).
 //! - `validate.rs` defines which messages may come from another node.
@@ -38,11 +40,12 @@ use serde::{Deserialize, Serialize};
 /// A message from one shard to another, or to itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ShardMsg {
-    /// A processing step of a chat message or a login. It consumes one credit.
+    /// Carries a chat message or a login to its next processing stage. It consumes one credit, which limits the work in
+    /// flight to the target shard.
     Work(Work),
     /// A request that expects a response.
     Request(ShardRequest),
-    /// The response to a request or to work.
+    /// The response to a [`Self::Request`] or a [`Self::Work`].
     Response(ShardResponse),
     /// A request to a slot's leader in a cluster.
     LeaderRequest(Box<LeaderRequest>),
@@ -50,7 +53,7 @@ pub enum ShardMsg {
     LeaderResponse(Box<LeaderResponse>),
     /// A one-way message that has no response.
     Notification(Notification),
-    /// Returns credits to the sender of work that has been processed.
+    /// Returns credits to a shard after its work messages have been processed.
     Credit {
         /// The class of the processed work.
         class: WorkClass,
@@ -60,8 +63,8 @@ pub enum ShardMsg {
 }
 
 impl ShardMsg {
-    /// Returns the deliveries in this message. Other messages for the same shard may share them, and a link encodes a
-    /// shared delivery only once per batch.
+    /// Returns the deliveries in this message. Several messages can share one delivery, and the link encoder uses this
+    /// method to avoid encoding it repeatedly.
     pub(crate) fn deliveries_mut(&mut self) -> &mut [Arc<Delivery>] {
         match self {
             Self::Work(Work::Push(push)) => &mut push.deliveries,
@@ -77,6 +80,7 @@ impl ShardMsg {
 pub struct ChannelRef {
     /// The channel's index in the authority's slab of channels.
     pub index: u32,
-    /// A number that is unique to this load of the channel. It detects stale handles after `index` is reused.
+    /// A number that is different each time a channel is loaded into memory. It detects stale handles after `index` is
+    /// reused.
     pub activation: u64,
 }

@@ -1,4 +1,8 @@
-//! One-way messages between state machines, which have no response.
+//! One-way shard messages, which have no response.
+//!
+//! The *owner* is the shard that holds a client's connection. The *user authority* and the *channel authority* are the
+//! shards that lead the slot of a user or of a channel. The user authority keeps a *registry* of its users' connections
+//! in memory. In a *presence resync*, it rebuilds the registry from the owners' lists.
 
 use crate::api::hooks::HookItem;
 use alloc::boxed::Box;
@@ -14,20 +18,22 @@ use wukong_store::presence::LoginSeq;
 
 /// A one-way shard message.
 ///
-/// Notifications use no credit. Their number is bounded by the open connections or by the work that causes them.
+/// Notifications use no credit (backpressure). Their number is bounded by the open connections or by the work that
+/// causes them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Notification {
-    /// Announces that the sender serves some slots. Sent to all shards of all linked nodes.
+    /// Announces that the sender now leads and serves some slots. Sent to all shards of all nodes to which a link is
+    /// open.
     LeaderAnnounced {
         /// The slots, each with the epoch in which the sender leads it.
         slots: Vec<(SlotId, Epoch)>,
     },
-    /// Announces that the sender no longer serves a slot. Sent to all shards of all linked nodes.
+    /// Announces that the sender no longer serves a slot. Sent to all shards of all nodes to which a link is open.
     LeaderResigned {
         /// The slot that the sender stopped serving.
         slot: SlotId,
     },
-    /// Lists an owner's connections for a slot leader that is newly elected or newly linked.
+    /// Lists an owner's connections. Sent to a slot leader after its election, or after a new link to it has opened.
     PresenceResync(PresenceResync),
     /// Confirms a presence resync. Sent by the slot leader to the owner.
     Registered {
@@ -35,7 +41,7 @@ pub enum Notification {
         slot: SlotId,
         /// The epoch in which the sender leads the slot.
         epoch: Epoch,
-        /// The connections that were not registered, because they may have missed messages.
+        /// The connections that were not registered, because they may have missed messages. The owner closes them.
         missed: Vec<ConnId>,
     },
     /// Orders the owner to close a connection. Sent by the user authority.
@@ -59,8 +65,8 @@ pub enum Notification {
         /// The delay before the connection is closed.
         after: Duration,
     },
-    /// Reports that a connection has closed or, in a cluster, has received its kick. Sent by the owner to the user
-    /// authority.
+    /// Reports that a connection has closed. In a cluster, it also confirms that a [`Self::Kick`] has arrived. Sent by
+    /// the owner to the user authority.
     ConnClosed {
         /// The connection to unregister.
         conn: ConnRef,
@@ -85,15 +91,15 @@ pub enum Notification {
         /// The time until which the connection's next messages must wait.
         until: Instant,
     },
-    /// Reports that a user sent the first message of a channel, for rate limiting. Sent by the channel authority to the
-    /// user authority.
+    /// Reports that a user is starting a new chat by sending the first message to a channel, for rate limiting. Sent by
+    /// the channel authority to the user authority.
     NewChat {
         /// The connection on which the message was sent.
         conn: ConnRef,
         /// The user to charge.
         uid: Text,
     },
-    /// Reports that a connection went online or offline. Sent by the user authority to the feeds of its own shard.
+    /// Reports that a connection went online or offline. Sent by the user authority to the hook feeds of its own shard.
     Status {
         /// The connection whose status changed.
         conn: ConnRef,
@@ -106,7 +112,8 @@ pub enum Notification {
     },
     /// Requests an acknowledgment of all earlier deliveries. Sent by the user authority to an owner.
     DeliveryBarrier {
-        /// The deliveries of all pushes up to this number were sent before the barrier.
+        /// The sender's sequence number for its newest push. The deliveries of this push and of all earlier ones were
+        /// sent before the barrier.
         push_seq: u64,
     },
     /// Confirms that all deliveries before a barrier have arrived. Sent by the owner to the user authority.
@@ -116,23 +123,23 @@ pub enum Notification {
         /// The newest epoch that the owner knows for each slot.
         epochs: Vec<Epoch>,
     },
-    /// Reports the offline recipients of a message that is not stored. Sent by the channel authority to a feed on the
-    /// same node.
+    /// Reports the offline recipients of a message that is not stored. Sent by the channel authority to a hook feed on
+    /// the same node.
     Transient {
         /// The feed that must deliver the item.
         feed: Feed,
         /// The message and its offline recipients.
         item: Box<HookItem>,
     },
-    /// Reports that a feed's receiver accepted a call. Sent by the feed to the same feed on the node's other shards.
+    /// Reports that a hook receiver accepted a call. Sent by a hook feed to the same feed on the node's other shards.
     ReceiverHealthy {
         /// The feed whose call succeeded.
         feed: Feed,
         /// The time of the success.
         at: Instant,
     },
-    /// Reports the fan-out of a user's messages, for rate limiting. Sent by the recipients' authority to the sender's
-    /// authority.
+    /// Reports how many recipients a user's messages reached, for rate limiting. Sent by the user authority of the
+    /// recipients to the user authority of the sender.
     FanOut {
         /// The connection on which the messages were sent.
         conn: ConnRef,
@@ -148,8 +155,8 @@ pub enum Notification {
     },
 }
 
-/// One page of an owner's connections whose users belong to a slot. The slot's leader rebuilds its registry from these
-/// pages.
+/// One page of the list of an owner's connections, limited to the users of one slot. The slot's leader rebuilds its
+/// registry from these pages.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PresenceResync {
     /// The slot that the users belong to.

@@ -1,4 +1,8 @@
-//! Push messages for a cluster, where the leader of a recipient's slot can change or be unreachable (semantics 5.9).
+//! Pushes and their acknowledgments in a cluster (semantics 5.9).
+//!
+//! A *push* carries chat messages from the shard that leads a channel to the leader of the recipients' slots. That
+//! leader forwards them to the *owners*: the shards that hold the recipients' connections. In a cluster, a slot's
+//! leader can change or be unreachable, so the outcome of a push is reported per slot.
 
 use super::{ChannelRef, Deliveries};
 use alloc::sync::Arc;
@@ -28,9 +32,9 @@ pub struct SlotPush {
 pub struct PushId {
     /// The channel that receives the acks.
     pub reply_to: Address<ChannelRef>,
-    /// The channel's number for the push.
+    /// The number that the channel assigned to the push.
     pub number: u64,
-    /// A counter that increases with every push or page of a push that the channel's shard sends.
+    /// The id of this attempt. It increases whenever the channel's shard sends a push or a page of a push.
     pub attempt: u64,
 }
 
@@ -39,8 +43,8 @@ pub struct PushId {
 pub struct SlotRecipients {
     /// The slot that the recipients belong to.
     pub slot: SlotId,
-    /// The only epoch in which the push is accepted. Epochs only increase, so all pushes that follow a rejected push
-    /// are also rejected.
+    /// The only epoch of `slot` in which the push is accepted. This keeps pushes in order: once this epoch has ended,
+    /// all later pushes that specify it are rejected too.
     pub epoch: Epoch,
     /// Whether the recipients may already have received these messages.
     pub redelivered: bool,
@@ -49,7 +53,7 @@ pub struct SlotRecipients {
     pub uids: Arc<[Text]>,
 }
 
-/// The outcome of a push for some of its slots. Each slot appears in exactly one ack, unless a link closes.
+/// The outcome of a push for some of its slots. Each slot of the push appears in one ack, or in none if a link closes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PushAck {
     /// The id of the push.
@@ -58,7 +62,7 @@ pub struct PushAck {
     pub slots: Vec<SlotId>,
     /// The outcome for these slots.
     pub outcome: PushOutcome,
-    /// The recipients of an accepted push who were offline, by each feed's definition of offline.
+    /// The recipients of an accepted push who were offline, each with a hook feed that counts the recipient as offline.
     pub offline: Vec<(Feed, OfflineRecipient)>,
 }
 
@@ -67,8 +71,9 @@ pub struct PushAck {
 pub enum PushOutcome {
     /// The owners of all recipients' connections have received the messages.
     Accepted,
-    /// The target shard does not lead the slot in that epoch. Nothing was delivered.
+    /// The target shard does not lead the slot in the requested epoch. Nothing was delivered.
     Moved,
-    /// Some connections may have received the messages.
+    /// The delivery was not confirmed, for example because the target shard lost the leadership. Some connections may
+    /// have received the messages.
     Unknown,
 }

@@ -1,7 +1,11 @@
-//! Requests between state machines.
+//! Shard messages that expect a response.
 //!
-//! Each request names the address for its response. Requests use no credit: their number is bounded by the connections,
-//! channels and API calls that exist.
+//! Each request names the address for its response. Requests use no credit (backpressure), because their number is
+//! already bounded by the connections, channels and API calls that exist.
+//!
+//! The *owner* is the shard that holds a client's connection. The *user authority* and the *channel authority* are the
+//! shards that lead the slot of a user or of a channel. A channel id in *stored form* is the same for all users, for
+//! example `alice@bob` for a person channel.
 
 use super::ChannelRef;
 use crate::api::hooks::{SendCheck, TokenCheck};
@@ -43,8 +47,8 @@ pub enum ShardRequest {
     /// Looks up a sender in the recipient's deny list and allow list. Sent by the channel authority to the recipient's
     /// slot.
     ContactCheck(Box<ContactCheckRequest>),
-    /// Invalidates cached data, such as a user's lists or the system accounts. Sent by the slot that changed to every
-    /// shard.
+    /// Invalidates cached data, such as a user's deny list or the system accounts. Sent to every shard by the slot in
+    /// which the data changed.
     Invalidate {
         /// The API call that waits for the invalidation. The id is 0 if no call waits.
         reply_to: Address<u64>,
@@ -53,7 +57,7 @@ pub enum ShardRequest {
     },
     /// Renews the lease under which the sender caches data of the receiver's slots. Sent to every shard of a node.
     Lease {
-        /// The requesting shard. The id is its monotonic clock at the time of the request.
+        /// The requesting shard. The id is that shard's monotonic clock reading at the time of the request.
         reply_to: Address<u64>,
     },
     /// Lists the connections of some users. Sent by an API call to the user authority.
@@ -65,8 +69,8 @@ pub enum ShardRequest {
     },
     /// Reads a channel's messages. Sent by an API call, a feed or a connection to the channel authority.
     Read(Box<ReadJob>),
-    /// Queries where the logs of some channels end, if the channels are quiesced. Sent by the channel authority to
-    /// another voter.
+    /// Queries where the logs of some channels end, if the channels are quiesced. The responses confirm a read without
+    /// waking the channel's Raft group. Sent by the channel authority to another voter.
     Heads {
         /// The requesting shard.
         reply_to: ShardAddr,
@@ -107,7 +111,8 @@ pub enum ShardRequest {
         /// The channel to delete, in stored form.
         channel: ChannelKey,
     },
-    /// Lists one page of the channels that are dirty on another voter. Sent by the slot's leader.
+    /// Lists one page of the channels that are dirty on the receiver, which means that they may have unfinished work.
+    /// Sent by the slot's leader to another voter.
     Dirty {
         /// The requesting shard.
         reply_to: ShardAddr,
@@ -129,11 +134,11 @@ pub struct OutboxPartId {
     pub part: u32,
 }
 
-/// A request to write the membership rows of some users. The rows' version is the log index of the command that caused
-/// the change.
+/// A request to write the membership rows of some users. The version of the rows is `reply_to.id.index`: the log index
+/// of the command that caused the change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MembershipsRequest {
-    /// The outbox part that the response completes.
+    /// The outbox part that is complete once the rows are written.
     pub reply_to: Address<OutboxPartId>,
     /// The slot that the users belong to.
     pub slot: SlotId,
@@ -166,26 +171,26 @@ pub struct InterceptJob {
     pub reply_to: Address<ChannelRef>,
     /// The message to check.
     pub message: SendCheck,
-    /// The deadline of the SEND. After it, the owner has already responded to the client.
+    /// The deadline of the SEND. Once it has passed, the owner has already responded to the client.
     pub deadline: Instant,
 }
 
 /// Slot data that has changed, and that other shards may have cached.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Invalidation {
-    /// The lists and the record of this user.
+    /// This user's settings, deny list and allow list.
     User(Text),
-    /// The system accounts. Holds the epoch of their slot's leader and the complete new list.
+    /// The system accounts. Holds the epoch of the slot that stores them, and the complete new list.
     SystemUids(Epoch, #[serde(with = "wukong_base::shared")] Arc<[Text]>),
-    /// Data that only the slot's leader caches. A former leader learns of its successor before it receives this
-    /// message, and no longer makes decisions from its cache.
+    /// Data that only the slot's leader caches, so only a former leader can have a stale copy. The receiver has nothing
+    /// to remove: a former leader learns of its successor before this message arrives, and then stops using its cache.
     FormerLeader,
 }
 
 /// Selects the messages that a read returns.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReadKind {
-    /// A range of messages (semantics 6.6). If `start` and `end` are both 0, the newest messages.
+    /// A range of messages (semantics 6.6). If `start` and `end` are both 0, selects the newest messages.
     Window {
         /// The seq at which reading starts (inclusive).
         start: u64,
@@ -195,7 +200,8 @@ pub enum ReadKind {
         limit: u64,
         /// If `true`, reads toward newer messages. If `false`, reads toward older messages.
         pull_up: bool,
-        /// The size limit in bytes. The read ends early above it, but always includes the first message.
+        /// The size limit in bytes. The read ends early when it exceeds the limit, but always includes the first
+        /// message.
         bytes: u32,
     },
     /// The newest messages, and the seq of the viewer's own last message.
@@ -206,25 +212,29 @@ pub enum ReadKind {
         count: u64,
         /// The seq up to which the viewer has read the channel.
         read_to: u64,
-        /// The size limit in bytes. Above it, older messages are omitted, but the newest is always included.
+        /// The size limit in bytes. Older messages are omitted when the limit is exceeded, but the newest message is
+        /// always included.
         bytes: u32,
     },
-    /// No messages, only the number of hidden messages among and after the newest `count` visible ones.
+    /// No messages, only [`ReadResponse::hidden`]. The read goes back from the end of the log until it has passed
+    /// `count` visible messages, and counts the hidden messages on the way.
     Unread {
         /// The number of visible messages to count back from the end of the log.
         count: u64,
     },
-    /// Only the newest of the messages that [`Self::Newest`] would return. Used to choose which of many channels to
-    /// read in full.
+    /// Only the newest of the messages that [`Self::Newest`] would return. A call that covers many channels uses this
+    /// to choose which of them to read in full.
     Latest {
         /// The lowest seq to consider.
         from: u64,
         /// The number of newest messages to consider.
         count: u64,
     },
-    /// The first messages of a seq range, including messages that are hidden from users.
+    /// The messages of a seq range, including expired ones. Used for hooks and deletions. If the range exceeds the size
+    /// limit of a read, only its first messages are returned.
     Log {
-        /// The expected generation of the log, or 0 for any. A log of another generation returns no messages.
+        /// The expected generation of the log, or 0 for any. If the log has another generation, no messages are
+        /// returned.
         generation: u64,
         /// The first seq to read (inclusive).
         from: u64,
@@ -247,10 +257,10 @@ impl ReadKind {
     /// A read that returns no messages, only the channel's last seq.
     pub const END: Self = Self::Unread { count: 0 };
 
-    /// Returns the last seq that this read may see in a log that ends at `last`. It is 0 if the read expects a
+    /// Returns the last seq that this read may see in a log that ends at `last`. Returns 0 if the read expects a
     /// generation other than `log_generation`.
     #[must_use]
-    pub const fn end_of(&self, log_generation: u64, last: u64) -> u64 {
+    pub const fn last_visible_seq(&self, log_generation: u64, last: u64) -> u64 {
         if matches!(self, Self::Log { generation, .. } if *generation != 0 && *generation != log_generation) {
             0
         } else {
@@ -276,7 +286,7 @@ pub enum Reader {
         /// The feed's id for this read.
         read_id: u64,
     },
-    /// A lagging connection that reads the messages it missed.
+    /// A lagging connection (one whose client reads too slowly), which reads the messages that it missed.
     Lagging {
         /// The lagging connection.
         conn: ConnId,
@@ -325,7 +335,7 @@ pub struct ReadResponse {
     pub full: bool,
     /// The lowest and highest seq that the read examined, including hidden messages. `(0, 0)` if it examined none.
     pub scanned: (u64, u64),
-    /// All messages up to this seq are deleted. May be 0 if the read stayed above all deleted messages.
+    /// The seq up to which all messages are deleted. May be 0 if the read did not reach any deleted message.
     pub deleted_to: u64,
     /// The events of the messages, if [`ReadJob::events`] was set.
     pub events: Events,
@@ -361,6 +371,7 @@ pub struct EventJob {
     pub channel: ChannelKey,
     /// The event, with omitted fields already filled in.
     pub event: EventRequest,
-    /// The message's stream session if the message has an audience, and an empty session otherwise.
+    /// The stored sender, id and audience of the message, if the message has an audience. Otherwise it is the default
+    /// value.
     pub audience_session: StreamSession,
 }

@@ -1,7 +1,10 @@
-//! Responses to work and to requests.
+//! Responses to work messages and to requests.
 //!
-//! A response needs no credit of its own, because the work or request that caused it is already bounded. It is never
-//! rejected.
+//! A response uses no credit (backpressure) and is never rejected, because the number of work messages and requests is
+//! already bounded.
+//!
+//! The *owner* is the shard that holds a client's connection. The *user authority* is the shard that leads a user's
+//! slot.
 
 use super::{ChannelRef, Deliveries, OutboxPartId, ReadResponse, Reader, SendOutcome};
 use crate::api::{ApiResponse, EventResponse, OnlineDevice};
@@ -33,7 +36,7 @@ pub enum ShardResponse {
         /// Whether the user is banned from sending, or `None` if the lookup failed.
         banned: Option<bool>,
     },
-    /// The response to a forwarded SEND, which its owner buffers for retries. It echoes the ids of the
+    /// The response to a SEND in a cluster, where the owner buffers each SEND for retries. It echoes the ids of the
     /// [`Forward`](super::Forward).
     Forwarded {
         /// The owner's id for the send window.
@@ -45,7 +48,7 @@ pub enum ShardResponse {
         /// The outcome of the SEND.
         outcome: SendOutcome,
     },
-    /// The response to a SEND, from which the owner builds the SENDACK.
+    /// The response to a SEND that has no [`Forward`](super::Forward). The owner builds the SENDACK from it.
     SendAck {
         /// The connection that sent the message.
         conn: ConnRef,
@@ -58,11 +61,11 @@ pub enum ShardResponse {
         /// The result code for the client.
         reason: ReasonCode,
     },
-    /// The response to `Work::Push`: the push queues have accepted the push.
+    /// The response to `Work::Push`: the user authority has queued the messages for delivery.
     PushAccepted {
         /// The channel that sent the push.
         channel: ChannelRef,
-        /// The channel's number for the push.
+        /// The number that the channel assigned to the push.
         number: u64,
         /// The recipients who were offline, or `None` if there are none to report.
         offline: Option<Box<OfflineRecipients>>,
@@ -121,7 +124,8 @@ pub enum ShardResponse {
     Lease {
         /// The granting shard.
         from: ShardAddr,
-        /// The requester's clock reading from the request. It is not an `Instant`, so that it returns unconverted.
+        /// The requester's clock reading from the request. It is a `u64` because an `Instant` would be converted to the
+        /// other node's clock.
         sent_at: u64,
     },
     /// The response to `ShardRequest::Online`.
@@ -142,8 +146,8 @@ pub enum ShardResponse {
     Heads {
         /// The responding shard.
         from: ShardAddr,
-        /// The end of each log, by the read ids of the request. `None` means that the channel is not quiesced on the
-        /// responder, or that its state could not be read.
+        /// The end of each log, paired with the read id from the request. `None` means that the channel is not quiesced
+        /// on the responder, or that its state could not be read.
         ends: Vec<(u64, Option<QuiescedEnd>)>,
     },
     /// The response to `ShardRequest::Event`.
@@ -193,7 +197,7 @@ pub struct OfflineRecipients {
     /// The messages of the push.
     #[serde(with = "wukong_base::shared")]
     pub deliveries: Deliveries,
-    /// The offline recipients, each with a feed that counts the recipient as offline.
+    /// The offline recipients, each with a hook feed that counts the recipient as offline.
     pub recipients: Vec<(Feed, OfflineRecipient)>,
 }
 

@@ -1,8 +1,8 @@
 //! Validates shard messages from other nodes (cluster-and-raft 4.21).
 //!
-//! State machines trust shard messages, because client and API input was validated on entry. A faulty peer must not be
-//! able to crash this process through that trust, so its messages are checked again. The checks do not detect
-//! well-formed messages with false content.
+//! The code that handles shard messages trusts their content, because input from clients and the API is validated when
+//! it enters the server. An invalid message from a faulty node could therefore crash this process, so messages from
+//! other nodes are checked again. The checks do not detect well-formed messages with false content.
 //!
 //! The ids of slots, shards, connections and requests need no check, because every lookup handles a missing entry.
 
@@ -24,7 +24,8 @@ fn is_valid_audience(uids: &[Text]) -> bool {
 }
 
 impl ShardMsg {
-    /// Returns whether a correct shard `from` on another node could have sent this message to the shard `to`.
+    /// Returns whether the shard `from` on another node could have sent this message to the shard `to` if it works
+    /// correctly.
     pub fn is_valid(&self, from: ShardAddr, to: ShardAddr) -> bool {
         match self {
             Self::Work(Work::Connect(event)) => event.conn.shard == from && are_valid_names([&event.uid]),
@@ -44,9 +45,10 @@ impl ShardMsg {
             Self::LeaderRequest(leader_request) => leader_request.request.is_valid(),
             Self::Response(ShardResponse::PushAck(ack)) => ack.id.reply_to.shard.node() == to.node(),
             Self::Response(response) => response.can_cross_nodes_unwrapped(),
-            // Only the requester knows which response to expect. It checks with `matches_request`.
+            // Only the requester knows which response to expect, so it checks the response with `matches_request`.
             Self::LeaderResponse(_) => true,
-            // These messages never leave a process.
+            // These messages never leave a process. The remaining kinds of request cross nodes only inside a
+            // `LeaderRequest`.
             Self::Work(Work::Push(_))
             | Self::Request(_)
             | Self::Notification(
@@ -74,7 +76,7 @@ impl ShardResponse {
         )
     }
 
-    /// Returns whether this response has the kind and the requester id that the given leader request expects.
+    /// Returns whether this response has the kind and the requester id that `request` expects.
     pub fn matches_request(&self, request: &ShardRequest) -> bool {
         match (request, self) {
             (ShardRequest::Membership { reply_to, .. }, Self::Membership { channel, .. }) => reply_to.id == *channel,
@@ -95,10 +97,11 @@ impl ShardResponse {
 }
 
 impl ShardRequest {
+    /// Returns whether this request is valid as the content of a `LeaderRequest`.
     fn is_valid(&self) -> bool {
         match self {
             Self::Membership { uid, channel, .. } => are_valid_names([uid]) && is_valid_channel(channel),
-            // The command reads two rows per user.
+            // The resulting slot command reads two rows per user.
             Self::Memberships(memberships) => {
                 2 * memberships.uids.len() <= limits::READ_SET_MAX
                     && are_valid_names(&memberships.uids)
@@ -112,7 +115,9 @@ impl ShardRequest {
             Self::Delete { channel, .. } => is_valid_channel(channel),
             // An API request is forwarded unchanged and validated by the shard that serves it.
             Self::Call { .. } | Self::Online { .. } => true,
+            // These requests are sent directly to a shard, never inside a `LeaderRequest`.
             Self::Invalidate { .. } | Self::Lease { .. } | Self::Heads { .. } | Self::Dirty { .. } => false,
+            // These requests never leave a process.
             Self::Intercept(_) | Self::Token { .. } => false,
         }
     }
@@ -124,7 +129,7 @@ impl SendEvent {
             && self.payload.len() <= limits::PAYLOAD_MAX
             && self.channel.as_ref().is_none_or(is_valid_channel)
             && are_valid_names([&self.from_uid, &self.client_msg_no, &self.stream_no, &self.topic])
-            && are_valid_names(self.original().map(|original| &original.from_uid))
+            && are_valid_names(self.import_source().map(|original| &original.from_uid))
             && self.extras.as_ref().is_none_or(|extras| is_valid_audience(&extras.audience))
     }
 }

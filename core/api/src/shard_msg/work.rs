@@ -1,7 +1,11 @@
 //! Work messages, which carry logins and chat messages from one processing stage to the next.
 //!
-//! Each work message consumes one credit of its target shard. The target returns the credit after it has processed the
-//! message.
+//! Each work message consumes one *credit* of its target shard, which provides backpressure. The target returns the
+//! credit after it has processed the message.
+//!
+//! The *owner* is the shard that holds a client's connection. The *user authority* and the *channel authority* are the
+//! shards that lead the slot of a user or of a channel. A channel id in *stored form* is the same for all users, for
+//! example `alice@bob` for a person channel.
 
 use super::{ChannelRef, Forward, SlotPush};
 use crate::api::hooks::SendingDevice;
@@ -20,8 +24,8 @@ use wukong_store::record::{Extras, ImportSource};
 
 /// The processing stage that a work message belongs to.
 ///
-/// Each class has its own credits, and a stage only ever waits for a later stage. Two full queues therefore cannot
-/// deadlock.
+/// Each class has its own credits, and a stage waits only for the credits of a later stage. Shards therefore cannot
+/// deadlock when their queues are full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum WorkClass {
@@ -29,9 +33,9 @@ pub enum WorkClass {
     Admit,
     /// SENDs, from the owner to the channel authority.
     Route,
-    /// Pushes, from the channel authority to the push queues.
+    /// Pushes, from the channel authority to the user authority of the recipients.
     Push,
-    /// Deliveries, from the push queues to the owner.
+    /// Deliveries, from the user authority to the owner.
     Deliver,
 }
 
@@ -131,26 +135,27 @@ pub struct SendEvent {
     /// Rarely used fields, such as the audience. `None` if all have their default values.
     #[serde(with = "wukong_base::shared")]
     pub extras: Option<Arc<Extras>>,
-    /// The sending device. It is set only if interceptors are configured.
+    /// The sending device. It is set only if interceptors (hooks that check messages) are configured.
     pub device: Option<Box<SendingDevice>>,
-    /// In a cluster, identifies this attempt. The owner buffers the SEND for retries.
+    /// The id of this attempt to forward the SEND. It is set only in a cluster, where the owner buffers the SEND for
+    /// retries.
     pub forward: Option<Forward>,
 }
 
 impl SendEvent {
-    /// Returns the message's metadata from its previous server, or `None` if the message is not imported.
+    /// Returns the metadata that an imported message had on its previous server, or `None` if there is none.
     #[must_use]
-    pub fn original(&self) -> Option<&ImportSource> {
+    pub fn import_source(&self) -> Option<&ImportSource> {
         self.extras.as_ref()?.original.as_deref()
     }
 
-    /// Returns the approximate size in bytes, both while queued and as a log entry.
+    /// Returns the approximate size in bytes. The same estimate is used for the queued SEND and for its log entry.
     #[must_use]
     pub fn size(&self) -> usize {
         self.payload.len() + self.extras.as_ref().map_or(0, |e| e.size()) + limits::ENTRY_OVERHEAD
     }
 
-    /// Returns the first step of the message's timeline.
+    /// Returns the first step of the message's timeline, the diagnostic record of its path through the server.
     #[must_use]
     pub fn timeline_step(&self) -> TimelineStep<'_> {
         let kind = StepKind::Sent { channel_id: Snippet::from(&self.channel_id), channel_type: self.channel_type };
@@ -161,7 +166,8 @@ impl SendEvent {
         }
     }
 
-    /// Builds the record to store, without a seq.
+    /// Builds the [`Record`] to store, without a seq. `steady_ms` is the current time on the steady clock, which never
+    /// goes back even if the wall clock does.
     ///
     /// Moves the payload, the extras and the text fields out of `self`. `from_uid` is cloned instead, because the ack
     /// still needs it.
@@ -195,11 +201,14 @@ pub struct Delivery {
     pub channel: ChannelKey,
     /// The message.
     pub record: Record,
-    /// The connection that sent the message and must not receive it. `None` after a restart.
+    /// The connection that sent the message and must not receive it. `None` if it is unknown, for example because the
+    /// message was read from the log.
     pub origin: Option<ConnRef>,
-    /// Whether the message is delivered again after a restart, so that recipients may already have it.
+    /// Whether the message is delivered again after a restart or a change of leader. Recipients may then already have
+    /// it.
     pub redelivered: bool,
-    /// If set, this delivery is an event of a message instead of a message. `record` then only marks it as not stored.
+    /// If set, the delivery carries this event instead of a message. `record` is then a placeholder that only marks the
+    /// delivery as not stored.
     pub event: Option<Box<Event>>,
     /// The deadline of the original SEND, from which the delivery latency is measured. `None` if the message was read
     /// from the log.
@@ -226,8 +235,8 @@ impl Delivery {
         }
     }
 
-    /// Returns the approximate encoded size on a connection, in bytes. It allows for base64, which adds a third to the
-    /// payload, and for JSON field names.
+    /// Returns the approximate size of the frame that a client receives, in bytes. The estimate includes a margin for
+    /// JSON field names and for base64, which makes the payload a third larger.
     #[must_use]
     pub fn size(&self) -> u32 {
         let r = &self.record;
@@ -242,7 +251,7 @@ impl Delivery {
 pub struct Push {
     /// The channel to notify when the push is accepted.
     pub reply_to: Address<ChannelRef>,
-    /// The channel's number for the push, which the response echoes.
+    /// The number that the channel assigned to the push. The response echoes it.
     pub number: u64,
     /// The users to deliver to.
     #[serde(with = "wukong_base::shared")]

@@ -1,4 +1,7 @@
 //! Tests of the credit-based flow control of Raft links (cluster-and-raft 4.21).
+//!
+//! Node A sends items (Raft messages) to node B. Each class of items (control, data, bulk) has a *window*, which limits
+//! its unacknowledged bytes. *Credit* is the unused part of the window. B returns credit by acknowledging bytes.
 
 use super::pair::{A, B, Pair, chunk, group_item, replica};
 use bytes::Bytes;
@@ -12,9 +15,9 @@ use wukong_api::raft::message::{Body, Entry, Item as LogItem, Message};
 
 #[derive(Clone, Debug)]
 enum Action {
-    /// A sends an item with a body of this many bytes in a class.
+    /// Node A sends an item of the given class. A data or bulk item has a body of the given size in bytes.
     Send(LinkClass, usize),
-    /// This many of the oldest in-flight frames of a class arrive at B.
+    /// The given number of in-flight frames of the given class arrive at B, oldest first.
     Arrive(LinkClass, usize),
     /// B's frames, which return credit, arrive at A.
     Credit,
@@ -112,7 +115,7 @@ proptest! {
                     let item = item(class, number, size);
                     wire.sent[class as usize].push(item.clone());
                     wire.pair.send([item]);
-                    // Queue overflow is covered by another test.
+                    // A full queue drops items, so the final check would fail. `rules.rs` covers that case.
                     if wire.pair.a.counters().dropped_full > 0 {
                         return Ok(());
                     }
@@ -131,19 +134,19 @@ proptest! {
     }
 }
 
-/// Frames that only return credit need no credit. Otherwise a link would deadlock when both sides run out of control
-/// credit.
+/// A frame that only returns credit does not consume credit itself. Otherwise a link would deadlock when both sides run
+/// out of credit in the control class.
 #[test]
 fn credit_updates_need_no_credit() {
     let mut pair = Pair::new();
-    let long = |slot: u16, from| {
+    let large_control_item = |slot: u16, from| {
         let successors = vec![replica(A); 255];
         group_item(from, slot, Message::EndEpoch { successors })
     };
     let (mut waits, mut in_flight) = (0, Vec::new());
     while waits < 2 {
-        (0..200).for_each(|slot| pair.a.send(B, SlotId(0), long(slot, A)));
-        (0..200).for_each(|slot| pair.b.send(A, SlotId(0), long(slot, B)));
+        (0..200).for_each(|slot| pair.a.send(B, SlotId(0), large_control_item(slot, A)));
+        (0..200).for_each(|slot| pair.b.send(A, SlotId(0), large_control_item(slot, B)));
         let (from_a, from_b) = (pair.frames_of_a(), pair.frames_of_b());
         waits = pair.a.counters().credit_waits + pair.b.counters().credit_waits;
         // Keep the frames of both sides in flight until both have run out of credit.

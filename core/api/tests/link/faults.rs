@@ -1,5 +1,8 @@
-//! Tests Raft links under frame loss, duplication, reordering, reconnects and restarts. Every received item must have
-//! been sent, and the items of each group must stay in order.
+//! Tests Raft links under frame loss, duplication, reordering, reconnects and restarts. Every received item (Raft
+//! message) must have been sent, and the items of each Raft group must stay in order.
+//!
+//! A link compresses heartbeats and fetches, which it calls *rows*. The sender *offers* a full list of rows once, and
+//! later refers to that list by its *digest* (a hash). See `link/pack.rs`.
 
 use super::pair::{A, B, CLUSTER, frames, process, replica};
 use bytes::Bytes;
@@ -15,14 +18,14 @@ const SLOTS: u16 = 12;
 
 #[derive(Clone, Debug)]
 enum Action {
-    /// A node runs one step and sends a heartbeat or fetch for some slots.
+    /// A node sends a heartbeat (node A) or a fetch (node B) for some slots, and then flushes its link.
     Send {
         from: NodeId,
         /// A bitmap of the slots that send.
         slots: u16,
         /// A bitmap of the slots whose high watermark also advances.
         changed: u16,
-        /// A slot that additionally sends a message that cannot be packed.
+        /// A slot that also sends a `ReadReq`, which cannot be compressed as a row.
         busy: Option<u16>,
     },
     /// The oldest frame arrives.
@@ -65,6 +68,7 @@ struct Node {
     incarnation: u64,
     /// The (seq, high watermark) of each slot's heartbeats (node A) or fetches (node B).
     rows: [(u64, u64); SLOTS as usize],
+    /// The context number of the last `ReadReq`, which makes each request unique.
     ctx: u64,
 }
 
@@ -103,8 +107,8 @@ impl World {
             sent: SentItems::new(),
             received: 0,
         };
-        world.up(A);
-        world.up(B);
+        world.open_link(A);
+        world.open_link(B);
         world
     }
 
@@ -112,7 +116,8 @@ impl World {
         &mut self.nodes[usize::from(node.0) - 1]
     }
 
-    fn up(&mut self, node: NodeId) {
+    /// Opens or reopens the link at `node`'s end only.
+    fn open_link(&mut self, node: NodeId) {
         let peer = process(other(node), self.node(other(node)).incarnation, 1);
         self.node(node).links.on_link_up(peer);
     }
@@ -216,11 +221,11 @@ impl World {
                 }
             }
             Action::Lose(at) => drop(self.take(at)),
-            Action::Reconnect(node) => self.up(*node),
+            Action::Reconnect(node) => self.open_link(*node),
             Action::Restart(node) => {
                 let incarnation = self.node(*node).incarnation + 1;
                 *self.node(*node) = Node::new(*node, incarnation);
-                self.up(*node);
+                self.open_link(*node);
             }
         }
     }
@@ -239,10 +244,11 @@ proptest! {
     fn received_items_were_sent_and_keep_order(actions in actions()) {
         let mut world = World::new();
         actions.iter().for_each(|action| world.run(action));
-        // Reopen both links. Rows are then sent in full at first and by digest afterward, and all must arrive.
+        // Reopen the link at both ends. The nodes then send their rows in full at first, and as a digest afterward. All
+        // rows must arrive.
         world.deliver_all();
-        world.up(A);
-        world.up(B);
+        world.open_link(A);
+        world.open_link(B);
         let hits = |w: &World| w.nodes.each_ref().map(|n| n.links.counters().digests_hit);
         let (received, before) = (world.received, hits(&world));
         for _ in 0..5 {

@@ -117,8 +117,8 @@ fn fetch() -> impl Strategy<Value = Fetch> {
     )
 }
 
-/// The number of Raft message kinds that `message` generates. `every_kind_is_generated` fails if a number has no kind
-/// of its own.
+/// The number of Raft message kinds that `message` generates. The test `every_kind_is_generated` fails if two numbers
+/// below this value generate the same kind.
 pub const MESSAGE_KINDS: usize = 22;
 
 pub fn message(kind: usize) -> BoxedStrategy<Message> {
@@ -178,7 +178,7 @@ fn group() -> impl Strategy<Value = Group> {
     ]
 }
 
-/// Generates a replica on node B: either its current store or a previous one.
+/// Generates a replica on node B, with either B's current store id or the id of a previous store (data directory).
 fn addressee() -> impl Strategy<Value = Replica> {
     prop_oneof![3 => Just(replica(B)), 1 => any::<u128>().prop_map(|s| Replica { node: B, store: StoreId(s) })]
 }

@@ -1,5 +1,5 @@
-//! Tests of the Raft links between nodes (cluster-and-raft 4.20, 4.21, 4.26). An item must arrive unchanged or not at
-//! all.
+//! Tests of the Raft links between nodes (cluster-and-raft 4.20, 4.21, 4.26). An item (one message on a link) must
+//! arrive unchanged or not at all.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -22,7 +22,7 @@ fn class_number(item: &Item) -> usize {
     LinkClass::ALL.iter().position(|c| *c == item.class()).expect("`LinkClass::ALL` should list every class")
 }
 
-/// Splits items by group and class, and keeps the order within each list.
+/// Splits items by Raft group and link class, and keeps the order within each resulting list.
 fn by_group(items: &[Item]) -> Vec<(String, Vec<Item>)> {
     let mut groups: Vec<(String, Vec<Item>)> = Vec::new();
     for item in items {
@@ -57,7 +57,7 @@ fn every_kind_is_generated() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
-    /// Encoding and decoding preserve every item, and the order within each group.
+    /// Encoding and decoding preserve every item, and the order of the items that have the same Raft group and class.
     #[test]
     fn items_round_trip_in_group_order(items in vec(generators::item(), 1..40), steps in vec(1..10_usize, 1..10)) {
         let mut pair = Pair::new();
@@ -97,9 +97,10 @@ proptest! {
             b.flush(pair.now, &mut Vec::new());
         }
         let mut received = Vec::new();
-        let headed = [&[1, 0, 0][..], &noise].concat();
+        // Prepend a valid frame header (format, class, shard), so that the decoder also parses the random bytes.
+        let noise_with_header = [&[1, 0, 0][..], &noise].concat();
         let _ = pair.b.receive(A, Incarnation(1), &noise.into(), &mut received);
-        let _ = pair.b.receive(A, Incarnation(1), &headed.into(), &mut received);
+        let _ = pair.b.receive(A, Incarnation(1), &noise_with_header.into(), &mut received);
     }
 }
 
@@ -124,7 +125,8 @@ fn idle_groups_use_little_bandwidth() {
     assert_eq!(frames, 200);
     assert_eq!(a.lists_offered + b.lists_offered, 2, "expected one list of heartbeats and one of fetches");
     assert_eq!((a.digests_missed, b.digests_missed), (0, 0));
-    // The target is 5 KB/s with heartbeats in both directions, which is twice the traffic of this test.
+    // The target is 5 KB/s for a link with heartbeats in both directions. This test has heartbeats in one direction
+    // only, and allows 2 KB/s.
     assert!(bytes < 20_000, "{bytes} bytes in 10 s");
 }
 

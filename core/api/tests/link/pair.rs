@@ -10,6 +10,7 @@ use wukong_api::time::Instant;
 pub const A: NodeId = NodeId(1);
 pub const B: NodeId = NodeId(2);
 pub const CLUSTER: u128 = 0xC0FF_EE00_0000_0000_0000_0000_0000_0001;
+/// Nanoseconds per millisecond.
 pub const MS: u64 = 1_000_000;
 
 pub fn replica(node: NodeId) -> Replica {
@@ -35,15 +36,17 @@ pub fn group_item(from: NodeId, slot: u16, message: Message) -> Item {
     Item::Group { group: Group::Slot(SlotId(slot)), envelope: envelope(from, message) }
 }
 
+/// Returns a heartbeat from A to B.
 pub fn heartbeat(slot: u16, seq: u64, hw: u64) -> Item {
     group_item(A, slot, Message::Heartbeat { seq, hw })
 }
 
+/// Returns a fetch from B to A.
 pub fn fetch(slot: u16, seq: u64) -> Item {
     group_item(B, slot, Message::Fetch(Fetch { seq, heartbeat_seq: seq, ..Fetch::default() }))
 }
 
-/// Returns a snapshot chunk, which travels in the bulk class.
+/// Returns a snapshot chunk from A to B. Snapshot chunks belong to the bulk link class.
 pub fn chunk(slot: u16, id: u64, bytes: usize) -> Item {
     group_item(A, slot, Message::SnapshotChunk { id, offset: 0, bytes: Bytes::from(vec![7; bytes]), last: false })
 }
@@ -63,6 +66,7 @@ impl Pair {
         Self { now: Instant(0), a, b }
     }
 
+    /// Queues `items` at A for sending to B.
     pub fn send(&mut self, items: impl IntoIterator<Item = Item>) {
         items.into_iter().for_each(|item| self.a.send(B, SlotId(0), item));
     }
@@ -103,6 +107,7 @@ impl Pair {
     }
 }
 
+/// Flushes `links` and returns its frames, each with its class. Panics if a link is reset.
 pub fn frames(links: &mut Links, now: Instant) -> Vec<(LinkClass, Bytes)> {
     let mut out = Vec::new();
     links.flush(now, &mut out);

@@ -1,4 +1,10 @@
 //! Example-based tests of Raft links. Each test checks one rule.
+//!
+//! Node A sends items (Raft messages) to node B. Each class of items (control, data, bulk) has its own queue and its
+//! own flow control *window*. *Credit* is the unused part of the window.
+//!
+//! A link compresses heartbeats and fetches, which it calls *rows*. The sender *offers* a full *row list* once, and
+//! later refers to that list by its *digest* (a hash). See `link/pack.rs`.
 
 use super::pair::{
     A, B, CLUSTER, MS, Pair, chunk, envelope, fetch, frames, group_item, heartbeat, links, process, replica,
@@ -17,7 +23,7 @@ use wukong_proto::peer::{self, Frame, decode_frame, encode_frame};
 
 const SLOT: SlotId = SlotId(0);
 
-fn data(slot: u16, index: u64, bytes: usize) -> Item {
+fn data_item(slot: u16, index: u64, bytes: usize) -> Item {
     let entry = Entry { index, epoch: Epoch(3), body: Body::Data(Bytes::from(vec![1; bytes])) };
     let (prev, items) = (Position::default(), vec![LogItem::Entry(entry)]);
     group_item(A, slot, Message::Items { prev, items, hw: 0, distributed: 0, leader_last_index: index, fetch_seq: 1 })
@@ -45,7 +51,7 @@ fn items_map_to_expected_link_class() {
         fetch_seq: 1,
     };
     for (item, class) in [
-        (data(1, 1, 10), LinkClass::Data),
+        (data_item(1, 1, 10), LinkClass::Data),
         (group_item(A, 1, no_entries), LinkClass::Control),
         (chunk(1, 1, 10), LinkClass::Bulk),
         (fetch(1, 1), LinkClass::Control),
@@ -70,7 +76,7 @@ fn items_without_link_are_dropped_and_counted() {
     assert_eq!((a.counters().dropped_not_up, a.counters().dropped_reset), (2, 1));
 }
 
-/// Only wire version 1 exists so far, so the test uses a link with version 0.
+/// Only wire version 1 exists so far, so the test simulates an older peer with version 0.
 #[test]
 fn link_drops_items_newer_than_its_wire_version() {
     let mut a = links(A, 1);
@@ -91,7 +97,8 @@ fn items_from_other_processes_are_not_sent() {
     assert_eq!(pair.a.counters().dropped_foreign, 2);
 }
 
-/// A message for a store that was previously on a node arrives with that store's id, not the current one.
+/// A message may be addressed to a store (data directory) that the target node no longer has. The link must not replace
+/// that store id with the node's current one.
 #[test]
 fn target_store_id_is_preserved() {
     let mut pair = Pair::new();
@@ -158,17 +165,18 @@ fn new_store_may_restart_incarnation_at_one() {
 #[test]
 fn unknown_kinds_are_refused_and_unknown_fields_are_skipped() {
     let mut pair = Pair::new();
-    pair.send([heartbeat(1, 1, 1), data(1, 1, 10)]);
+    pair.send([heartbeat(1, 1, 1), data_item(1, 1, 10)]);
     let frame = pair.frames_of_a().remove(0).1;
     let mut longer = BytesMut::from(&frame[..]);
+    // Append protobuf field 1000, with a value of three bytes.
     longer.put_slice(&[0xC2, 0x3E, 3, 1, 2, 3]);
     assert_eq!(pair.deliver_to_b(&longer.freeze()), [heartbeat(1, 1, 1)], "the unknown field 1000 must be skipped");
 
-    let mut read = decode_frame(&frame).expect("a generated frame should decode");
-    read.head.seq += 1;
-    read.items.push(peer::Item { kind: None });
+    let mut decoded = decode_frame(&frame).expect("a generated frame should decode");
+    decoded.head.seq += 1;
+    decoded.items.push(peer::Item { kind: None });
     let mut received = vec![heartbeat(9, 9, 9)];
-    let refused = pair.b.receive(A, Incarnation(1), &encode_frame(&read), &mut received);
+    let refused = pair.b.receive(A, Incarnation(1), &encode_frame(&decoded), &mut received);
     assert_eq!((refused, received), (Err(FrameError::Version), vec![heartbeat(9, 9, 9)]));
     assert_eq!(resets(&mut pair.b, Instant(0)), reset_of(A), "an unknown kind must reset the link");
     assert!(pair.b.process(A).is_none());
@@ -187,10 +195,10 @@ fn frame_with_unknown_format_is_refused() {
     ] {
         assert_eq!(pair.b.receive(A, Incarnation(1), &bytes.into(), &mut received), Err(error));
     }
-    let class =
+    let frame_with_unknown_class =
         encode_frame(&Frame { class: 3, ..decode_frame(&sample_frame()).expect("a generated frame should decode") });
     pair.b.on_link_up(process(A, 1, 1));
-    assert_eq!(pair.b.receive(A, Incarnation(1), &class, &mut received), Err(FrameError::Version));
+    assert_eq!(pair.b.receive(A, Incarnation(1), &frame_with_unknown_class, &mut received), Err(FrameError::Version));
 }
 
 fn sample_frame() -> Bytes {
@@ -217,7 +225,7 @@ fn packed_heartbeats_keep_order_within_group() {
     assert_eq!(pair.exchange().1, items);
 }
 
-/// A bulk or data class that waits for credit does not block the classes with higher priority.
+/// While the bulk or data class waits for credit, the classes with higher priority can still send.
 #[test]
 fn link_classes_do_not_block_each_other() {
     let mut pair = Pair::new();
@@ -225,14 +233,14 @@ fn link_classes_do_not_block_each_other() {
     let first = pair.frames_of_a();
     assert_eq!(first.iter().map(|(c, _)| *c).collect::<Vec<_>>(), [LinkClass::Bulk]);
     for i in 0..14 {
-        pair.send([data(1, i, limits::PAYLOAD_MAX)]);
+        pair.send([data_item(1, i, limits::PAYLOAD_MAX)]);
     }
     pair.send([heartbeat(1, 1, 1)]);
     let classes: Vec<LinkClass> = pair.frames_of_a().iter().map(|(c, _)| *c).collect();
     assert_eq!(classes, [LinkClass::Control, LinkClass::Data], "only bulk should wait for credit");
     let classes: Vec<LinkClass> = pair.frames_of_a().iter().map(|(c, _)| *c).collect();
     assert_eq!(classes, [LinkClass::Data], "the rest of the data window should follow in its own frame");
-    pair.send([heartbeat(1, 2, 1), data(1, 20, 10)]);
+    pair.send([heartbeat(1, 2, 1), data_item(1, 20, 10)]);
     let classes: Vec<LinkClass> = pair.frames_of_a().iter().map(|(c, _)| *c).collect();
     assert_eq!(classes, [LinkClass::Control], "data should now wait for credit too");
 }
@@ -249,11 +257,11 @@ fn oversized_item_is_dropped() {
 fn full_data_queue_drops_oldest_items() {
     let mut pair = Pair::new();
     let count = 100;
-    (0..count).for_each(|i| pair.send([data(1, i, 1_000_000)]));
+    (0..count).for_each(|i| pair.send([data_item(1, i, 1_000_000)]));
     let (_, arrived) = pair.exchange();
     let dropped = pair.a.counters().dropped_full;
     assert_eq!(dropped, count - 16, "the 16 MiB queue should hold 16 items");
-    assert_eq!(arrived, (dropped..count).map(|i| data(1, i, 1_000_000)).collect::<Vec<_>>());
+    assert_eq!(arrived, (dropped..count).map(|i| data_item(1, i, 1_000_000)).collect::<Vec<_>>());
 }
 
 #[test]
@@ -261,13 +269,13 @@ fn stalled_peer_is_reported_full_until_queue_drains() {
     let mut pair = Pair::new();
     let item_bytes = limits::PAYLOAD_MAX;
     let window = limits::LINK_DATA_WINDOW / item_bytes;
-    (0..window as u64).for_each(|i| pair.send([data(1, i, item_bytes)]));
+    (0..window as u64).for_each(|i| pair.send([data_item(1, i, item_bytes)]));
     while !pair.frames_of_a().is_empty() {}
     let poll_backpressure = |links: &mut Links| (links.full_peers().to_vec(), links.take_drained());
     assert_eq!(poll_backpressure(&mut pair.a), (vec![], true), "one window of data should be sent immediately");
     let mut sent = 0;
     while pair.a.full_peers().is_empty() {
-        pair.send([data(1, sent, item_bytes)]);
+        pair.send([data_item(1, sent, item_bytes)]);
         sent += 1;
         assert!(
             sent as usize * item_bytes < limits::LINK_DATA_QUEUE_MAX,
@@ -285,7 +293,7 @@ fn stalled_peer_is_reported_full_until_queue_drains() {
     assert_eq!(poll_backpressure(&mut pair.a), (vec![], true), "closing the link must drain the peer");
     assert_eq!(poll_backpressure(&mut pair.a), (vec![], false), "a drain must be reported only once");
     pair.a.on_link_up(process(B, 1, 1));
-    (0..8).for_each(|i| pair.send([data(1, i, item_bytes)]));
+    (0..8).for_each(|i| pair.send([data_item(1, i, item_bytes)]));
     assert_eq!(pair.a.full_peers(), [B]);
     pair.exchange();
     assert_eq!(poll_backpressure(&mut pair.a), (vec![], true), "delivering all items must drain the peer");
@@ -312,7 +320,7 @@ fn full_control_queue_resets_link() {
 #[test]
 fn link_is_reset_after_credit_stall_timeout() {
     let mut pair = Pair::new();
-    (0..12).for_each(|i| pair.send([data(1, i, limits::PAYLOAD_MAX)]));
+    (0..12).for_each(|i| pair.send([data_item(1, i, limits::PAYLOAD_MAX)]));
     pair.frames_of_a();
     pair.frames_of_a();
     let stall = limits::LINK_STALL_TIMEOUT.as_nanos() as u64;
@@ -327,7 +335,7 @@ fn link_is_reset_after_credit_stall_timeout() {
 fn credit_from_previous_session_is_ignored() {
     let mut pair = Pair::new();
     let fill = |pair: &mut Pair| {
-        (0..14).for_each(|i| pair.send([data(1, i, limits::PAYLOAD_MAX)]));
+        (0..14).for_each(|i| pair.send([data_item(1, i, limits::PAYLOAD_MAX)]));
         [pair.frames_of_a(), pair.frames_of_a()].concat()
     };
     for (_, frame) in fill(&mut pair) {
@@ -346,7 +354,8 @@ fn credit_from_previous_session_is_ignored() {
     assert_eq!(pair.frames_of_a().len(), 1);
 }
 
-/// A peer that does not have the referenced row list reports the miss, delivers no wrong rows, and receives a new list.
+/// If a digest refers to a row list that the peer does not have, the peer drops the rows and reports the miss. The
+/// sender then offers a new list.
 #[test]
 fn list_is_resent_after_digest_miss() {
     let mut pair = Pair::new();
@@ -357,7 +366,8 @@ fn list_is_resent_after_digest_miss() {
     // Any frame from B acknowledges the list.
     pair.b.send(A, SLOT, fetch(1, 1));
     pair.exchange();
-    // Advance the frame numbers of the replacement for B, so that A does not drop its frames as stale.
+    // `without_list` is about to replace B. Advance its frame numbers beyond B's, so that A does not drop its frames as
+    // stale.
     for _ in 0..5 {
         without_list.send(A, SLOT, fetch(1, 1));
         frames(&mut without_list, pair.now);
@@ -375,7 +385,8 @@ fn list_is_resent_after_digest_miss() {
     assert_eq!(pair.a.counters().lists_offered, 2);
 }
 
-/// Groups that are busy or send heartbeats at different times cost extra bytes, but rarely cause a new row list.
+/// Some Raft groups are busy, and the groups send their heartbeats at different times. This costs extra bytes, but must
+/// rarely make the sender offer a new row list.
 #[test]
 fn few_busy_groups_rarely_trigger_new_list() {
     let mut pair = Pair::new();

@@ -16,12 +16,12 @@ pub const SYSTEM_DEVICE: &str = "____device";
 pub const MANAGER_UID: &str = "____manager";
 /// The suffix that turns a channel id into the id of its command channel.
 pub const CMD_SUFFIX: &str = "____cmd";
-/// The id of the channel for commands that reach only online users (semantics 1.10).
+/// The id of the channel for command messages that are delivered only to online users (semantics 1.10).
 pub const ONLINE_CMD: &str = "systemcmdonline";
 
 /// Returns `true` if `s` contains `@`, `#` or `&`, which are not allowed in a uid or channel id (semantics 1.12).
 #[must_use]
-pub fn has_reserved(s: &str) -> bool {
+pub fn has_reserved_char(s: &str) -> bool {
     s.bytes().any(|b| matches!(b, b'@' | b'#' | b'&'))
 }
 
@@ -31,7 +31,7 @@ pub fn has_reserved(s: &str) -> bool {
 ///
 /// Returns a message for the caller if the uid is blank, too long or reserved, or contains a reserved character.
 pub fn check_uid(uid: &str) -> Result<(), &'static str> {
-    if uid.trim().is_empty() || uid.len() > limits::UID_MAX || has_reserved(uid) {
+    if uid.trim().is_empty() || uid.len() > limits::UID_MAX || has_reserved_char(uid) {
         return Err("a uid must be 1 to 120 bytes and must not contain @, # or &");
     }
     if uid.ends_with(CMD_SUFFIX) || uid == SYSTEM_UID || uid == SYSTEM_DEVICE {
@@ -50,7 +50,8 @@ pub fn compose(a: &str, b: &str) -> Text {
     Text::concat([x, "@", y])
 }
 
-/// Splits a composed id into its two uids. Returns `None` unless it has exactly one `@` (semantics 4.2.2).
+/// Splits a composed id such as `a@b` into its two parts. Returns `None` unless `id` has exactly one `@` (semantics
+/// 4.2.2).
 #[must_use]
 pub fn split(id: &str) -> Option<(&str, &str)> {
     let (a, b) = id.split_once('@')?;
@@ -63,9 +64,9 @@ pub fn base_id(id: &str) -> &str {
     id.strip_suffix(CMD_SUFFIX).unwrap_or(id)
 }
 
-/// Returns the key of the channel whose record and lists apply to `key`.
+/// Returns the key of the channel whose settings (the channel record) and member, allow and deny lists apply to `key`.
 ///
-/// A command channel has no record or lists of its own and uses those of its base channel (semantics 4.6.1).
+/// A command channel uses those of its base channel (semantics 4.6.1). For any other channel, the result equals `key`.
 #[must_use]
 pub fn base_key(key: &ChannelKey) -> ChannelKey {
     let base = base_id(&key.id);
@@ -82,8 +83,8 @@ pub fn command_id(id: &str) -> Text {
     Text::concat([id, CMD_SUFFIX])
 }
 
-/// Returns the other participant of the person channel `id`, or `uid` itself for a user's own notes. Returns `None` if
-/// `id` is not a composed id.
+/// Returns the participant of the person channel `id` who is not `uid`, or `uid` if the user chats with themselves.
+/// Returns `None` if `id` does not have the form `a@b`.
 #[must_use]
 pub fn peer<'a>(id: &'a str, uid: &str) -> Option<&'a str> {
     let (a, b) = split(id)?;
@@ -97,10 +98,11 @@ fn is_reserved_id(id: &str) -> bool {
 
 /// Returns `true` if a client may use `part` as an id, or as one side of an id that contains `@`.
 fn is_valid_part(part: &str) -> bool {
-    !part.is_empty() && !has_reserved(part)
+    !part.is_empty() && !has_reserved_char(part)
 }
 
-/// Converts the channel `id` and type `kind` that the user `from` sent to the stored key (semantics 4.2.3 to 4.2.10).
+/// Converts the channel `id` and type `kind` in a request from the user `from` to the stored key (semantics 4.2.3 to
+/// 4.2.10).
 ///
 /// # Errors
 ///
@@ -152,7 +154,7 @@ pub fn stored_key_for_read(login_uid: &str, id: &str, kind: u8) -> Result<Channe
         let id = if kind == channel_type::PERSON { compose(a, b) } else { Text::from(base) };
         ChannelKey { id, kind }
     } else if composed && kind == channel_type::PERSON {
-        // Some backends send the composed id even though they also send `login_uid`.
+        // Some backends send the stored `a@b` id even though they also send `login_uid`.
         match split(base) {
             Some((a, b)) if a == login_uid || b == login_uid => ChannelKey { id: compose(a, b), kind },
             _ => return Err(ReasonCode::CHANNEL_ID_ERROR),
@@ -176,6 +178,7 @@ pub fn temp_channel_id(uids: &[Text]) -> Text {
     let mut sorted: Vec<&Text> = uids.iter().collect();
     sorted.sort_unstable();
     sorted.dedup();
+    // This is the 64-bit FNV offset basis. The multiplier below is the FNV prime.
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     for (i, uid) in sorted.into_iter().enumerate() {
         let comma = if i == 0 { "" } else { "," };
@@ -186,7 +189,7 @@ pub fn temp_channel_id(uids: &[Text]) -> Text {
     Text::from(alloc::format!("{hash}"))
 }
 
-/// Returns the channel key under which a user's own record and lists are stored.
+/// Returns the channel key under which a user's own settings (a channel record), allow list and deny list are stored.
 #[must_use]
 pub fn person_key(uid: &Text) -> ChannelKey {
     ChannelKey { id: uid.clone(), kind: channel_type::PERSON }

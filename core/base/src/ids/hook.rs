@@ -1,4 +1,6 @@
-//! Identifiers of hook receivers, feeds, calls and dead letters (docs/guide/hooks.md).
+//! Identifiers of hook receivers, feeds, hook calls and dead letters (docs/guide/hooks.md).
+//!
+//! A *feed* is one kind of event for one receiver. A *dead letter* holds events that the server has stopped retrying.
 //!
 //! The numeric values of receivers and feed kinds are part of keys on disk and must not change.
 
@@ -35,7 +37,7 @@ pub enum FeedKind {
     Offline,
     /// A user's connection logged in or closed. Used by `user.onlinestatus`.
     Status,
-    /// A lane of a stream ended. Used by `msg.stream`.
+    /// A lane (one stream of updates to a message) ended. Used by `msg.stream`.
     Stream,
 }
 

@@ -1,5 +1,8 @@
 //! Rules that depend on the channel type: who may send, who takes part, and whether the channel appears in conversation
 //! lists (the table in semantics 4.5).
+//!
+//! A *channel record* is the stored row with a channel's settings. A *visitor* is a guest user of a customer service
+//! chat.
 
 use super::{ChannelKey, channel, channel_type as t};
 use wukong_proto::Text;
@@ -9,8 +12,8 @@ use wukong_proto::Text;
 pub enum SendPermission {
     /// Any user may send.
     Everyone,
-    /// Members may send unless they are on the deny list. If the allow list is not empty, they must be on it (semantics
-    /// 4.6.3).
+    /// Members may send unless they are on the deny list. If the allow list is not empty, a sender must also be on the
+    /// allow list (semantics 4.6.3).
     Members,
     /// The recipient's own deny list and allow list decide (semantics 4.6.4).
     Person,
@@ -27,7 +30,8 @@ pub struct ChannelRules {
     pub permission: SendPermission,
     /// Whether the `ban` and `disband` flags of the channel record are enforced.
     pub enforces_flags: bool,
-    /// Whether the channel must have a record. Without one, a SEND is rejected with reason code 5.
+    /// Whether the channel record must exist. If it is missing, a SEND is rejected with reason code 5
+    /// (`ChannelNotExist`).
     pub requires_record: bool,
     /// Whether the channel appears in conversation lists.
     pub in_conversations: bool,
@@ -67,8 +71,8 @@ pub const fn rules(kind: u8) -> ChannelRules {
     }
 }
 
-/// Returns `true` if a message in this type of channel may have an audience (semantics 4.11.7). Person and agent
-/// channels do not support one.
+/// Returns `true` if a sender may restrict a message in this type of channel to an audience, that is, to some of the
+/// members (semantics 4.11.7).
 #[must_use]
 pub const fn supports_audience(kind: u8) -> bool {
     !matches!(kind, t::PERSON | t::AGENT)
@@ -93,9 +97,13 @@ pub fn visitor(key: &ChannelKey) -> Option<&str> {
     }
 }
 
-/// Returns the users whose membership rows are created by the channel's first message (semantics 6.2.3, 6.2.8).
+/// Returns the participants who get a membership row when the channel's first message is stored (semantics 6.2.3,
+/// 6.2.8). That row adds the channel to the user's conversations.
+///
+/// `person_whitelist` is the server setting that enables allow lists for person channels.
 pub fn participants(key: &ChannelKey, person_whitelist: bool) -> impl Iterator<Item = &str> {
-    // If `person_whitelist` is enabled, the row for a person channel is created together with the allow list entry.
+    // If `person_whitelist` is enabled, a person channel's membership row is created together with the allow list entry
+    // instead.
     let parties = pair(key).filter(|_| key.kind == t::AGENT || !person_whitelist);
     let visitor = (key.kind == t::CUSTOMER_SERVICE).then(|| visitor(key)).flatten();
     let (a, b) = parties.map_or((visitor, None), |(a, b)| (Some(a), (a != b).then_some(b)));

@@ -31,10 +31,11 @@ macro_rules! id {
 }
 
 id!(
-    /// The id of a node in the cluster, from 1 to 1023. It takes ten bits of every message id.
+    /// The id of a node in the cluster, from 1 to 1023. Every message id contains a node id, in ten of its bits.
     NodeId(u16)
 );
-/// The process at the other end of a link, as described by its handshake (cluster-and-raft 4.20).
+/// The process at the other end of a link between two nodes, as it described itself in the handshake (cluster-and-raft
+/// 4.20).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerProcess {
     /// The node id of the peer.
@@ -105,7 +106,8 @@ id!(
     ConnId(u64)
 );
 id!(
-    /// The id of an in-flight effect, such as a storage read or write. It matches the completion to the request.
+    /// The id of an in-flight operation, such as a storage read or write. The shard uses it to match a completion to
+    /// its request.
     OpId(u64)
 );
 id!(
@@ -117,7 +119,7 @@ id!(
     SlotId(u16)
 );
 id!(
-    /// The number of a channel in this node's store. The keys of the channel's log rows contain this number.
+    /// The number that this node's store assigned to a channel. The keys of the channel's log rows contain this number.
     ChannelNo(u64)
 );
 id!(
@@ -197,7 +199,7 @@ impl ConnId {
     const CALL_BIT: u64 = 1 << 63;
 
     /// Returns a pseudo connection id for an API call that sends messages. The acks of these messages are addressed to
-    /// it.
+    /// the pseudo id.
     #[must_use]
     pub const fn for_call(call: u64) -> Self {
         Self(call | Self::CALL_BIT)
@@ -218,9 +220,9 @@ pub const ID_EPOCH_MS: u64 = 1_288_834_974_657;
 /// Positions are ordered by epoch first, then by index. The default value is the end of an empty log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position {
-    /// The epoch of the last item, which is an entry or an epoch marker.
+    /// The epoch of the last item up to this position. An item is an entry or an epoch marker.
     pub epoch: Epoch,
-    /// The index of the last entry. Epoch markers do not take an index.
+    /// The index of the last entry up to this position. Epoch markers have no index.
     pub index: u64,
 }
 

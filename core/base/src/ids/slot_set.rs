@@ -54,6 +54,7 @@ impl SlotSet {
     /// Returns the slots in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = SlotId> {
         self.0.iter().zip(0u16..).flat_map(|(bits, word)| {
+            // `x & (x - 1)` clears the lowest set bit, so each value has one bit fewer than the previous one.
             let remainders = core::iter::successors(Some(*bits), |rest| Some(rest & rest.wrapping_sub(1)));
             remainders.take_while(|rest| *rest != 0).map(move |rest| SlotId(word * 64 + rest.trailing_zeros() as u16))
         })

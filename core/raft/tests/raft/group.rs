@@ -16,11 +16,14 @@ fn replica(n: u16) -> Replica {
 struct Cluster {
     now: Instant,
     groups: Vec<RaftGroup>,
+    /// Nodes that can neither send nor receive messages.
     partitioned: Vec<u16>,
+    /// All outputs other than messages and writes, each with the number of its node.
     outputs: Vec<(u16, Output)>,
 }
 
 impl Cluster {
+    /// Creates `nodes` replicas, numbered from 1. The first `voters` of them form the initial membership.
     fn new(nodes: u16, voters: u16) -> Self {
         Self::with_bounds(nodes, voters, Bounds::default())
     }
@@ -81,7 +84,7 @@ impl Cluster {
         }
     }
 
-    fn run(&mut self, ms: u64) {
+    fn run_for_ms(&mut self, ms: u64) {
         let end = Instant(self.now.0 + ms * 1_000_000);
         while let Some((at, n)) = (1..).zip(&self.groups).map(|(n, g)| (g.deadline(), n)).min()
             && at <= end
@@ -92,6 +95,7 @@ impl Cluster {
         self.now = end;
     }
 
+    /// Returns the only leader among the nodes that are not partitioned.
     fn leader(&self) -> u16 {
         let leaders: Vec<u16> = (1..)
             .zip(&self.groups)
@@ -118,11 +122,11 @@ impl Cluster {
 #[test]
 fn leader_is_elected_and_first_append_has_index_one() {
     let mut t = Cluster::new(3, 3);
-    t.run(3_000);
+    t.run_for_ms(3_000);
     let leader = t.leader();
     let epoch = t.groups[usize::from(leader) - 1].epoch();
     assert_eq!(t.propose(leader, 7), Some(Outcome::Committed { first: 1, last: 1, epoch }));
-    t.run(200);
+    t.run_for_ms(200);
     for g in &t.groups {
         assert_eq!((g.hw(), g.log().end()), (1, Position { epoch, index: 1 }));
     }
@@ -131,17 +135,17 @@ fn leader_is_elected_and_first_append_has_index_one() {
 #[test]
 fn majority_makes_progress_and_minority_leader_steps_down() {
     let mut t = Cluster::new(3, 3);
-    t.run(3_000);
+    t.run_for_ms(3_000);
     let old = t.leader();
     t.propose(old, 1);
     t.partitioned = vec![old];
     assert_eq!(t.propose(old, 2), None);
-    t.run(4_000);
+    t.run_for_ms(4_000);
     assert_eq!(t.outcome(2), Some(Outcome::Unknown));
     let new = t.leader();
     assert!(matches!(t.propose(new, 3), Some(Outcome::Committed { first: 2, .. })));
     t.partitioned.clear();
-    t.run(4_000);
+    t.run_for_ms(4_000);
     let end = t.groups[usize::from(new) - 1].log().end();
     assert!(t.groups.iter().all(|g| g.log().end() == end && g.hw() == 2));
     t.step(new, Input::Read { ctx: 9 });
@@ -151,15 +155,15 @@ fn majority_makes_progress_and_minority_leader_steps_down() {
 #[test]
 fn joint_config_replaces_voters_and_removed_leader_resigns() {
     let mut t = Cluster::new(4, 3);
-    t.run(3_000);
+    t.run_for_ms(3_000);
     let old = t.leader();
     t.propose(old, 1);
     t.step(old, Input::ProposeConfig { ctx: 2, change: ConfChange::AddLearner(replica(4)) });
-    t.run(500);
+    t.run_for_ms(500);
     assert!(matches!(t.outcome(2), Some(Outcome::Committed { .. })), "{:?}", t.outcome(2));
     let voters: Vec<Replica> = (1..=4).filter(|n| *n != old).map(replica).collect();
     t.step(old, Input::ProposeConfig { ctx: 3, change: ConfChange::ReplaceVoters(voters.clone()) });
-    t.run(3_000);
+    t.run_for_ms(3_000);
     assert!(matches!(t.outcome(3), Some(Outcome::Committed { .. })), "{:?}", t.outcome(3));
     let new = t.leader();
     assert_ne!(new, old);
@@ -171,7 +175,7 @@ fn joint_config_replaces_voters_and_removed_leader_resigns() {
 #[test]
 fn leadership_is_transferred() {
     let mut t = Cluster::new(3, 3);
-    t.run(3_000);
+    t.run_for_ms(3_000);
     let old = t.leader();
     let target = if old == 1 { 2 } else { 1 };
     t.step(old, Input::Transfer { ctx: 1, target: replica(target) });
@@ -181,20 +185,20 @@ fn leadership_is_transferred() {
 #[test]
 fn entries_compacted_during_log_read_are_not_sent() {
     let mut t = Cluster::with_bounds(3, 3, Bounds { tail_bytes: 0, ..Bounds::default() });
-    t.run(3_000);
+    t.run_for_ms(3_000);
     let old = t.leader();
     let (new, lagging) = (old % 3 + 1, (old + 1) % 3 + 1);
     t.partitioned = vec![lagging];
     t.step(old, Input::Transfer { ctx: 5, target: replica(new) });
     let Some(Outcome::Committed { epoch, .. }) = t.propose(new, 1) else { panic!("{:?}", t.outputs) };
-    t.run(200);
+    t.run_for_ms(200);
     t.partitioned.clear();
-    t.run(2_000);
+    t.run_for_ms(2_000);
     let read = t.outputs.iter().find_map(|(n, output)| match output {
         Output::ReadLog { request, from: 1, .. } if *n == new => Some(*request),
         _ => None,
     });
-    // Compacting the entry also removes the marker of the new epoch.
+    // Compact the entry while the log read is in flight. This also removes the marker of the new epoch.
     t.step(new, Input::Compact { upto: 1, keep: 0 });
     t.outputs.clear();
     let entries = Some(vec![Entry { index: 1, epoch, body: Body::Data("m1".into()) }]);

@@ -1,4 +1,5 @@
-//! Integration tests of Raft: single groups, transcripts, and a comparison with the `raft` crate.
+//! Integration tests of Raft: single groups, transcripts (scripts with recorded output), and a comparison with the
+//! `raft` crate.
 
 mod compare;
 mod group;

@@ -1,5 +1,5 @@
-//! Data-driven Raft tests: runs the scripts in `core/raft/tests/transcripts/` and compares their output with the
-//! recorded one.
+//! Data-driven Raft tests: runs the *transcripts* (scripts) in `core/raft/tests/transcripts/` and compares their output
+//! with the output recorded in the same files. Scenario numbers such as S99 refer to cluster-and-raft 5.3.
 //!
 //! A file is a sequence of blocks. Each block has commands, a `----` line, the expected output and an empty line.
 //! `UPDATE=1` rewrites the recorded output, and `TRANSCRIPT=s20` runs only the files whose name contains `s20`.
@@ -67,8 +67,8 @@ fn invariants_hold_under_random_faults() {
     assert!(failure.is_none(), "{}", failure.unwrap_or_default());
 }
 
-/// Transcripts end in states that random runs are unlikely to reach, so they are good starting points. `FUTURES=0..500`
-/// selects the seeds to run after each transcript.
+/// Transcripts end in states that random runs are unlikely to reach, so those states are good starting points for
+/// random runs. `FUTURES=0..500` selects the seeds to run after each transcript.
 #[test]
 fn invariants_hold_under_random_faults_after_each_transcript() {
     let seeds = seeds("FUTURES", "0..12");
@@ -107,8 +107,8 @@ fn batching_does_not_change_log_contents() {
     assert!(contents.iter().all(|c| *c == contents[0]));
 }
 
-/// Scenarios S76, S81 and S84 with 200 groups. An idle group sends no messages and has no timers. After its leader
-/// crashes, one fence and one assignment to the new leader make it writable again.
+/// Scenarios S76, S81 and S84 with 200 groups. An idle group sends no messages and has no timers. After the group's
+/// leader crashes, one round of fences and one `assign` to the new leader make the group writable again.
 #[test]
 fn quiesced_groups_send_nothing_and_fail_over_quickly() {
     let mut groups: Vec<World> = (0..200).map(|_| World::default()).collect();
@@ -137,13 +137,13 @@ fn quiesced_groups_send_nothing_and_fail_over_quickly() {
     }
 }
 
-/// A mutant that survives indicates a gap in these tests.
+/// A mutant is a deliberate bug. If no transcript and no random run detects a mutant, these tests have a gap.
 #[cfg(feature = "mutants")]
 #[test]
 fn transcripts_and_chaos_detect_mutants() {
     use wukong_base::mutants::RaftMutant as M;
-    // The list omits mutants in the slot leader and in the code that drives the group (fences, generations, leaving a
-    // joint config, entries read per batch).
+    // The list omits the mutants that are outside the Raft group, in the slot leader or in the code that drives the
+    // group: `FenceSkipped`, `FenceMinority`, `LeaveJointEarly` and `GenerationShared`.
     let mutants = [
         M::VoteSentBeforeDurable,
         M::VoteLost,

@@ -1,7 +1,8 @@
-//! Bounds the memory of pending pushes, however long a slot is unavailable.
+//! Bounds the memory of pending pushes, even if a slot is unavailable for a long time.
 //!
-//! Pushes of stored messages are reduced to seq ranges, and the messages are reloaded from the log when they can be
-//! sent. Pushes of transient (not stored) messages are abandoned after a timeout.
+//! A push is a batch of messages, and it is pending until the slots of all its recipients have accepted it. A pending
+//! push of stored messages is *evicted*: only its range of seqs stays in memory, and the messages are reloaded from the
+//! log when they can be sent. A pending push of transient (not stored) messages is abandoned after a timeout.
 
 use super::{PendingPush, PendingPushes};
 use crate::channel::recipients::uids_size;
@@ -23,8 +24,8 @@ impl PendingPush {
         self.deliveries.iter().map(|d| d.size() as usize).chain(recipients).sum()
     }
 
-    /// Drops the stored messages from memory, keeping only their seqs and origin connections. Returns the number of
-    /// bytes released.
+    /// Drops the stored messages from memory, keeping only their seqs and the connections that sent them. Returns the
+    /// number of bytes released.
     pub(super) fn evict(&mut self) -> usize {
         let bytes = self.bytes();
         self.origins.extend(take(&mut self.deliveries).iter().filter_map(|d| Some((d.record.seq, d.origin?))));
@@ -39,8 +40,8 @@ impl PendingPush {
         self.targets.clear();
     }
 
-    /// Merges `next` into this push if both are adjacent log ranges that differ only in their seqs. Returns whether
-    /// they were merged.
+    /// Merges `next` into this push if both are evicted, await no acks, have adjacent seq ranges and are otherwise in
+    /// the same state. Returns whether they were merged.
     fn try_merge(&mut self, next: &mut Self) -> bool {
         let is_range = |p: &Self| p.deliveries.is_empty() && p.awaited_acks.is_empty() && !p.seqs.is_empty();
         let same_slots = (&self.missing_slots, &self.maybe_delivered, &self.sent_up_to)
@@ -69,7 +70,8 @@ impl PendingPushes {
             || self.offline_count >= limits::PENDING_OFFLINE_UIDS_MAX
     }
 
-    /// Evicts old stored messages, abandons expired transient messages, and merges adjacent log ranges.
+    /// Evicts old pushes of stored messages, abandons expired pushes of transient messages, and merges adjacent evicted
+    /// pushes.
     pub(super) fn compact(&mut self, ctx: &mut Ctx) {
         let (current, full) = (self.current.as_ref().map(|(number, _)| *number), self.is_full());
         // Rotate the queue once: pop each push from the front, and add it to the back if it is retained.
@@ -100,7 +102,7 @@ impl PendingPushes {
     /// Returns the load id and the seqs that the caller must read, or `None` if no load can start now.
     pub fn start_load(&mut self, ctx: &mut Ctx, position: usize, hw: u64) -> Option<(u64, Range<u64>)> {
         let push = &self.pushes[position];
-        // The oldest push may be loaded even at the limit, because only its completion releases capacity.
+        // The oldest push may be loaded even if the queue is full, because pushes leave the queue in order.
         let has_capacity = position == 0 || !self.is_full();
         if self.loading.is_some() || ctx.now.mono < self.retry_at || push.seqs.start > hw || !has_capacity {
             return None;
@@ -115,10 +117,11 @@ impl PendingPushes {
         self.loading.is_some_and(|(current_id, _)| current_id == load_id)
     }
 
-    /// Attaches the loaded messages to the push that requested them.
+    /// Attaches the loaded messages to the push that requested them. `records` is `None` if the load failed, in which
+    /// case the load is retried later.
     ///
-    /// If they cover only the start of its range, or if their audience changes, the rest of the range becomes a
-    /// separate push. `records` is `None` if the load failed, in which case it is retried later.
+    /// The push is split if the loaded messages cover only the start of its seq range, or if they do not all have the
+    /// same audience. The rest of the range then becomes a separate push.
     pub fn on_loaded(&mut self, ctx: &Ctx, channel: &ChannelKey, records: Option<Vec<Record>>) {
         let Some((_, number)) = self.loading.take() else { return };
         let Some(mut records) = records else {
@@ -130,6 +133,7 @@ impl PendingPushes {
         let Some(push) = self.pushes.get_mut(position).filter(|push| push.number == number) else { return };
         records.truncate(records.iter().take_while(|r| r.viewers().eq(records[0].viewers())).count());
         let Some(end) = records.last().map(|record| record.seq + 1) else {
+            // The log no longer contains these messages, so there is nothing to send.
             push.missing_slots = SlotSet::default();
             return;
         };

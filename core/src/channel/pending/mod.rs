@@ -1,4 +1,8 @@
-//! Tracks the pushes of one channel in a cluster until every slot has accepted them (semantics 5.9).
+//! Tracks the pushes of one channel in a cluster until the slots of all recipients have accepted them (semantics 5.9).
+//!
+//! A push is a batch of messages. It is sent along a slot's *route* (the slot's leader and epoch), and the slot's
+//! leader responds with an ack. The members of a large channel are read in *pages*, and the push is sent once for each
+//! page. A slot has *missed* a push if the push could not be sent to it or was not accepted.
 //!
 //! One rule preserves the message order. A push is sent to a slot only if the slot has missed no earlier push, and all
 //! earlier unacked pushes to that slot used the same route. A route that loses one push also loses all later ones, so a
@@ -30,34 +34,37 @@ use wukong_proto::Text;
 #[derive(Clone, Copy, Debug)]
 struct AwaitedAck {
     slot: SlotId,
-    /// The number that the push had when it was sent. The push may have been split since then.
+    /// The [`PendingPush::number`] that the push had when it was sent. The push may have been split since then.
     number: u64,
     /// The number of recipient pages that are not acked yet.
     pages: u32,
 }
 
-/// A batch of messages with the same recipients. Either all of them are stored or all are transient.
+/// A batch of messages with the same recipients. Either all messages are stored, or all are transient (not stored).
 #[derive(Clone, Debug, Default)]
 pub(super) struct PendingPush {
-    /// The number of the first message, counted over all messages pushed through this queue. It identifies the push.
+    /// Identifies the push. The queue numbers all of its messages in order, and this is the number of the push's first
+    /// message.
     number: u64,
     /// The seqs of the messages. Empty if the messages are transient.
     pub seqs: Range<u64>,
     /// The messages. Empty while they are only in the log.
     pub deliveries: Deliveries,
-    /// The recipients that were reported as offline, each with the feed to notify.
+    /// The recipients that were reported as offline, each with the hook feed to notify.
     pub offline: Vec<(Feed, OfflineRecipient)>,
-    /// The recipients of a push that has no channel. Empty for other pushes.
+    /// The recipients of a push that is addressed directly to users and belongs to no channel. Empty for other pushes.
     pub targets: PushTargets,
     /// The time at which `deliveries` was added or last reloaded.
     in_memory_since: Instant,
-    /// The seq and origin connection of each evicted message. The log does not store the connection.
+    /// The seq of each message that was evicted from memory, and the connection that sent it. The log does not store
+    /// the connection.
     origins: Vec<(u64, ConnRef)>,
     /// The slots to which the push still has to be sent.
     missing_slots: SlotSet,
     /// The slots whose users may already have received the push. They get it again as a redelivery.
     maybe_delivered: SlotSet,
-    /// The last member uid that the push was sent to, for each missing slot that received only some of its pages.
+    /// For each slot in `missing_slots` that received only some pages: the uid of the last member that those pages
+    /// covered.
     sent_up_to: BTreeMap<SlotId, Text>,
     /// Whether the recipients did not fit in one page.
     paged: bool,
@@ -69,12 +76,13 @@ pub(super) struct PendingPush {
 struct SlotInFlight {
     /// The route that all unacked pushes used.
     route: Route,
-    /// The oldest attempt id whose acks are still expected. Acks of earlier attempts are ignored.
+    /// The oldest attempt id whose acks are still expected. Acks of earlier attempts are ignored. Every page that is
+    /// sent gets a new attempt id.
     first_attempt: u64,
     /// The number of outstanding acks.
     unacked: u32,
-    /// The time at which the outstanding acks are abandoned. Set when the route rejects a push or changes. While it is
-    /// set, no more pushes use this route.
+    /// The time at which the outstanding acks are abandoned. Set when an ack reports a failure or the slot's route
+    /// changes. While it is set, no more pushes use `route`.
     ack_deadline: Option<Instant>,
 }
 
@@ -83,8 +91,8 @@ struct SlotInFlight {
 pub(super) struct PushSource<'a> {
     pub channel: ChannelRef,
     pub slot: SlotId,
-    /// The channel's visitor, if it has one. The visitor is always part of the first page of members, regardless of the
-    /// uid order.
+    /// The visitor of a customer service or visitors channel. The visitor is always part of the first page of members,
+    /// regardless of the uid order.
     pub visitor: Option<&'a str>,
 }
 
@@ -94,10 +102,10 @@ pub(super) struct PendingPushes {
     /// The pushes, sorted by number.
     pushes: VecDeque<PendingPush>,
     next_number: u64,
-    /// A lower bound on the number of the first missed push, for each slot that is behind.
+    /// For each slot that has missed a push: a lower bound on the number of the oldest push that it missed.
     first_missed: BTreeMap<SlotId, u64>,
     in_flight: BTreeMap<SlotId, SlotInFlight>,
-    /// The number of the push that is being sent, and the slots that receive it.
+    /// The number of the push that is being sent, and the slots to which it is being sent.
     current: Option<(u64, SlotSet)>,
     /// The id of the log load in flight, and the number of the push that it is for.
     loading: Option<(u64, u64)>,
@@ -109,10 +117,10 @@ pub(super) struct PendingPushes {
     offline_count: usize,
 }
 
-/// Returns the shard to which pushes for `leader` are sent.
+/// Returns the shard to which pushes for the slot leader `leader` are sent.
 ///
-/// A local leader receives them directly. On a remote node, this shard always uses the same relay shard, so that pushes
-/// cannot be reordered.
+/// A leader on this node receives them directly. All pushes from this shard to a remote node go through the same relay
+/// shard on that node, so that they cannot be reordered.
 fn relay_for(ctx: &Ctx, leader: ShardAddr) -> ShardAddr {
     let remote_peer = ctx.peer(leader.node()).filter(|_| !ctx.is_local(leader));
     remote_peer.map_or(leader, |peer| leader.with_shard(ShardId(ctx.me().id().0 % peer.shards.max(1))))
@@ -129,7 +137,8 @@ impl PendingPush {
         uids.iter().filter(|uid| *uid > last && Some(uid.as_str()) != visitor).cloned().collect()
     }
 
-    /// Counts one ack from `slot` for the push that was sent as `number`. Returns `false` if no such ack is expected.
+    /// Counts one ack from `slot` for the push that had the number `number` when it was sent. Returns `false` if no
+    /// such ack is expected.
     fn take_awaited_ack(&mut self, slot: SlotId, number: u64) -> bool {
         let Some(position) = self.awaited_acks.iter().position(|a| (a.slot, a.number) == (slot, number)) else {
             return false;
@@ -161,7 +170,7 @@ impl PendingPushes {
         self.has_missed() || self.is_full() || self.in_flight.values().any(|f| f.ack_deadline.is_some())
     }
 
-    /// Returns the remote shards whose lack of credit prevents a slot from catching up.
+    /// Returns the remote shards for which this shard needs credit before it can send missed pushes.
     pub fn shards_without_credit(&self, ctx: &Ctx) -> impl Iterator<Item = ShardAddr> {
         let leaders = self.first_missed.keys().map(|slot| ctx.routes.get(*slot).leader);
         leaders.filter(|to| ctx.is_reachable(*to) && is_out_of_remote_credit(ctx, *to)).map(|to| relay_for(ctx, to))
@@ -196,8 +205,8 @@ impl PendingPushes {
         self.pushes.len() - 1
     }
 
-    /// Adds a log range that earlier leaders may not have distributed completely. Every slot may have missed these
-    /// messages, or may already have received them.
+    /// Adds a range of seqs that earlier channel leaders may not have distributed completely. The leader does not know
+    /// which slots received these messages, so all slots get them as a redelivery.
     pub fn add_redelivery(&mut self, ctx: &Ctx, seqs: Range<u64>) {
         let (number, missing_slots) = (self.next_number, SlotSet::all(ctx.config.slots));
         self.next_number += seqs.end - seqs.start;
@@ -216,8 +225,8 @@ impl PendingPushes {
         *first_missed = number.min(*first_missed);
     }
 
-    /// Returns whether push `number` may be sent to `slot` now. This checks the ordering rule in the module
-    /// documentation, and the credit.
+    /// Returns whether push `number` may be sent to `slot` now. The ordering rule in the module documentation must
+    /// allow it, and there must be credit if the slot's leader is remote.
     fn can_send(&self, ctx: &Ctx, slot: SlotId, number: u64) -> bool {
         let route = ctx.routes.get(slot);
         let is_route_usable =
@@ -232,6 +241,7 @@ impl PendingPushes {
     /// Returns two positions: the oldest such push that is in memory, and the oldest one that is only in the log.
     pub fn next_missed(&mut self, ctx: &Ctx) -> [Option<usize>; 2] {
         let mut oldest = [None; 2];
+        // The number 0 precedes all missed pushes, so this checks only the route and the credit.
         let ready: SlotSet = self.first_missed.keys().copied().filter(|slot| self.can_send(ctx, *slot, 0)).collect();
         for slot in ready.iter() {
             let start = self.first_missed.remove(&slot).map_or(0, |number| self.position_of(number));
@@ -271,7 +281,7 @@ impl PendingPushes {
         self.is_sending()
     }
 
-    /// Returns whether any slot still receives the pages of the current push.
+    /// Returns whether the current push is still being sent to at least one slot.
     pub fn is_sending(&self) -> bool {
         self.current.as_ref().is_some_and(|(_, slots)| !slots.is_empty())
     }
@@ -335,8 +345,8 @@ impl PendingPushes {
         }
     }
 
-    /// Ends the current push after its last page was sent. Evicts its stored messages if the queue uses too much
-    /// memory.
+    /// Ends the current push after its last page was sent. If the queue uses too much memory, drops the push's stored
+    /// messages, which can be reloaded from the log.
     pub fn finish_send(&mut self) {
         let Some((number, slots)) = self.current.take() else { return };
         let position = self.position_of(number);
@@ -365,7 +375,7 @@ impl PendingPushes {
     pub fn on_ack(&mut self, ctx: &mut Ctx, ack: PushAck) {
         let PushAck { id, slots, outcome, offline } = ack;
         let mut slots: SlotSet = slots.into_iter().filter(|slot| self.count_ack(ctx, *slot, id, outcome)).collect();
-        // The ack applies to several pushes only if the push was split after it was sent.
+        // The loop handles more than one push only if the acked push was split after it was sent.
         for position in self.position_of(id.number)..self.len() {
             let push = &mut self.pushes[position];
             slots = slots.iter().filter(|slot| push.take_awaited_ack(*slot, id.number)).collect();
@@ -376,7 +386,8 @@ impl PendingPushes {
                 slots.iter().for_each(|slot| self.fail_push(ctx, position, slot, outcome));
                 continue;
             }
-            // Skip slots for which another page failed. The retry checks the presence of all their members again.
+            // Ignore the offline recipients in slots for which another page failed. The retry checks the presence of
+            // all members in those slots again.
             let should_count = |slot| {
                 slots.contains(slot) && (!push.missing_slots.contains(slot) || push.sent_up_to.contains_key(&slot))
             };
@@ -398,8 +409,8 @@ impl PendingPushes {
         true
     }
 
-    /// Records that `slot` did not accept the push at `position`. The push is sent again later, unless it is transient
-    /// and may have been delivered or has expired.
+    /// Records that `slot` did not accept the push at `position`. The push is normally sent again later. A transient
+    /// push is abandoned instead if it has expired or may already have been delivered.
     fn fail_push(&mut self, ctx: &mut Ctx, position: usize, slot: SlotId, outcome: PushOutcome) {
         let push = &mut self.pushes[position];
         let (number, maybe_delivered) = (push.number, outcome == PushOutcome::Unknown || push.paged);

@@ -1,6 +1,8 @@
-//! Keys of the hook tables: tasks, feed cursors, reported connections and dead letters.
+//! Keys of the hook tables: tasks, feed cursors, reported connections and dead letters. [`crate::hooks`] defines the
+//! rows.
 //!
-//! In all keys except those of dead letters, the feed follows the table id, so each feed can be scanned separately.
+//! A *feed* is one kind of event for one hook receiver. In all keys except those of dead letters, the feed follows the
+//! table id, so each feed can be scanned separately.
 
 use super::{prefix, put_text16, table};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -29,7 +31,8 @@ fn feed_prefix(slot: SlotId, table: u8, feed: Feed, extra_capacity: usize) -> By
 pub fn range(slot: SlotId, table: u8, feed: Feed) -> (Bytes, Bytes) {
     let from = feed_prefix(slot, table, feed, 0);
     let mut to = from.clone();
-    // 0xff never occurs in UTF-8, so it sorts after every uid. It also sorts after every tag.
+    // A uid or a tag follows the feed. 0xff sorts after every tag, and after every uid because it never occurs in
+    // UTF-8.
     to.put_u8(0xff);
     (from.freeze(), to.freeze())
 }
@@ -45,7 +48,7 @@ pub fn log_task(slot: SlotId, feed: Feed, channel: &ChannelKey, generation: u64)
     k.freeze()
 }
 
-/// Returns the key of the hook task for a user's online status. New status lines extend this task.
+/// Returns the key of the hook task for a user's online status. New status events extend this task.
 #[must_use]
 pub fn user_task(slot: SlotId, feed: Feed, uid: &str) -> Bytes {
     let mut k = feed_prefix(slot, table::HOOK_TASK, feed, 1 + uid.len());
@@ -56,7 +59,8 @@ pub fn user_task(slot: SlotId, feed: Feed, uid: &str) -> Bytes {
 
 /// Returns the key of a hook task that is never extended.
 ///
-/// `index` is the slot log entry that created the task, and `part` distinguishes the rows that this entry created.
+/// `index` is the index of the slot log entry that created the task. `part` distinguishes the rows that the same entry
+/// created.
 #[must_use]
 pub fn numbered_task(slot: SlotId, feed: Feed, index: u64, part: u16) -> Bytes {
     let mut k = feed_prefix(slot, table::HOOK_TASK, feed, 11);
@@ -68,7 +72,7 @@ pub fn numbered_task(slot: SlotId, feed: Feed, index: u64, part: u16) -> Bytes {
 
 /// Returns the name by which a slot command refers to a hook task: the task's key without the slot id and table id.
 ///
-/// A command therefore cannot address a row in another slot or table.
+/// Because the name omits both ids, a command cannot address a row in another slot or table.
 #[must_use]
 pub fn task_name(key: &Bytes) -> Bytes {
     key.slice(TABLE_BYTES..)

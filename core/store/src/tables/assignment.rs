@@ -1,7 +1,8 @@
 //! Slot commands that change the [`Assignment`] of a channel: the leader, voters and learners of its replication group
 //! (cluster-and-raft 4.18).
 //!
-//! Each command is a compare-and-set on the assignment's generation and, in most cases, its epoch.
+//! Each command except `Create` is a compare-and-set on the assignment's *generation*, which changes when a deleted
+//! channel is recreated. Each of these except `Delete` also compares the *epoch* (Raft term).
 
 use crate::rows::{
     Assignment, CorruptRow, REPLICAS_MAX, Replica, RowReader, get_replica, get_replicas, put_replica, put_replicas,
@@ -25,7 +26,8 @@ pub enum AssignCommand {
         /// The incarnation of the leader's process.
         incarnation: Incarnation,
     },
-    /// Starts an election because the leader is lost. The next epoch has no leader until a fence round has chosen one.
+    /// Starts an election because the leader is lost. The command starts the next epoch, without a leader. The slot
+    /// leader then *fences* the replicas, so that they reject older epochs, and chooses the new leader.
     Elect {
         /// The expected generation.
         generation: u64,
@@ -43,8 +45,8 @@ pub enum AssignCommand {
         /// The incarnation of the leader's process.
         incarnation: Incarnation,
     },
-    /// Transfers leadership and starts the next epoch. The old leader has stopped appending at `end`, and the target
-    /// has replicated the log up to there.
+    /// Transfers leadership and starts the next epoch. The command is proposed after the old leader has stopped
+    /// appending at `end` and the new leader has replicated the log up to `end`.
     Handover {
         /// The expected generation.
         generation: u64,
@@ -86,28 +88,29 @@ pub enum AssignCommand {
         /// The new voters. Each must be a current voter or a learner that has caught up.
         voters: Vec<Replica>,
     },
-    /// Leaves the joint configuration and starts the next epoch. It is proposed after the leader has reported that the
-    /// marker of the joint epoch is committed.
+    /// Leaves the joint configuration and starts the next epoch. The command is proposed after the channel leader has
+    /// reported that its epoch marker (the Raft no-op entry) is committed under the joint configuration.
     LeaveJoint {
         /// The expected generation.
         generation: u64,
         /// The expected epoch.
         epoch: Epoch,
     },
-    /// Raises the retention floor, up to which replicas may remove log entries.
+    /// Raises the retention floor, up to which replicas may remove log entries. The server currently never proposes
+    /// this command (cluster-and-raft 4.18).
     SetRetentionFloor {
         /// The expected generation.
         generation: u64,
         /// The expected epoch.
         epoch: Epoch,
-        /// The new floor, which the leader has reported as committed. It must be above the current floor.
+        /// The new floor. It must be above the current floor.
         floor: u64,
     },
-    /// Marks the assignment as deleted, in any epoch. The row remains as a tombstone.
+    /// Marks the assignment as deleted, in any epoch. The row remains to record the deletion.
     Delete {
         /// The expected generation.
         generation: u64,
-        /// The last seq of the deleted log.
+        /// An upper bound for the last seq of the deleted log.
         last_seq: u64,
     },
 }
@@ -143,6 +146,7 @@ pub fn reduce(current: Option<&Assignment>, command: &AssignCommand, index: u64)
     let joint = !a.voters_out.is_empty();
     let is_voter = |r: &Replica| a.voters.contains(r) || a.voters_out.contains(r);
     let is_valid = match command {
+        // `Create` was handled above.
         AssignCommand::Create { .. } => false,
         AssignCommand::Elect { .. } => {
             next.epoch = next_epoch;
@@ -280,7 +284,7 @@ impl AssignCommand {
         }
     }
 
-    /// Returns the expected epoch, or `None` if the command applies in any epoch.
+    /// Returns the expected epoch, or `None` if the command does not compare epochs.
     const fn epoch(&self) -> Option<Epoch> {
         match self {
             Self::Create { .. } | Self::Delete { .. } => None,

@@ -1,8 +1,8 @@
 //! The commands of the slot state machine, and their encoding as slot log entries.
 //!
-//! A command is encoded as `u16 version | u16 type | body` (semantics 8.4). The keys that a command reads follow from
-//! the command alone. Applying it is a pure function of the command and those rows, so all timestamps and ids are part
-//! of the command (semantics 8.5).
+//! A command is encoded as `u16 version | u16 type | body` (semantics 8.4). The keys that a command reads depend only
+//! on the command. Applying a command is a pure function of the command and the rows at those keys. All timestamps and
+//! ids must therefore be part of the command (semantics 8.5).
 
 use super::assignment::{AssignCommand, reduce};
 use super::events::{EventCommand, EventOutcome};
@@ -33,11 +33,12 @@ const VERSION: u16 = 1;
 
 /// A command in a slot log.
 ///
-/// The comment of each command gives its type number on disk. The numbers follow semantics 8.4 where it defines one.
+/// "Type N" in a comment gives the command's type number on disk. The numbers match semantics 8.4 for the commands that
+/// it lists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Sets the token and level of a device, unless the user's record has `ban` or `disband` set (type 1, http-api
-    /// 8.1).
+    /// Sets the token and level of a device, unless the user's [`ChannelRecord`] has `ban` or `disband` set (type 1,
+    /// http-api 8.1).
     UpsertDevice {
         /// The user who owns the device.
         uid: Text,
@@ -55,7 +56,8 @@ pub enum Command {
     },
     /// Combines [`AssignCommand::Elect`] and [`AssignCommand::SetLeader`] for a channel with a single voter (type 61).
     ///
-    /// No fence round is needed between the two steps, because the only replica to fence is the new leader itself.
+    /// Normally the replicas are fenced between the two steps, so that they reject older epochs. That is unnecessary
+    /// here, because the only voter is the new leader itself.
     ElectSole {
         /// The channel that needs a leader.
         channel: ChannelKey,
@@ -81,25 +83,28 @@ pub enum Command {
         channel: ChannelKey,
         /// The version of the change. A row with the same or a higher version is not changed.
         version: u64,
-        /// Encoded, but currently without effect: a new row always starts at seq 1.
+        /// The first seq of the membership. It is encoded, but currently has no effect: a new row always starts at seq
+        /// 1.
         join_seq: u64,
         /// The time of the proposal in Unix milliseconds.
         now_ms: u64,
     },
-    /// Records that the slot leader continues with the connections of only some owners (type 75, semantics 3.8.6).
+    /// Records that the slot leader has dropped the connections of all shards except `owners` (type 75, semantics
+    /// 3.8.6). See [`PresenceWatermarks`].
     UpdatePresenceWatermarks {
         /// The owner shards that keep their watermarks.
         owners: Vec<ShardAddr>,
         /// The sequence number of the leader's next login. It becomes the watermark of all other owners.
         next: LoginSeq,
     },
-    /// Proposes the state that the leader of the cluster slot was started with (type 76, cluster-and-raft 4.22).
+    /// Stores the [`ClusterState`] that the leader of the cluster slot was started with, if [`ClusterState::apply_to`]
+    /// accepts it (type 76, cluster-and-raft 4.22).
     Cluster(Box<ClusterState>),
-    /// Changes a channel's record or lists, or the system accounts.
+    /// Changes a [`ChannelRecord`], a channel's member, deny or allow list, or the list of system accounts.
     Lists(ListCommand),
     /// Changes the devices, memberships or command cursors of users.
     User(UserCommand),
-    /// Stores a message event or registers a stream session.
+    /// Stores a message event, or registers the sender of a message that can receive events.
     Events(EventCommand),
     /// Changes hook tasks and dead letters.
     Hooks(HookCommand),
@@ -107,7 +112,7 @@ pub enum Command {
     Retention(RetentionCommand),
 }
 
-/// Serializes the command as a log entry with epoch 0, so shard messages and the slot log share one encoding.
+/// Serializes the command as a log entry with epoch 0, so that shard messages and the slot log share one encoding.
 impl Serialize for Command {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.to_entry(Epoch(0)).serialize(serializer)
@@ -133,7 +138,7 @@ pub enum Outcome {
         /// `true` if the precondition did not hold, so that nothing changed.
         stale: bool,
     },
-    /// A list was edited.
+    /// A member, deny or allow list was edited.
     ListEdited {
         /// The generation of the edited list.
         generation: u64,
@@ -142,16 +147,17 @@ pub enum Outcome {
     },
     /// A message event was processed, with this result.
     Event(Box<EventOutcome>),
-    /// The presence watermarks were updated to this value.
+    /// The presence watermarks were updated. The value holds the new watermarks.
     PresenceWatermarks(Box<PresenceWatermarks>),
     /// A policy or a limit rejected the command. Nothing changed.
     Refused(ReasonCode),
     /// The command's precondition no longer holds, or the command was not proposed. Nothing changed.
     Stale,
-    /// The leader stepped down or the request timed out before the commit was known. The command may or may not be
-    /// applied.
+    /// The leader stepped down or the request timed out before the proposer learned whether the command was committed.
+    /// The command may or may not be applied.
     Unknown,
-    /// A row that the command reads is corrupt. The slot must stop.
+    /// A row that the command reads is corrupt, so the slot must stop. The commands that are still queued in the
+    /// stopped slot get this outcome too.
     Corrupt,
 }
 
@@ -171,7 +177,7 @@ pub enum AppliedChange {
         record: Box<ChannelRecord>,
         /// The membership updates that the command added to the outbox, if any.
         outbox_entry: Option<Box<OutboxEntry>>,
-        /// The lists that the command made obsolete, each with its generation.
+        /// The lists that the command replaced or abandoned, each with its generation. Their entries must be deleted.
         obsolete_lists: Vec<(u64, ObsoleteList)>,
     },
     /// The system accounts changed.
@@ -186,7 +192,7 @@ pub enum AppliedChange {
         channel: ChannelKey,
         /// The generation of the log.
         generation: u64,
-        /// The messages whose events were deleted too.
+        /// The `client_msg_no` of each message whose events were deleted too.
         client_msg_nos: Vec<Text>,
     },
 }
@@ -323,6 +329,7 @@ impl Command {
             },
             76 => Self::Cluster(Box::new(ClusterState::decode_body(r)?)),
             HookCommand::KIND => Self::Hooks(HookCommand::get(r)?),
+            // The same type numbers appear in the `kind` method of each command enum.
             kind @ 80..=82 => Self::Retention(RetentionCommand::get(kind, r)?),
             kind @ (43 | 68 | 69) => Self::Events(EventCommand::get(kind, r)?),
             kind => match ListCommand::get(kind, r)? {
@@ -331,7 +338,8 @@ impl Command {
             },
         };
         row.finish()?;
-        // Each key takes at least one byte of the entry, so the keys of a short entry need not be counted.
+        // Each read key takes at least one byte of the entry. A short entry therefore cannot exceed the limit, and its
+        // keys need not be counted.
         if entry.len() > limits::READ_SET_MAX && command.read_keys(SlotId(0)).len() > limits::READ_SET_MAX {
             return Err(CorruptRow);
         }
@@ -376,9 +384,8 @@ impl Command {
 
     /// Applies the command at log index `index`. `rows` holds the current values of [`Self::read_keys`].
     ///
-    /// Every key that the command writes is either one of the read keys or contains `index`, in which case the row
-    /// cannot have existed before. If a row cannot be decoded, the outcome is [`Outcome::Corrupt`] and nothing is
-    /// written.
+    /// Every key that the command writes is one of the read keys, or is a new key that contains `index`. If the command
+    /// needs the contents of a row that cannot be decoded, the outcome is [`Outcome::Corrupt`] and nothing is written.
     #[must_use]
     pub fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> ApplyResult {
         self.try_apply(slot, index, rows).unwrap_or_else(|CorruptRow| ApplyResult::new(Outcome::Corrupt, Vec::new()))

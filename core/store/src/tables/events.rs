@@ -1,8 +1,11 @@
-//! Slot commands that store message events (semantics 7.4) and stream sessions.
+//! Slot commands that store message events (semantics 7.4) and stream sessions. [`crate::events`] defines the rows.
 //!
-//! Deltas are not written to the slot log. The leader of the channel's slot accumulates them in memory. Before it
-//! acknowledges the first delta of a lane, it commits a command that marks the lane as having unsaved deltas. After a
-//! leader change, a lane whose deltas were lost can therefore be distinguished from a lane that never had any.
+//! The events of a message are grouped into *lanes*. A *delta* event appends to the content of a lane, and a *snapshot*
+//! holds the lane's whole content.
+//!
+//! Deltas are not written to the slot log. The leader of the channel's slot accumulates them in memory. Before the
+//! leader acknowledges the first delta of a lane, it commits a command that marks the lane as having unsaved deltas. A
+//! new leader can therefore distinguish a lane whose deltas were lost from a lane that never had any.
 
 use super::command::{ApplyResult, Outcome, ReadRows};
 use super::hooks::StreamHookParams;
@@ -39,7 +42,8 @@ pub enum EventCommand {
     },
 }
 
-/// An event to apply to a message. For a delta, only the opening of its lane is stored, not its content.
+/// An event to apply to a message. For a delta, the command only marks the lane as open and does not contain the
+/// delta's content.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AppendEvent {
     /// The channel of the message.
@@ -60,8 +64,8 @@ pub struct AppendEvent {
     pub change: LaneChange,
     /// Pairs of a lane key and JSON text. Each replaces the stored snapshot of its lane.
     pub snapshots: Vec<(Text, Bytes)>,
-    /// The parameters for the hook tasks of the lanes that this event ends, or `None` to enqueue no tasks. The tasks
-    /// are written by the same log entry, so a lane cannot end without them.
+    /// The parameters of the hook tasks that report the lanes that this event ends, or `None` to enqueue no tasks. The
+    /// same log entry ends the lanes and writes the tasks, so a crash cannot lose the tasks.
     pub hook_params: Option<StreamHookParams>,
     /// The id of the message if it has an audience, otherwise 0. See [`MessageEvents::restricted_message_id`].
     pub restricted_message_id: u64,
@@ -95,7 +99,8 @@ pub enum LaneChange {
 pub struct EventOutcome {
     /// Whether the event was applied, and if not, why.
     pub result: EventResult,
-    /// The state of the event's lane. For [`EventResult::DeltasLost`], the lane whose deltas were lost.
+    /// The state of the event's lane. For [`EventResult::DeltasLost`], this is the lane whose deltas were lost, which
+    /// may be another lane.
     pub lane: Lane,
     /// The total size of the message's snapshots in bytes.
     pub bytes: usize,
@@ -109,7 +114,8 @@ pub enum EventResult {
     /// The event is a duplicate, or its lane has already ended. For a duplicate, the returned lane has the seq of the
     /// original event.
     Unchanged,
-    /// The unsaved deltas of a lane were lost in a leader change. The producer must send a snapshot to continue.
+    /// The unsaved deltas of a lane were lost, for example in a leader change. The producer must send a snapshot to
+    /// continue.
     DeltasLost,
     /// The event would exceed the message's limit on lanes or on snapshot bytes.
     Full,
@@ -123,6 +129,7 @@ impl LaneChange {
             Self::Snapshot => out.push(2),
             Self::Finish => out.push(3),
             Self::End { status, reason, error } => {
+                // The tag is 4 plus the status, which gives 6, 7 or 8 for the terminal statuses.
                 out.extend_from_slice(&[4 + *status as u8, *reason]);
                 put_text(out, error);
             }
@@ -145,6 +152,7 @@ impl LaneChange {
 }
 
 impl EventCommand {
+    /// Returns the command's type number on disk.
     pub(super) const fn kind(&self) -> u16 {
         match self {
             Self::Append(e) if e.hook_params.is_some() => 69,
@@ -238,6 +246,7 @@ impl EventCommand {
                 Ok(ApplyResult { outcome: Outcome::Event(Box::new(outcome)), ..applied })
             }
             Self::Register { session, .. } => {
+                // A corrupt session row is overwritten instead of stopping the slot.
                 let first = row.and_then(|r| StreamSession::decode(r).ok());
                 let session = first.map_or_else(|| session.clone(), |first| first.merge(session));
                 Ok(ApplyResult::done(vec![(key, Some(session.to_bytes()))]))
@@ -256,15 +265,16 @@ impl AppendEvent {
     /// Unless the result is `Applied`, `events` may be partially modified and must not be stored.
     fn reduce(&self, events: &mut MessageEvents) -> (EventResult, Lane) {
         let outcome = |result, lane: &Lane| (result, lane.clone());
-        let new = Lane { key: self.lane.clone(), ..Lane::default() };
+        let new_lane = Lane { key: self.lane.clone(), ..Lane::default() };
         let finish = self.change == LaneChange::Finish;
         let at = match events.lanes.iter().position(|l| l.key == self.lane) {
             Some(at) => at,
+            // The reserved lane of the finish event does not count toward the limit.
             None if events.lanes.len() >= limits::EVENT_LANES_MAX + usize::from(finish) => {
-                return outcome(EventResult::Full, &new);
+                return outcome(EventResult::Full, &new_lane);
             }
             None => {
-                events.lanes.push(new);
+                events.lanes.push(new_lane);
                 events.lanes.len() - 1
             }
         };
@@ -275,14 +285,16 @@ impl AppendEvent {
         if events.lanes[at].status.is_terminal() {
             return outcome(EventResult::Unchanged, &events.lanes[at]);
         }
-        let ends = |l: &Lane| match self.change {
+        // The event needs the whole content of each lane that it opens or ends. If such a lane has unsaved deltas and
+        // the command has no snapshot for it, the leader has lost those deltas.
+        let opens_or_ends = |l: &Lane| match self.change {
             LaneChange::Finish => !l.status.is_terminal() && l.key != self.lane,
             LaneChange::End { .. } => l.key == self.lane,
             LaneChange::Open => l.key == self.lane,
             LaneChange::RecordOnly | LaneChange::Snapshot => false,
         };
-        let lost = |l: &&Lane| ends(l) && l.has_unsaved_deltas && self.snapshot(&l.key).is_none();
-        if let Some(lane) = events.lanes.iter().find(lost) {
+        let has_lost_deltas = |l: &&Lane| opens_or_ends(l) && l.has_unsaved_deltas && self.snapshot(&l.key).is_none();
+        if let Some(lane) = events.lanes.iter().find(has_lost_deltas) {
             return outcome(EventResult::DeltasLost, lane);
         }
         if self.change == LaneChange::Open {
@@ -292,7 +304,7 @@ impl AppendEvent {
         }
         if finish {
             for other in 0..events.lanes.len() {
-                if ends(&events.lanes[other]) {
+                if opens_or_ends(&events.lanes[other]) {
                     let status = LaneStatus::Closed;
                     self.record(
                         events,
@@ -326,7 +338,7 @@ impl AppendEvent {
             LaneChange::Finish => lane.status = LaneStatus::Closed,
             LaneChange::Open | LaneChange::RecordOnly | LaneChange::Snapshot => {}
         }
-        // The cast is lossless, because a message has at most 255 lanes.
+        // The cast is lossless, because `limits::EVENT_LANES_MAX` keeps the number of lanes below 256.
         events.applied.push(AppliedEvent { lane: at as u8, id: self.event_id.clone(), seq: events.last_seq });
         let excess = events.applied.len().saturating_sub(limits::EVENT_IDS_MAX);
         events.applied.drain(..excess);

@@ -1,5 +1,11 @@
 //! The slot command that changes hook tasks and dead letters (docs/guide/hooks.md).
 //!
+//! A *feed* is one kind of event for one hook receiver, such as stored messages for the webhook. A [`HookTask`] is a
+//! range of *items* that are still pending for a feed. An item is a message, an ended lane of a streamed message, or a
+//! *status line*, which says that a connection went online or offline. Items whose delivery is abandoned become a
+//! [`DeadLetter`]. A user's *reported connections* ([`ReportedConns`]) are those whose last enqueued status line says
+//! "online".
+//!
 //! One command carries many changes, so that a busy slot needs only a few log entries for its hooks.
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows};
@@ -20,7 +26,7 @@ use wukong_base::limits;
 use wukong_base::map::BTreeMap;
 use wukong_proto::Text;
 
-/// A batch of changes to the hook tables (type 70).
+/// A batch of changes to the hook tables (command type 70).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HookCommand {
     /// The time of the proposal in steady clock milliseconds.
@@ -36,13 +42,14 @@ pub enum HookChange {
     Enqueue {
         /// The task to enqueue. Its subject must be [`TaskSubject::Log`].
         task: HookTask,
-        /// Whether to advance the feed cursor. `false` if more offline recipients follow for the same seqs.
+        /// Whether to advance the feed cursor. `false` if another change follows with more offline recipients for the
+        /// same seqs, because an advanced cursor would cause that change to be skipped.
         last: bool,
     },
     /// Enqueues the task unconditionally, even if its items were enqueued or delivered before.
     Replay(HookTask),
-    /// Enqueues old status lines again, after the user's pending lines. Lines that no longer match the current state of
-    /// their connection are dropped.
+    /// Enqueues the status lines of a dead letter again, after the user's pending lines. An "online" line is dropped if
+    /// its connection is now offline, and the reverse.
     ReplayStatus(HookTask),
     /// Removes delivered items from a task, and deletes the task if no items remain.
     MarkDelivered {
@@ -75,7 +82,8 @@ pub enum HookChange {
     },
     /// Enqueues the status line for a connection that went online or offline.
     ///
-    /// Connections that were reported in another epoch are first reported as offline, even if `update` is `None`.
+    /// If the user's reported connections date from another epoch, they are all reported as offline first. This happens
+    /// even if `update` is `None`.
     Status {
         /// The receiver of the status feed.
         receiver: Receiver,
@@ -86,10 +94,10 @@ pub enum HookChange {
         /// The connection with its device flag, and `true` if it went online or `false` if it went offline.
         update: Option<((ConnRef, u8), bool)>,
     },
-    /// Reconciles a user's reported connections with those that a new slot leader found.
+    /// Reconciles a user's reported connections with the live connections that a new slot leader found.
     ///
-    /// Connections from another epoch that are not in `conns` are reported as offline. Connections in `conns` that were
-    /// not reported yet are reported as online.
+    /// If the reported connections date from another epoch, those that are not in `conns` are reported as offline.
+    /// Connections in `conns` that were not reported yet are reported as online.
     ResyncStatus {
         /// The receiver of the status feed.
         receiver: Receiver,
@@ -102,10 +110,10 @@ pub enum HookChange {
     },
 }
 
-/// The data that is needed to enqueue hook tasks for the lanes that an event ends.
+/// The data that is needed to enqueue hook tasks when a message event ends one or more lanes of a streamed message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamHookParams {
-    /// The receivers to notify. Each gets one task per ended lane.
+    /// The hook receivers to notify. Each gets one task per ended lane.
     pub receivers: Vec<Receiver>,
     /// The uid of the sender of the message.
     pub from_uid: Text,
@@ -122,7 +130,7 @@ pub struct StreamHookParams {
 pub struct ChangedHookTask {
     /// The feed that the task belongs to.
     pub feed: Feed,
-    /// The full `meta` key of the task.
+    /// The full key of the task in the `meta` column family.
     pub key: Bytes,
     /// The new value, or `None` if the task is completed and its row was deleted.
     pub task: Option<HookTask>,
@@ -220,14 +228,16 @@ impl HookChange {
         })
     }
 
-    /// Returns the keys that the change reads: first that of the hook task, then that of a feed cursor, a dead letter
-    /// or the reported connections.
+    /// Returns the keys that the change reads, with `None` for a key that it does not need. The first key is that of a
+    /// hook task. The second is that of a feed cursor, a dead letter or the user's reported connections.
     fn read_keys(&self, slot: SlotId) -> [Option<Bytes>; 2] {
         match self {
             Self::Enqueue {
                 task: HookTask { feed, subject: TaskSubject::Log { channel, generation, .. }, .. },
                 ..
             } => {
+                // A feed of stored messages has one task per channel log, which new messages extend. Other feeds get a
+                // new task for each change.
                 let is_extendable = feed.kind == FeedKind::Stored;
                 [
                     is_extendable.then(|| keys::log_task(slot, *feed, channel, *generation)),
@@ -332,6 +342,7 @@ impl StreamHookParams {
             }));
             for receiver in &self.receivers {
                 let feed = Feed { to: *receiver, kind: FeedKind::Stream };
+                // `add` sets `since_ms`.
                 applier.add(HookTask { feed, delivered_to: 0, pending_to: 1, since_ms: 0, subject: subject.clone() });
             }
         }
@@ -351,13 +362,16 @@ impl KeyedRow {
     }
 }
 
-/// Accumulates the effects of one log entry on the hook tables.
+/// Accumulates the effects of one slot log entry on the hook tables.
 struct HookApplier {
     slot: SlotId,
+    /// The index of the slot log entry.
     index: u64,
     now_ms: u64,
-    /// The number of tasks and dead letters that were given a new `(index, part)` key so far.
+    /// The number of rows (tasks and dead letters) that this log entry has created so far under an `(index, part)` key.
+    /// It is the `part` of the next such row.
     part_count: u16,
+    /// The rows to write, by key. `None` deletes the row.
     written: BTreeMap<Bytes, Option<Bytes>>,
     changed: Vec<ChangedHookTask>,
     outcome: Outcome,
@@ -393,12 +407,13 @@ impl HookApplier {
         self.changed.push(ChangedHookTask { feed, key, task });
     }
 
-    /// Stores `task` under a new key.
+    /// Stores `task` under a new `(index, part)` key, with `since_ms` set to the time of the command.
     fn add(&mut self, task: HookTask) {
         let key = keys::numbered_task(self.slot, task.feed, self.index, self.next_part());
         self.set(task.feed, key, Some(HookTask { since_ms: self.now_ms, ..task }));
     }
 
+    /// Applies one change. `task` and `other` are the rows for the two keys of `HookChange::read_keys`.
     fn apply_change(
         &mut self,
         change: &HookChange,
@@ -411,6 +426,7 @@ impl HookApplier {
             }
             (HookChange::Replay(task), ..) => self.add(task.clone()),
             (HookChange::MarkDelivered { up_to, .. } | HookChange::MoveToDeadLetter { up_to, .. }, Some(read), _) => {
+                // If the task no longer exists, there are no items to remove.
                 let Some(task) = read.decode::<HookTask>()? else { return Ok(()) };
                 if let HookChange::MoveToDeadLetter { cause, at_ms, error, .. } = change
                     && let Some(task) = task.clone().slice(0, *up_to)
@@ -453,6 +469,7 @@ impl HookApplier {
                     update_reported(reported, *epoch, conns, None)
                 })?;
             }
+            // The task in the change has the wrong kind of subject.
             _ => return Err(CorruptRow),
         }
         Ok(())
@@ -463,21 +480,23 @@ impl HookApplier {
         &mut self,
         receiver: Receiver,
         uid: &Text,
-        task: KeyedRow,
-        read: KeyedRow,
+        task_row: KeyedRow,
+        reported_row: KeyedRow,
         change: impl FnOnce(&mut ReportedConns) -> Vec<StatusLine>,
     ) -> Result<(), CorruptRow> {
-        let mut reported = read.decode::<ReportedConns>()?.unwrap_or_default();
+        let mut reported = reported_row.decode::<ReportedConns>()?.unwrap_or_default();
         let lines = change(&mut reported);
         let row = (!reported.conns.is_empty()).then(|| reported.to_bytes());
-        if row != read.row {
-            self.written.insert(read.key, row);
+        if row != reported_row.row {
+            self.written.insert(reported_row.key, row);
         }
-        self.enqueue_lines(Feed { to: receiver, kind: FeedKind::Status }, uid, lines, task)
+        self.enqueue_lines(Feed { to: receiver, kind: FeedKind::Status }, uid, lines, task_row)
     }
 
-    /// Enqueues the part of `task` above the feed cursor. `extendable` is the row of the log's task to extend, or
-    /// `None` to create a separate task.
+    /// Enqueues the part of `task` above the feed cursor.
+    ///
+    /// If `extendable` is `Some`, the items are merged into that row, which is the feed's task for the channel log.
+    /// Otherwise they become a separate task.
     fn enqueue(
         &mut self,
         task: &HookTask,
@@ -504,15 +523,16 @@ impl HookApplier {
         Ok(())
     }
 
-    /// Appends `new` to the user's status task. Above `limits::STATUS_LINES_MAX` lines, the oldest lines are dropped.
+    /// Appends the lines in `new` to the user's status task. If the task then has more than `limits::STATUS_LINES_MAX`
+    /// lines, the oldest lines are dropped.
     fn enqueue_lines(
         &mut self,
         feed: Feed,
         uid: &Text,
         new: Vec<StatusLine>,
-        read: KeyedRow,
+        task_row: KeyedRow,
     ) -> Result<(), CorruptRow> {
-        let (mut delivered_to, mut lines) = match read.decode::<HookTask>()? {
+        let (mut delivered_to, mut lines) = match task_row.decode::<HookTask>()? {
             Some(HookTask { delivered_to, subject: TaskSubject::Status { lines, .. }, .. }) => (delivered_to, lines),
             Some(_) => return Err(CorruptRow),
             None => (0, Vec::new()),
@@ -522,15 +542,15 @@ impl HookApplier {
         while lines.len() > limits::STATUS_LINES_MAX {
             let oldest = lines.remove(0);
             delivered_to += 1;
-            // Backends rely on the last line for each device flag, so move such a line to the end instead of dropping
-            // it.
+            // Backends rely on the most recent line for each device flag. If `oldest` is the only line for its flag,
+            // move it to the end instead of dropping it.
             if lines.iter().all(|line| line.device_flag != oldest.device_flag) {
                 lines.push(StatusLine { total_online_count, ..oldest });
             }
         }
         let (pending_to, subject) =
             (delivered_to + lines.len() as u64, TaskSubject::Status { uid: uid.clone(), lines });
-        self.set(feed, read.key, Some(HookTask { feed, delivered_to, pending_to, since_ms: self.now_ms, subject }));
+        self.set(feed, task_row.key, Some(HookTask { feed, delivered_to, pending_to, since_ms: self.now_ms, subject }));
         Ok(())
     }
 }
@@ -538,7 +558,7 @@ impl HookApplier {
 /// Applies an update from the slot leader of `epoch` to `reported`, and returns the resulting status lines.
 ///
 /// If the epoch changed, reported connections that are not in `alive` go offline. Then the connections in `alive` go
-/// online, and `update` is applied. A step that changes nothing produces no line.
+/// online, and `update` is applied. A connection that is already in the new state produces no line.
 fn update_reported(
     reported: &mut ReportedConns,
     epoch: Epoch,
@@ -560,6 +580,7 @@ fn update_reported(
     lines
 }
 
+/// Builds the status line for a connection. `conns` holds the user's online connections after the change.
 fn status_line(conns: &[(ConnRef, u8)], (conn, device_flag): (ConnRef, u8), online: bool) -> StatusLine {
     let device_online_count = conns.iter().filter(|(_, flag)| *flag == device_flag).count() as u8;
     StatusLine { conn, device_flag, online, device_online_count, total_online_count: conns.len() as u8 }

@@ -1,8 +1,16 @@
 //! Slot commands that change a channel's record and lists (semantics 6.8, 8.4), and the system accounts in slot 0.
 //!
-//! List entries are keyed by the generation of their list. A command contains the generation that its proposer saw, so
-//! its read keys follow from the command alone. If the generation has changed when the command is applied, the outcome
-//! is [`Outcome::Stale`], and the proposer reads the record again.
+//! A channel has three lists of users: the member list, the deny list and the allow list. Its [`ChannelRecord`] holds
+//! its flags and the current *generation* of each list, which is the log index of the command that started the list. To
+//! replace a list, commands build a *staged* list under a new generation and then make it current. The replaced list is
+//! then *obsolete*, and its entries are deleted in the background.
+//!
+//! The key of a list entry contains the generation. A command contains the generation that its proposer saw, so the
+//! keys that it reads can be computed from the command alone. If the generation has changed when the command is
+//! applied, the outcome is [`Outcome::Stale`], and the proposer reads the record again.
+//!
+//! A list change can also affect the users' *membership rows*, which put the channel among their conversations. Those
+//! rows are in the users' slots, so the command stores the pending updates in an [`OutboxEntry`].
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows};
 use crate::keys;
@@ -17,7 +25,8 @@ use bytes::Bytes;
 use wukong_base::ids::{ChannelKey, SlotId, channel_type, kind};
 use wukong_proto::Text;
 
-/// A change of a channel's record, of one of its lists, or of the system accounts.
+/// A change of a channel's record, of one of its lists, or of the system accounts. "Type N" is the command's type
+/// number on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ListCommand {
     /// Sets the flags of a channel record, and creates the record if it does not exist (type 6).
@@ -72,13 +81,16 @@ pub struct ListEdit {
     pub list: ListKind,
     /// The operation to perform on `uids`.
     pub op: ListOp,
-    /// The expected generation of the list. 0 means that the list has not been started.
-    pub generation: u64,
-    /// The expected generation of the member list, if the edit must look up which of `uids` are members. 0 means that
-    /// there is no such list.
+    /// The expected generation of the current list, or 0 if the list has never been started.
     ///
-    /// For [`ListOp::Replaced`] on the member list, this is the generation of the staged list, whose users already
-    /// count as members.
+    /// For [`ListOp::Set`], this is the generation of the staged list instead. It is ignored in the edit that starts
+    /// the staged list.
+    pub generation: u64,
+    /// The expected generation of the member list, or 0 if the channel has none. It is used only to look up which of
+    /// `uids` are members when they are removed from the deny list or their list was replaced.
+    ///
+    /// For [`ListOp::Replaced`] on the member list, this is the generation of the staged member list instead, or 0 if
+    /// there is none. The users on a staged list already have their membership rows, and must not lose them.
     pub members_generation: u64,
     /// The update for the membership rows of the affected users, including the channel's last seq.
     pub membership_change: MembershipChange,
@@ -97,17 +109,19 @@ pub enum ListOp {
     Remove,
     /// Adds the users to a staged list that will replace the current list. A large list is staged in several edits.
     Set {
-        /// The id of the API call that builds the staged list. An edit that continues another call's list is stale.
+        /// The id of the API call that builds the staged list. If another call has started a new staged list in the
+        /// meantime, the outcome of this edit is [`Outcome::Stale`].
         staged_by: u64,
-        /// Whether this edit starts the staged list. Its log index is the generation that the following edits use.
+        /// Whether this edit starts the staged list. If so, the edit's log index becomes the generation of that list.
         first: bool,
         /// Whether this edit completes the staged list and makes it the current list.
         last: bool,
     },
     /// Updates the membership rows of users who were on a list that has been replaced. The lists do not change.
     ///
-    /// Only users who are not on the new list are affected. After a deny list was replaced, those who are members get
-    /// their conversation back. After the member list was replaced, their membership ends.
+    /// Only users who are not on the new list are affected. If the deny list was replaced, the affected users get their
+    /// conversation back, provided that they are members. If the member list was replaced, the membership of the
+    /// affected users ends.
     Replaced,
 }
 
@@ -118,6 +132,7 @@ impl ListOp {
             Self::Remove => out.push(1),
             Self::Replaced => out.push(2),
             Self::Set { staged_by, first, last } => {
+                // Tags 4 to 7 mean `Set`. Bit 0 holds `first`, and bit 1 holds `last`.
                 out.push(4 | u8::from(first) | u8::from(last) << 1);
                 put_u64(staged_by, out);
             }
@@ -291,20 +306,24 @@ fn write_record(
 impl ListEdit {
     /// Returns `true` if the edit must look up which of its uids are members.
     fn needs_member_rows(&self) -> bool {
-        let needs = match self.list {
+        let op_needs_members = match self.list {
             ListKind::Denied => matches!(self.op, ListOp::Remove | ListOp::Replaced),
             ListKind::Members => self.op == ListOp::Replaced,
             ListKind::Allowed => false,
         };
-        needs && self.members_generation != 0
+        op_needs_members && self.members_generation != 0
     }
 
+    /// Returns `true` if the edit starts a new list, whose generation is the edit's own log index.
     fn starts_generation(&self) -> bool {
         self.generation == 0 || matches!(self.op, ListOp::Set { first: true, .. })
     }
 
-    /// Returns the key of the record, then each uid's key in the edited list (unless the edit starts a generation),
-    /// then each uid's key in the member list (if needed). The methods below index `rows` in this order.
+    /// Returns the keys that the edit reads. The methods below index `rows` in the same order:
+    ///
+    /// 1. The key of the channel record.
+    /// 2. Each uid's key in the edited list, unless the edit starts a generation.
+    /// 3. Each uid's key in the member list, if `needs_member_rows` is `true`.
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         let mut keys = vec![keys::record(slot, &self.channel)];
         if !self.starts_generation() {
@@ -394,7 +413,7 @@ impl ListEdit {
             return None;
         }
         match (self.list, self.op) {
-            // Existing members keep their membership rows unchanged.
+            // Only new members need an update. Existing members keep their membership rows unchanged.
             (ListKind::Members, ListOp::Add) if !is_person && !self.starts_generation() => {
                 let new = self.uids.iter().zip(&rows[1..]).filter(|(_, row)| row.is_none());
                 Some(new.map(|(u, _)| u.clone()).collect::<Vec<_>>()).filter(|new| !new.is_empty())
@@ -426,7 +445,8 @@ impl ListEdit {
         (0..lists).any(|list| rows.get(1 + list * self.uids.len() + i).is_some_and(Option::is_some))
     }
 
-    /// Returns `true` if `uids[i]`, who was on the deny list, becomes a participant of the channel again.
+    /// Returns `true` if `uids[i]`, who was on the deny list, gets the membership back. The user must no longer be
+    /// denied, and must be a member or one of the channel's fixed participants (see `kind::participants`).
     fn rejoins(&self, rows: &ReadRows, i: usize, uid: &Text) -> bool {
         let exists = |at: usize| rows.get(at + i).is_some_and(Option::is_some);
         let members_offset = if self.starts_generation() { 1 } else { 1 + self.uids.len() };
@@ -463,7 +483,7 @@ mod tests {
         }
     }
 
-    /// An in-memory stand-in for the `meta` rows of a slot.
+    /// An in-memory replacement for the `meta` rows of a slot.
     #[derive(Default)]
     struct Rows(alloc::collections::BTreeMap<Bytes, Bytes>);
 

@@ -1,7 +1,10 @@
-//! The registry of all tables on disk, with the key prefix, the name and a validation function for each.
+//! A catalog of all tables on disk, with the key prefix, the name and a validation function for each.
+//!
+//! A *table* is a set of rows of one kind in a column family. A key starts with a two-byte slot id, usually followed by
+//! a one-byte table id.
 //!
 //! `wukongim check-data`, the fuzz target `stored` and the generated table in docs/internals/storage.md all use this
-//! registry.
+//! catalog.
 
 use super::Command;
 use crate::cluster::ClusterState;
@@ -25,7 +28,7 @@ pub struct Table {
     /// The column family that contains the table.
     pub family: Family,
     /// The table id, which is the key byte after the slot id. `None` if the table is the whole column family.
-    pub byte: Option<u8>,
+    pub table_id: Option<u8>,
     /// Whether the rows belong to the node rather than to a slot. Their keys then start with [`NODE_SLOT`].
     pub is_node_scoped: bool,
     /// The name under which `check-data` reports the number of rows.
@@ -42,10 +45,12 @@ fn reencode_row<R: RowFormat>(_: &[u8], row: &Bytes) -> Option<Bytes> {
     R::decode(row).ok().map(|decoded| decoded.to_bytes())
 }
 
+/// Validates a row of a table whose values must be empty.
 fn reencode_empty(_: &[u8], row: &Bytes) -> Option<Bytes> {
     row.is_empty().then(Bytes::new)
 }
 
+/// Re-encodes a message of a channel log.
 fn reencode_message(key: &[u8], row: &Bytes) -> Option<Bytes> {
     let decoded = Record::decode(parse_log_seq(key)?, row).ok()?;
     let mut encoded = Vec::with_capacity(row.len());
@@ -53,14 +58,17 @@ fn reencode_message(key: &[u8], row: &Bytes) -> Option<Bytes> {
     Some(encoded.into())
 }
 
+/// Re-encodes an entry of a slot log.
 fn reencode_entry(_: &[u8], row: &Bytes) -> Option<Bytes> {
     Command::from_entry(row).ok().map(|(epoch, command)| command.to_entry(epoch))
 }
 
-/// Re-encodes a staged snapshot row with the function of the `meta` table that the row belongs to.
+/// Re-encodes a row of a staged Raft snapshot (one that is not installed yet). Such a row is a copy of a `meta` row, so
+/// this calls the function of the original table.
 fn reencode_snapshot_row(key: &[u8], row: &Bytes) -> Option<Bytes> {
-    let byte = Some(*key.get(3)?);
-    (TABLES.iter().find(|t| t.family == Family::Meta && t.byte == byte)?.reencode)(key, row)
+    // The original table id follows the slot id (two bytes) and the id of the snapshot table (one byte).
+    let table_id = Some(*key.get(3)?);
+    (TABLES.iter().find(|t| t.family == Family::Meta && t.table_id == table_id)?.reencode)(key, row)
 }
 
 /// A function that takes the key and the value of a row, decodes the value and encodes it again.
@@ -70,13 +78,13 @@ pub type ReencodeFn = fn(&[u8], &Bytes) -> Option<Bytes>;
 
 const fn slot_table(
     family: Family,
-    byte: u8,
+    table_id: u8,
     name: &'static str,
     key: &'static str,
     row: &'static str,
     reencode: ReencodeFn,
 ) -> Table {
-    Table { family, byte: Some(byte), is_node_scoped: false, name, key, row, reencode }
+    Table { family, table_id: Some(table_id), is_node_scoped: false, name, key, row, reencode }
 }
 
 impl Table {
@@ -87,7 +95,7 @@ impl Table {
         row: &'static str,
         reencode: ReencodeFn,
     ) -> Self {
-        Self { byte: None, ..slot_table(family, 0, name, key, row, reencode) }
+        Self { table_id: None, ..slot_table(family, 0, name, key, row, reencode) }
     }
 
     const fn node_scoped(self) -> Self {
@@ -98,10 +106,10 @@ impl Table {
     #[must_use]
     pub fn for_key(family: Family, key: &[u8]) -> Option<&'static Self> {
         let is_node_scoped = key.get(..2)? == NODE_SLOT.0.to_be_bytes();
-        let byte = key.get(2).copied();
-        TABLES
-            .iter()
-            .find(|t| t.family == family && t.is_node_scoped == is_node_scoped && (t.byte.is_none() || t.byte == byte))
+        let table_id = key.get(2).copied();
+        TABLES.iter().find(|t| {
+            t.family == family && t.is_node_scoped == is_node_scoped && (t.table_id.is_none() || t.table_id == table_id)
+        })
     }
 }
 

@@ -1,7 +1,7 @@
-//! Slot commands for retention and erasure (semantics 6.9).
+//! Slot commands for message retention and for erasing a user's data (semantics 6.9).
 //!
-//! A command only records which messages are deleted. Each replica removes the log rows later
-//! (`core/src/channel/prune.rs`).
+//! A command that deletes messages only records their seqs in the channel's [`Deletions`] row. Each replica removes the
+//! messages from its log later (`core/src/channel/prune.rs`).
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows};
 use crate::hooks::{get_vec, put_vec};
@@ -15,27 +15,30 @@ use wukong_base::ids::{ChannelKey, SlotId, channel};
 use wukong_base::limits;
 use wukong_proto::{ReasonCode, Text};
 
-/// A slot command that sets a retention rule, deletes messages or erases a user's rows.
+/// A slot command that sets a retention rule, deletes messages or erases a user's rows. "Type N" is the command's type
+/// number on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RetentionCommand {
     /// Sets or removes a retention rule (type 80).
     SetRule {
-        /// The channel that the rule applies to. An empty id means all channels of the type, or all channels if the
-        /// type is 0.
+        /// The channel that the rule applies to. If the id is empty, the rule applies to all channels of the given
+        /// channel type. If the channel type is also 0, it applies to all channels.
         scope: ChannelKey,
         /// The new rule, or `None` to remove the rule.
         rule: Option<RetentionRule>,
     },
-    /// Marks committed messages as deleted and deletes their events (type 81).
+    /// Marks committed messages as deleted, and deletes their message events, such as streamed text (type 81).
     Delete {
-        /// The expected generation of the channel.
+        /// The expected generation of the channel. If the channel was deleted or has another generation, the outcome is
+        /// [`Outcome::Stale`].
         generation: u64,
-        /// The deletions to merge into the stored row.
+        /// The deletions to merge into the channel's stored [`Deletions`] row.
         deletions: Deletions,
         /// The messages whose events are deleted.
         client_msg_nos: Vec<Text>,
     },
-    /// Deletes a user's devices, unacked commands, membership rows and command cursors (type 82).
+    /// Deletes a user's devices, membership rows, command cursors and list of unacknowledged command messages (type
+    /// 82).
     EraseUser {
         /// The user to erase.
         uid: Text,
@@ -94,11 +97,11 @@ impl RetentionCommand {
         match self {
             Self::SetRule { scope, .. } => vec![keys::retention_rule(slot, scope)],
             Self::Delete { generation, deletions, client_msg_nos } => {
-                let original = channel::base_key(&deletions.channel);
+                let base_channel = channel::base_key(&deletions.channel);
                 let fixed_keys = [keys::assignment(slot, &deletions.channel), keys::deletions(slot, *generation)];
                 fixed_keys
                     .into_iter()
-                    .chain(client_msg_nos.iter().map(|client_msg_no| keys::events(slot, &original, client_msg_no)))
+                    .chain(client_msg_nos.iter().map(|client_msg_no| keys::events(slot, &base_channel, client_msg_no)))
                     .collect()
             }
             Self::EraseUser { uid, flags, channels } => {
@@ -115,7 +118,8 @@ impl RetentionCommand {
 
     pub(super) fn apply(&self, slot: SlotId, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let keys = self.read_keys(slot);
-        let removed = |from: usize| {
+        // Returns a deletion for each existing row among `keys[from..]`.
+        let delete_existing = |from: usize| {
             let existing = keys.iter().zip(rows).skip(from).filter(|(_, row)| row.is_some());
             let mut written: Vec<_> = existing.map(|(key, _)| (key.clone(), None)).collect();
             written.sort_unstable();
@@ -125,7 +129,7 @@ impl RetentionCommand {
         let unchanged = |outcome| Ok(ApplyResult { outcome, ..ApplyResult::done(Vec::new()) });
         match self {
             Self::SetRule { rule, .. } => Ok(ApplyResult::done(vec![(keys[0].clone(), rule.map(|r| r.to_bytes()))])),
-            Self::EraseUser { .. } => Ok(ApplyResult::done(removed(0))),
+            Self::EraseUser { .. } => Ok(ApplyResult::done(delete_existing(0))),
             Self::Delete { generation, deletions, client_msg_nos } => {
                 let assignment = rows[0].as_ref().map(Assignment::decode).transpose()?;
                 let Some(assignment) = assignment.filter(|a| a.generation == *generation && !a.deleted) else {
@@ -136,12 +140,14 @@ impl RetentionCommand {
                     (merged.seqs, merged.non_expiring_to) =
                         (old.seqs.union(&deletions.seqs), old.non_expiring_to.max(deletions.non_expiring_to));
                 }
-                // The run that starts at seq 1 does not count toward the limit. Deleting the oldest messages is
-                // therefore always possible, and reduces the number of runs.
-                if merged.seqs.runs().len() - usize::from(merged.seqs.floor() > 0) > limits::DELETED_RANGES_MAX {
+                // The number of runs (ranges of consecutive deleted seqs) is limited, but the run that starts at seq 1
+                // does not count. Deleting the oldest messages only extends that run, so it is always possible, and it
+                // can absorb other runs.
+                if merged.seqs.runs().len() - usize::from(merged.seqs.prefix_end() > 0) > limits::DELETED_RANGES_MAX {
                     return unchanged(Outcome::Refused(ReasonCode::RATE_LIMIT));
                 }
-                let mut written = removed(2);
+                // The keys after the assignment and the `Deletions` row are those of the message events.
+                let mut written = delete_existing(2);
                 written.push((keys[1].clone(), Some(merged.to_bytes())));
                 if !assignment.has_deletions {
                     written.push((keys[0].clone(), Some(Assignment { has_deletions: true, ..assignment }.to_bytes())));

@@ -1,5 +1,10 @@
 //! Slot commands that change the rows in a user's slot: memberships and read positions (semantics 6.2, 6.3), command
 //! cursors (semantics 6.5) and devices (semantics 3.3).
+//!
+//! A [`Membership`] row puts a channel among the user's conversations and holds the read position. The row is *live*
+//! until the membership ends. A *command message* is a chat message for the client application (`sync_once`), and is
+//! unrelated to slot commands. A [`CommandCursor`] is the seq up to which the user has acknowledged the command
+//! messages of a channel.
 
 use super::command::{ApplyResult, ReadRows};
 use crate::keys;
@@ -13,17 +18,17 @@ use bytes::Bytes;
 use wukong_base::ids::{ChannelKey, SlotId};
 use wukong_proto::Text;
 
-/// A slot command that changes rows that belong to users.
+/// A slot command that changes rows that belong to users. "Type N" is the command's type number on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UserCommand {
-    /// Clears the tokens of a user's devices (type 2).
+    /// Clears the login tokens of a user's devices (type 2).
     ClearTokens {
         /// The user who owns the devices.
         uid: Text,
-        /// The device flags of the devices. Devices that do not exist are skipped.
+        /// The device flags (device types) of the devices to log out. Devices that do not exist are skipped.
         flags: Vec<u8>,
     },
-    /// Updates membership rows after a channel's list changed (type 20).
+    /// Updates membership rows after a channel's member, deny or allow list changed (type 20).
     UpdateMemberships {
         /// The channel whose list changed.
         channel: ChannelKey,
@@ -71,7 +76,8 @@ pub enum UserCommand {
         /// Whether to also delete the user's [`UnackedCommands`] row.
         clear_unacked: bool,
     },
-    /// Records the command messages that a sync returned, replacing those of the previous sync (type 67).
+    /// Records which command messages a sync request returned to the user, so that a later request can acknowledge
+    /// them. This replaces the row of the previous sync (type 67).
     SetUnackedCommands {
         /// The user who synced.
         uid: Text,
@@ -232,8 +238,8 @@ impl UserCommand {
                 let mut written: Vec<_> =
                     clear_unacked.then(|| (keys::unacked_commands(slot, uid), None)).into_iter().collect();
                 for (i, (channel, seq)) in up_to.iter().enumerate() {
-                    // Create a missing cursor even for seq 0, because the row also records that the user has this
-                    // channel.
+                    // Create a missing cursor even for seq 0. If the user has no membership row for the channel, a sync
+                    // can find the channel only through the cursor row.
                     let acked_seq = row(i).map(CommandCursor::decode).transpose()?.map(|c| c.acked_seq);
                     if acked_seq.is_none_or(|acked_seq| *seq > acked_seq) {
                         let cursor = CommandCursor { acked_seq: *seq };
@@ -256,15 +262,18 @@ pub(super) fn reduce_membership(
 ) -> Option<Membership> {
     match old {
         Some(m) if version <= m.version => None,
-        // A live row that stays live keeps the user's cursors.
+        // A live row that stays live keeps its positions, except that the read position advances if the user was newly
+        // added to the member list.
         Some(m) if m.live && membership_change.live => {
             let read_seq =
                 if membership_change.newly_added { m.read_seq.max(membership_change.last_seq) } else { m.read_seq };
             Some(Membership { read_seq, version, updated_ms: now_ms, ..m })
         }
         Some(m) if !membership_change.live => Some(Membership { live: false, version, updated_ms: now_ms, ..m }),
-        // A rejoining user gets the same row as a new member and can see the whole history. If a membership ends that
-        // has no row, write an ended row anyway, because an older change may still be in flight.
+        // A rejoining user gets the same row as a new member and can see the whole history.
+        //
+        // This arm also handles the end of a membership that has no row. The ended row is written anyway, so that its
+        // version blocks an older join that may still be in flight.
         _ => Some(Membership {
             live: membership_change.live,
             join_seq: 1,

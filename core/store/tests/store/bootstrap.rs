@@ -1,4 +1,5 @@
-//! Randomized tests of the cluster bootstrap protocol.
+//! Randomized tests of the cluster bootstrap protocol, in which empty nodes exchange their [`NodeInfo`] until they
+//! agree on a [`ClusterIdentity`].
 //!
 //! The runs lose, duplicate and delay messages, crash processes before and after their disk writes, wipe disks, and
 //! start more nodes than the cluster needs.
@@ -13,7 +14,7 @@ use wukong_store::bootstrap::{
 
 const SEEDS: u64 = 300;
 
-fn list(nodes: &[u16]) -> BootstrapPlan {
+fn list_plan(nodes: &[u16]) -> BootstrapPlan {
     BootstrapPlan::List(nodes.iter().copied().map(NodeId).collect())
 }
 
@@ -27,7 +28,7 @@ fn boot(disk: &NodeInfo) -> Bootstrap {
 }
 
 struct World {
-    /// For each node, the state on its disk and its running state machine.
+    /// For each node, the [`NodeInfo`] on its disk and its running [`Bootstrap`] state machine.
     nodes: Vec<(NodeInfo, Bootstrap)>,
     /// Every `NodeInfo` sent so far. Any of them may be delivered to any node at any time.
     sent: Vec<NodeInfo>,
@@ -41,7 +42,7 @@ struct World {
 impl World {
     fn new(seed: u64, ids: &[u16], boot: fn(&NodeInfo) -> Bootstrap) -> Self {
         let plan = |id| match (seed % 2, id) {
-            (0, 1..=3) => list(&[1, 2, 3]),
+            (0, 1..=3) => list_plan(&[1, 2, 3]),
             (_, 1) => BootstrapPlan::Count(3),
             _ => BootstrapPlan::Join,
         };
@@ -101,6 +102,7 @@ impl World {
         refused
     }
 
+    /// Sends the current [`NodeInfo`] of each of the first three nodes to all three, and repeats this for four rounds.
     fn run_fault_free(&mut self) {
         for (from, to) in (0..4 * 9).map(|n| (n / 3 % 3, n % 3)) {
             let info = self.nodes[from].1.info().clone();
@@ -108,6 +110,7 @@ impl World {
         }
     }
 
+    /// Returns `true` if a store (data directory) is a member of two different cluster identities.
     fn has_bootstrapped_twice(&self) -> bool {
         let stores: Vec<StoreId> = self.identities.iter().flat_map(|c| &c.members).map(|m| m.store).collect();
         (0..stores.len()).any(|n| stores[..n].contains(&stores[n]))
@@ -158,7 +161,7 @@ fn double_bootstrap_mutant_is_detected() {
 #[test]
 fn incompatible_node_gets_specific_join_error() {
     let join_error = |own: NodeInfo, other: &NodeInfo| boot(&own).on_node_info(Instant(0), other).err();
-    let mut bootstrap_node = boot(&node_info(1, 1, list(&[1, 2, 3])));
+    let mut bootstrap_node = boot(&node_info(1, 1, list_plan(&[1, 2, 3])));
     assert_eq!(bootstrap_node.on_node_info(Instant(0), &node_info(2, 2, BootstrapPlan::Join)), Ok(None));
     assert!(matches!(
         join_error(node_info(2, 9, BootstrapPlan::Join), bootstrap_node.info()),
@@ -169,7 +172,7 @@ fn incompatible_node_gets_specific_join_error() {
         Some(ClusterJoinError::ClusterFull(3))
     );
     assert_eq!(
-        join_error(node_info(3, 9, list(&[1, 3])), bootstrap_node.info()),
+        join_error(node_info(3, 9, list_plan(&[1, 3])), bootstrap_node.info()),
         Some(ClusterJoinError::PlanMismatch(NodeId(1)))
     );
     let mut mismatched = node_info(3, 9, BootstrapPlan::Join);
@@ -194,6 +197,6 @@ fn incompatible_node_gets_specific_join_error() {
         join_error(node_info(1, 9, BootstrapPlan::Count(3)), member),
         Some(ClusterJoinError::StoreMismatch(_))
     ));
-    let grown = NodeInfo { plan: list(&[1, 2, 3, 4]), ..member.clone() };
+    let grown = NodeInfo { plan: list_plan(&[1, 2, 3, 4]), ..member.clone() };
     assert_eq!(Bootstrap::new(grown, 0).err(), Some(ClusterJoinError::MembersMismatch(vec![1, 2, 3])));
 }

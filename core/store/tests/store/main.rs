@@ -1,4 +1,4 @@
-//! Integration tests of cluster bootstrap and of the table registry.
+//! Integration tests of cluster bootstrap and of the catalog of stored tables.
 
 mod bootstrap;
 mod tables;

@@ -1,4 +1,5 @@
-//! Checks that the table registry has unique key prefixes and that docs/internals/storage.md lists all of its tables.
+//! Checks that the stored tables in [`TABLES`] have unique key prefixes, and that docs/internals/storage.md lists all
+//! of them.
 
 use std::fs;
 use std::path::Path;
@@ -7,9 +8,9 @@ use wukong_store::tables::registry::{TABLES, Table};
 const BEGIN: &str = "<!-- tables: UPDATE=1 cargo test -p wukong-store --test store tables:: writes them -->\n";
 const END: &str = "<!-- end of tables -->\n";
 
-fn line(table: &Table) -> String {
+fn markdown_row(table: &Table) -> String {
     let slot = if table.is_node_scoped { "ffff" } else { "slot" };
-    let byte = table.byte.map(|b| format!(" {b:02x}")).unwrap_or_default();
+    let byte = table.table_id.map(|b| format!(" {b:02x}")).unwrap_or_default();
     let key = format!("{slot}{byte} {}", table.key);
     format!("| `{}` | `{}` | {} |\n", table.family.name(), key.trim_end(), table.row)
 }
@@ -20,7 +21,7 @@ fn storage_doc_lists_every_table() {
     let document = fs::read_to_string(&path).unwrap();
     let (before, rest) = document.split_once(BEGIN).expect("storage.md should contain the BEGIN marker");
     let (actual, after) = rest.split_once(END).expect("storage.md should contain the END marker");
-    let rows: String = TABLES.iter().map(line).collect();
+    let rows: String = TABLES.iter().map(markdown_row).collect();
     let expected = format!("\n| family | key | value |\n|---|---|---|\n{rows}\n");
     if actual == expected {
         return;
@@ -35,7 +36,7 @@ fn storage_doc_lists_every_table() {
 #[test]
 fn tables_have_distinct_key_prefixes() {
     for (n, table) in TABLES.iter().enumerate() {
-        let key_prefix = |t: &Table| (t.family.name(), t.byte, t.is_node_scoped);
+        let key_prefix = |t: &Table| (t.family.name(), t.table_id, t.is_node_scoped);
         assert!(TABLES[..n].iter().all(|t| key_prefix(t) != key_prefix(table)), "{table:?}");
     }
 }

@@ -61,7 +61,7 @@ fn sum_counter(c: &Cluster, select: fn(&Counters) -> u64) -> u64 {
     c.nodes.iter().flatten().flat_map(|node| node.shards.iter().flatten()).map(|s| select(s.view().counters())).sum()
 }
 
-/// Starts three nodes with one slot. Returns (cluster, leader, follower).
+/// Starts three nodes with one slot. Returns the cluster, the index of the leader and the index of a follower.
 fn cluster_with_leader(mutant: Option<Mutant>) -> (Cluster, usize, usize) {
     let mut c = Cluster::with_config(3, 1, |config| set_mutant(config, mutant));
     c.advance(5 * SECOND);
@@ -83,7 +83,7 @@ fn new_member_conversation_is_readable_on_any_node_with_one_forward() {
     assert_eq!(
         sum_counter(&c, |n| n.calls_forwarded) - before,
         60,
-        "each call must be forwarded once by the two nodes that do not lead its slot"
+        "a call must be forwarded exactly once if it starts on a node that does not lead its slot"
     );
     assert_eq!(call(&mut c, 2, ApiRequest::OnlineStatus { uids }), ApiResponse::Online(Vec::new()));
     assert_eq!(sum_counter(&c, |n| n.leader_requests_retried), 0);
@@ -105,6 +105,7 @@ fn check_retry_after_leader_loss(mutant: Option<Mutant>) {
         c.freeze(leader);
         for request in [
             send_request("1", "second"),
+            // Without a `client_msg_no`, a send cannot be deduplicated, so it must not be retried.
             send_request("", "in doubt"),
             ApiRequest::ReadChannel { channel: team_channel() },
         ] {
@@ -158,7 +159,8 @@ fn stalled_former_leader_does_not_serve_stale_reads() {
 
 fn check_read_at_former_leader(mutant: Option<Mutant>) {
     let (mut c, leader, follower) = cluster_with_leader(mutant);
-    // Removing the node also stops its clock, so it still considers itself the leader when it resumes.
+    // The cluster does not advance the clock of a node that was taken out of `nodes`. The node therefore still
+    // considers itself the leader when it is put back.
     c.freeze(leader);
     let stalled_node = c.nodes[leader].take();
     c.advance(5 * SECOND);

@@ -1,6 +1,6 @@
 //! Tests how quickly slots, channels and users are served again after their leader crashes.
 //!
-//! All times are simulated. Frames and disk syncs take no time.
+//! All times are simulated. Network transfers and disk syncs take no time.
 
 use super::leases::{slot_leader, sum_counter, three_node_cluster, wait_until};
 use super::{Cluster, TICK, replica, set_mutant};
@@ -62,7 +62,8 @@ fn one_broken_link_does_not_depose_leader() {
     assert_eq!(slot_leader(&c, SlotId(0)), Some(0));
 }
 
-/// Reports all links of the leader (node 0) as reset and reconnects them 250 ms later. Returns the resulting leader.
+/// Tells all nodes that the links of the leader (node 0) were reset, and reconnects the links 250 ms later. Returns the
+/// index of the node that leads afterwards.
 fn leader_after_resets(mutant: Option<Mutant>) -> Option<usize> {
     let mut c = three_node_cluster(1, 1, mutant);
     c.freeze(0);
@@ -92,8 +93,8 @@ fn slot_fails_over_when_leader_replica_is_corrupt() {
     assert_eq!(wait_until(&mut c, |c| c.node(1).responses.pop()), ApiResponse::Done);
 }
 
-/// Crashes the leader of 60 dirty channels. Returns the number of slot entries written until a SEND to one of the
-/// channels is acknowledged.
+/// Crashes the leader while 60 channels are dirty (recently written and not yet quiesced), then sends to one of them.
+/// Returns the number of slot log entries that the remaining nodes have written when that SEND is acknowledged.
 fn slot_entries_before_ack(mutant: Option<Mutant>) -> u64 {
     let mut c = three_node_cluster(1, 1, mutant);
     c.log_in(1, 1, "alice");
@@ -112,8 +113,8 @@ fn channel_with_pending_send_is_elected_before_dirty_channels() {
     assert!(slot_entries_before_ack(None) < 10);
 }
 
-/// Crashes the leader after it acknowledged nine messages that the next leader has not received. Returns how many of
-/// them reach their recipients within two seconds.
+/// Crashes the leader after it acknowledged nine messages that node 1 has not received. Node 1 then becomes the leader.
+/// Returns how many of these messages reach their recipients within two seconds.
 fn pushes_by_lagging_new_leader(mutant: Option<Mutant>) -> usize {
     let mut c = Cluster::with_config(3, 1, |config| {
         config.page_sizes.dirty = 2;
@@ -169,7 +170,7 @@ fn failover_mutants_cause_extra_elections() {
     assert!(slot_entries_before_ack(Some(Mutant::DirtyActivationUnthrottled)) >= 120);
 }
 
-/// To print the results for a large node:
+/// Measures the failover of a node with many connections (200 by default). To print the results for a larger number:
 /// `FAILOVER_CONNECTIONS=20000 cargo test --release -p wukong-core --test core loaded_node -- --nocapture`
 #[test]
 #[allow(clippy::disallowed_methods, clippy::disallowed_macros)]
@@ -182,8 +183,8 @@ fn loaded_node_fails_over_quickly() {
     // Finds a partner for user `i` such that node 0, which will crash, leads their channel.
     let partner = |i| (0..).map(|k| format!("p{i}-{k}")).find(|p| slot_of(compose(&uid(i), p), 64).0.is_multiple_of(3));
     let partners: Vec<String> = (0..users / 4).filter_map(partner).collect();
-    // Logs all users in at once, then sends one message to each partner. Returns the time until all users are
-    // registered and the time until each ack, in milliseconds.
+    // Logs all users in at once, then sends one message to each partner. Returns the time until all users are online
+    // and the time until each ack, in milliseconds since the first login.
     let login_storm = |c: &mut Cluster, node_for_user: fn(usize) -> usize, seq: u64| {
         let (started, mut ack_times_ms) = (c.time, Vec::new());
         for i in 0..users {

@@ -1,5 +1,8 @@
-//! Tests that a slot's background work (snapshots, outbox entries, list sweeps) finishes under the same leader even if
-//! one of its steps is delayed or rejected.
+//! Tests that a slot's background work finishes without a leader change, even if one of its steps is delayed or
+//! rejected.
+//!
+//! This work consists of sending snapshots, completing outbox entries (stored updates for other slots), and *sweeps*. A
+//! sweep deletes an *obsolete list* page by page, that is, a member, allow or deny list that was replaced.
 
 use super::failover::{MS, set_token_call};
 use super::leases::{call_all, slot_leader, sum_counter, three_node_cluster};
@@ -11,8 +14,8 @@ use wukong_core::ids::{CallId, ChannelKey, NodeId, SlotId, slot_of};
 use wukong_core::limits;
 use wukong_core::store::lists::ListKind;
 
-/// Starts a cluster in which a follower needs a snapshot, and holds the leader's loads so that the snapshot cannot be
-/// read. Returns (cluster, leader, follower).
+/// Starts a cluster in which a follower needs a snapshot. The leader's disk reads are held, so it cannot read the
+/// snapshot yet. Returns (cluster, leader, follower).
 fn cluster_with_pending_snapshot() -> (Cluster, usize, usize) {
     let mut c = Cluster::with_config(3, 1, |config| (config.slot_log_suffix, config.slot_log_max) = (2, 2));
     let leader = c.wait_for_leader();
@@ -104,7 +107,8 @@ fn outbox_entry_completed_during_failed_transfer_is_removed() {
     let (channel, change) = (ChannelKey { id: "team".into(), kind: 2 }, ListChange::Add(vec!["ann".into()]));
     (c.node(1).hold_writes, c.node(2).hold_writes) = (true, true);
     call(&mut c, 1, ApiRequest::ChangeList { channel, list: ListKind::Members, change });
-    // Let the commits through one at a time, until only Ann's membership row is uncommitted.
+    // The followers hold their writes. Release these one step at a time until the outbox entry is stored. Only the
+    // write of Ann's membership row is then uncommitted.
     for _ in 0..10 {
         c.advance(TICK);
         if !has_rows(&mut c, keys::table::OUTBOX) {
@@ -129,7 +133,8 @@ fn response_from_earlier_epoch_does_not_complete_queued_outbox_entry() {
         c.node(node_index).feed_and_run(0, Input::Call { call: CallId(1), request });
         c.advance(1_500 * MS);
     };
-    // Stop the member's slot (slot 1) on every node, so that requests to it time out. Node 0 leads slots 0 and 3.
+    // A corrupt row stops slot 1 on every node, so that requests to it time out. The user who is added to the groups
+    // below belongs to that slot. Node 0 leads slots 0 and 3, which store the groups.
     let row = keys::record(SlotId(1), &ChannelKey { id: key_in_slot(1).into(), kind: 1 });
     (0..3).for_each(|n| drop(c.node(n).disk.0.insert((Family::Meta, row.to_vec()), b"corrupt".to_vec())));
     for _ in 0..2 {
@@ -157,8 +162,9 @@ fn obsolete_list_sweep_resumes_after_failed_transfer() {
     }
 }
 
-/// Starts a transfer that fails during a list sweep, and delays the sweep's next page by `page_delay` nanoseconds.
-/// Returns the final leader and whether the obsolete list still exists.
+/// Starts a leadership transfer during a sweep, and delays the read of the sweep's next page by `page_delay`
+/// nanoseconds. The transfer fails because no frames reach its target. Returns the final leader and whether the
+/// obsolete list still exists.
 fn sweep_during_transfer(page_delay: u64) -> (Option<usize>, bool) {
     let mut c = Cluster::with_config(3, 1, |config| config.page_sizes.sweep = 1);
     c.advance(2 * SECOND);
@@ -169,8 +175,8 @@ fn sweep_during_transfer(page_delay: u64) -> (Option<usize>, bool) {
     c.delayed.insert((0, 2));
     c.node(1).hold_writes = true;
     call(&mut c, 1, change(ListChange::Set(Vec::new())));
-    // Let the commits through one at a time, until the sweep of the old list has started. The transfer then starts
-    // while the next page is being read.
+    // Release the writes of node 1 one step at a time, until the sweep of the replaced list has started. The transfer
+    // below then starts while the sweep reads its next page.
     while !has_rows(&mut c, keys::table::OBSOLETE_LIST) {
         c.advance(TICK);
         c.node(1).release_writes();

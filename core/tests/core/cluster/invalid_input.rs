@@ -43,7 +43,7 @@ fn addr(n: usize) -> ShardAddr {
     ShardAddr::new(replica(n).node, Incarnation(1), ShardId(0))
 }
 
-/// Starts a cluster in which Alice has sent Bob one message on the leader. Returns (cluster, leader).
+/// Starts a cluster in which Alice is connected to the leader and has sent Bob one message. Returns (cluster, leader).
 fn cluster_with_chat() -> (Cluster, usize) {
     let mut c = Cluster::new(3, 1);
     let leader = c.wait_for_leader();
@@ -83,7 +83,7 @@ fn oversized_ids_in_api_requests_are_rejected() {
     assert_eq!(c.link_count, link_count);
 }
 
-/// Sends shard messages to the leader in the name of a crashed node.
+/// Impersonates a crashed node in order to send arbitrary shard messages to the leader.
 struct FakePeer {
     cluster: Cluster,
     leader: usize,
@@ -191,6 +191,7 @@ impl FakePeer {
         })
     }
 
+    /// Builds a valid SEND with extreme field values, as another node would forward it, and applies `change` to it.
     fn channel_send(&self, change: impl FnOnce(&mut SendEvent)) -> ShardMsg {
         let mut event = SendEvent {
             conn: self.reply_address(ConnId(u64::MAX)),

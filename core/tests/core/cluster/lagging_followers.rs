@@ -33,13 +33,14 @@ fn concurrent_log_reads_for_returning_node_are_limited() {
     c.advance(2 * SECOND);
     c.log_in(0, 1, "alice");
     c.partition(0, 2);
-    // These messages exceed the leader's in-memory tail, so it has to read them from disk.
+    // The messages of each channel do not fit in the leader's cache of recent entries, so the leader has to read them
+    // from disk for node 2.
     (0..14).for_each(|i| send_sized(&mut c, &format!("u{}", i / 2), i, limits::CHANNEL_TAIL_BYTES));
     c.node(0).hold_loads = true;
     c.heal();
     c.advance(100 * MS);
     let reads = c.node(0).shards[0].as_ref().unwrap().view().in_flight();
-    // The counters are the active and the queued log reads, in that order.
+    // The two values are the numbers of active and of queued log reads. There is one read for each of the 7 channels.
     let reads: Vec<usize> = reads.iter().filter(|(name, _)| name.ends_with("for followers")).map(|(_, n)| *n).collect();
     assert_eq!(reads, [2, 5]);
     c.node(0).hold_loads = false;
@@ -125,8 +126,8 @@ fn unresponsive_follower_is_sent_little_data() {
     assert!(c.bytes_sent - before < 20_000, "{} bytes", c.bytes_sent - before);
 }
 
-/// Regression test: with 21,000 or more channels, their peer-up notifications used to break every new link. To run at
-/// that size:
+/// Regression test. When a node returns, the channels that it missed contact it. With 21,000 or more channels, this
+/// traffic used to break every new link to the node. To run the test at that size:
 /// `FAILOVER_CHANNELS=25000 cargo test --release -p wukong-core --test core missed_many`
 #[test]
 #[allow(clippy::disallowed_methods)]

@@ -1,5 +1,10 @@
 //! Tests that an acknowledged permission change applies to all later SENDs, even on a node that did not receive the
-//! cache invalidation (semantics 4.6.9). Also defines helpers that the other cluster tests share.
+//! cache invalidation (semantics 4.6.9).
+//!
+//! A node (the *holder*) may use permissions that it cached from another node (the *grantor*) only while it has a
+//! *lease* from that node. If the holder is unreachable, a change is acknowledged only after the lease has expired.
+//!
+//! This file also defines helpers that the other cluster tests share.
 
 use super::{Cluster, TICK, replica};
 use crate::support::{SECOND, group_send, transient_send};
@@ -126,7 +131,8 @@ impl ChatFixture {
         apply_change(&mut self.cluster, self.lease_grantor, ApiRequest::ChangeSystemUids { uids, add });
     }
 
-    /// Drops all frames between the holder and the grantor without notifying either. Both still reach a majority.
+    /// Drops all frames between the holder and the grantor without notifying either. Each of them can still form a
+    /// majority with the third node.
     fn stall_link(&mut self) {
         self.cluster
             .partitions
@@ -159,6 +165,8 @@ fn deliver_peer_frames(c: &mut Cluster, from: usize, to: usize, frames: Vec<Byte
     }
 }
 
+/// Adds Alice to Bob's deny list while the holder cannot receive the invalidation. Returns the reason code for her next
+/// SEND.
 fn ack_after_block_during_stall(mutant: Option<Mutant>) -> ReasonCode {
     let mut chat = ChatFixture::new(8, 2, mutant);
     chat.stall_link();
@@ -166,6 +174,7 @@ fn ack_after_block_during_stall(mutant: Option<Mutant>) -> ReasonCode {
     chat.send_during_stall()
 }
 
+/// Delays the response to a lease renewal until Alice is on Bob's deny list. Returns the reason code for her next SEND.
 fn ack_after_block_with_late_lease(mutant: Option<Mutant>) -> ReasonCode {
     let mut chat = ChatFixture::new(8, 2, mutant);
     let (lease_holder, lease_grantor) = (chat.lease_holder, chat.lease_grantor);
@@ -181,8 +190,9 @@ fn ack_after_block_with_late_lease(mutant: Option<Mutant>) -> ReasonCode {
     chat.send_during_stall()
 }
 
-/// Pauses the only leader until it is replaced, and blocks Alice on the new leader. The old leader then resumes and
-/// handles a SEND before its timers. Returns the reason code of the ack, if one arrives.
+/// Pauses the leader of the only slot until it is replaced, and adds Alice to Bob's deny list on the new leader. The
+/// old leader then resumes and handles a SEND before its timers fire. Returns the reason code of the ack, if one
+/// arrives.
 fn ack_after_block_by_new_leader(mutant: Option<Mutant>) -> Option<ReasonCode> {
     let mut chat = ChatFixture::new(1, 1, mutant);
     let old_leader = chat.lease_holder;
@@ -277,7 +287,8 @@ impl GroupFixture {
         c.node(lease_holder).take_acks(conn).into_iter().map(|(reason, seq, _)| (reason, seq)).collect()
     }
 
-    /// Lets the lease on the system uids expire, then sends two messages from Alice, which have to wait.
+    /// Lets the holder's lease on the cached system uids expire, then sends two messages from Alice. She is not a
+    /// member, so she may send only if her uid is a system uid. Her messages therefore wait for a new lease.
     fn queue_sends_on_expired_lease(&mut self) {
         self.chat.stall_link();
         self.chat.cluster.advance(SECOND);

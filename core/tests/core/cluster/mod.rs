@@ -1,7 +1,7 @@
 //! Multi-node tests. [`Cluster`] connects real shards through an in-memory network.
 //!
-//! The tests in this file cover slot elections, channel replication, and that acknowledged messages survive the crash
-//! of any node.
+//! The tests in this file cover slot elections and channel replication. They also check that acknowledged messages
+//! survive the crash of any node.
 
 mod calls;
 mod failover;
@@ -82,7 +82,8 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a cluster with one slot per shard. With a single shard, one node is the authority for all keys.
+    /// Starts a cluster with one slot per shard. With a single shard, the leader of that slot is therefore the
+    /// authority for all users and channels.
     fn new(nodes: usize, shards: u8) -> Self {
         Self::with_config(nodes, shards, |_| {})
     }
@@ -186,6 +187,8 @@ impl Cluster {
         self.partitions.extend(others.map(|o| (n.min(o), n.max(o))));
     }
 
+    /// Ends all partitions, including those that `freeze` created, and establishes a new link for each affected pair of
+    /// nodes.
     fn heal(&mut self) {
         for (a, b) in std::mem::take(&mut self.partitions) {
             self.link_up(a, b);
@@ -440,8 +443,9 @@ fn stalled_leader_with_open_links_is_replaced() {
     assert_eq!(c.log_rows(leader).len(), 2);
 }
 
-/// Simulates a crash after the log was rebased on a snapshot but before the snapshot's rows were applied. The next
-/// process must apply the staged rows before it serves requests.
+/// Simulates a crash during a snapshot restore. The log already starts at the snapshot's position, but the snapshot's
+/// rows are only *staged*: they are stored separately and not yet copied to the slot's tables. After the restart, the
+/// node must apply the staged rows before it serves requests.
 #[test]
 fn staged_snapshot_is_restored_at_boot() {
     let token = |n: &Node| n.disk.0.get(&(Family::Meta, keys::device(SlotId(0), "u", 1).to_vec())).cloned();
@@ -477,6 +481,7 @@ fn staged_snapshot_is_restored_at_boot() {
     assert_eq!((leads_slot(&node), token(&node).as_deref()), (Some(true), Some(&row[..])));
     let rows = |family| node.disk.0.keys().filter(|(f, _)| *f == family).map(|(_, k)| k.clone()).collect::<Vec<_>>();
     assert_eq!(rows(Family::Meta).len(), 2, "only the token and the applied index must remain");
+    // 0x06 and 0x07 are the tables `SNAPSHOT` and `SNAPSHOT_ROW`.
     assert!(!rows(Family::Raft).iter().any(|k| [0x06, 0x07].contains(&k[2])), "the staged snapshot must be removed");
 }
 
@@ -494,7 +499,7 @@ fn recreated_channel_starts_at_seq_1_and_replicas_drop_old_log() {
     assert_eq!(c.log_rows(offline).len(), 5);
     c.advance(SECOND);
     c.delete_channel(leader, "alice", "bob");
-    assert_eq!(c.log_rows(leader), [], "the log must be deleted when the call completes");
+    assert_eq!(c.log_rows(leader), [], "the log must already be deleted when the call completes");
     // The `client_msg_no` of a deleted message is no longer treated as a duplicate.
     for (i, msg_no) in ["new1", "old1", "new2"].into_iter().enumerate() {
         assert_eq!(c.send_acked(leader, 1, "bob", msg_no).1, i as u64 + 1, "{msg_no}");
@@ -524,7 +529,8 @@ fn anti_entropy_repairs_replica_that_missed_quiesced_writes() {
     let leader = c.wait_for_leader();
     c.log_in(leader, 1, "alice");
     assert_eq!(c.send_acked(leader, 1, "bob", "m1").1, 1);
-    // Let the channel quiesce first, so that the crashed node has no dirty row to report when it returns.
+    // Let the channel quiesce first. Otherwise it would be marked as dirty on the crashed node, which would report it
+    // after the restart and get it repaired without anti-entropy.
     c.advance(SECOND * 12);
     let offline = (leader + 1) % 3;
     c.crash(offline);

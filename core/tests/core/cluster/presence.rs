@@ -1,4 +1,8 @@
-//! Tests that connections survive a leader change of their slot, unless they may have missed a message (semantics 3.8).
+//! Tests that a client connection survives a leader change in its user's slot, unless the client may have missed a
+//! message (semantics 3.8).
+//!
+//! The *owner* is the node that holds the connection's socket. The slot leader keeps a *registry* of the connections in
+//! memory. A new leader rebuilds the registry by asking the owners, which is called a *presence resync*.
 
 use super::{Cluster, set_mutant};
 use crate::support::SECOND;

@@ -1,5 +1,8 @@
 //! Tests group delivery when the recipients, their slots and the group's slot are spread over three nodes (semantics
 //! 5.9).
+//!
+//! The group's leader sends each message in a *push* to the leaders of the recipients' slots. These leaders forward it
+//! to the *owners*, which hold the recipients' sockets.
 
 use super::{Cluster, TICK, set_mutant};
 use crate::support::{SECOND, group_send};
@@ -10,7 +13,9 @@ use wukong_core::store::lists::ListKind;
 use wukong_core::{Input, limits};
 use wukong_proto::{Flags, ReasonCode, Text};
 
+/// The number of group members who only receive messages.
 const READERS: u64 = 24;
+/// The connection id of the member who sends all messages.
 const WRITER: u64 = 100;
 
 /// A cluster with one group. Reader `r` has connection `r` on node `r % 3`. The writer is connected to the group's
@@ -90,7 +95,7 @@ impl GroupFixture {
         recvs.iter().filter(|(_, dup)| *dup).count()
     }
 
-    /// Waits 6 s, then asserts that no shard has pushes in flight or outstanding credit.
+    /// Waits 6 s, then asserts that no shard has pushes in flight and that all flow control credit was returned.
     fn assert_pushes_drain(&mut self) {
         self.cluster.advance(6 * SECOND);
         for shard in self.cluster.nodes.iter().flatten().flat_map(|node| node.shards.iter().flatten()) {
@@ -131,8 +136,8 @@ fn check_stalled_node(mutant: Option<Mutant>) {
         group.cluster.freeze(stalled);
         group.send_messages(limits::CONNS_PER_UID as u64 + 40);
         assert_eq!(unaffected_readers.iter().map(|r| group.assert_received_all(*r)).sum::<usize>(), 0);
-        // Hold the loads until all slots have new leaders. Otherwise each slot would read the log separately, and the
-        // number of reads would depend on election jitter.
+        // Hold the group leader's disk reads until all slots have new leaders. Otherwise it would read the log
+        // separately for each slot, and the number of reads would depend on the timing of the elections.
         group.cluster.node(group.group_leader).hold_loads = true;
         group.cluster.advance(SECOND);
         group.cluster.crash(stalled);
@@ -142,7 +147,7 @@ fn check_stalled_node(mutant: Option<Mutant>) {
         for r in delayed_readers {
             assert!(
                 group.assert_received_all(r) < group.sent as usize - 30,
-                "messages that were never sent must not have the DUP flag"
+                "messages that were not pushed before must not have the DUP flag"
             );
         }
         assert!(
@@ -241,7 +246,8 @@ fn flood_to_remote_owner_closes_only_flooded_recipients() {
         assert_eq!(api_send(&mut cluster, leader, send), ReasonCode::SUCCESS);
     };
     let (stored, transient) = (Flags::default(), Flags::default().with(Flags::NO_PERSIST));
-    // Small messages use up the credit. Large messages, which count as 1 MiB each, then fill the owner queue.
+    // Small messages use up the flow control credit. Large messages, which count as 1 MiB each, then fill the leader's
+    // queue for the owner.
     (0..limits::CONNS_PER_UID).for_each(|_| send_to(0, "flooded", 1, transient));
     (0..limits::OWNER_QUEUE_BYTES >> 20).for_each(|n| send_to(n / 4, "flooded", max_payload.len(), transient));
     (0..2).for_each(|_| send_to(0, "flooded", limits::OWNER_RESERVE_CHANNEL_BYTES, stored));
@@ -271,7 +277,7 @@ fn transient_commands_are_rate_limited_when_push_backlog_is_full() {
         let send = SendRequest { subscribers, payload, flags, ..SendRequest::default() };
         // Time does not advance here, so no push is accepted and the backlog grows.
         let commands_max =
-            (limits::UNPUSHED_BYTES_MAX + limits::PENDING_PUSH_BYTES_MAX) / (bytes + others * limits::UID_MAX);
+            (limits::UNSENT_PUSH_BYTES_MAX + limits::PENDING_PUSH_BYTES_MAX) / (bytes + others * limits::UID_MAX);
         let first_refused =
             (0..commands_max).position(|_| api_send(&mut cluster, leader, send.clone()) == ReasonCode::RATE_LIMIT);
         assert!(first_refused > Some(commands_max / 2), "{first_refused:?} of {commands_max}");

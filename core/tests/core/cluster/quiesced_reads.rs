@@ -1,5 +1,8 @@
 //! Tests that reading a quiesced channel causes only disk reads and never misses an acknowledged message
-//! (cluster-and-raft 4.19).
+//! (cluster-and-raft 4.19). A channel quiesces after 10 idle seconds, and is evicted from memory after 60.
+//!
+//! A replica's *head row* says where its log ends. To confirm that its own log is complete, the slot leader may send a
+//! *head request*, which asks another replica for its head rows.
 //!
 //! To print the results for more channels:
 //! `QUIESCED_CHANNELS=10000 cargo test -p wukong-core --test core reading_quiesced_channels -- --nocapture`
@@ -16,6 +19,7 @@ use wukong_proto::ReasonCode;
 const CONCURRENT_CALLS: usize = 1_000;
 const SLOTS: u16 = 64;
 
+/// Makes one API call for each channel. Channel `i` is the person channel between Alice and the user `u{i}`.
 fn call_per_channel(
     c: &mut Cluster,
     node_index: usize,
@@ -53,16 +57,18 @@ fn read_message_count(c: &mut Cluster, node_index: usize, channels: Range<usize>
 }
 
 /// Reads all channels and ten that do not exist, and asserts that this causes no elections, writes or wakeups. Returns
-/// the number of requests for head rows.
+/// the number of head requests.
 #[allow(clippy::disallowed_macros)]
 fn assert_quiesced_reads(c: &mut Cluster, node_index: usize, channels: usize, phase: &str) -> u64 {
     let metrics = |c: &Cluster| {
         let woken = sum_counter(c, |n| n.channels_activated + n.channels_quiesced);
+        // Electing a channel leader adds an entry to the slot's log, so `slot_entries` counts the elections.
         [sum_counter(c, |n| n.slot_entries), sum_counter(c, |n| n.persists), woken, sum_counter(c, |n| n.head_requests)]
     };
     let before = metrics(c);
     assert_eq!(read_message_count(c, node_index, 0..channels + 10), channels);
-    // If a read woke a channel that was in memory, the channel quiesces again during this time and is counted.
+    // Wait for the quiesce timeout. If a read woke a channel that was in memory, the channel quiesces again and is
+    // counted in `channels_quiesced`.
     c.advance(11 * SECOND);
     let after = metrics(c);
     let [elections, writes, woken, head_requests] = std::array::from_fn(|i| after[i] - before[i]);
@@ -81,20 +87,20 @@ fn reading_quiesced_channels_causes_no_elections_writes_or_wakeups() {
         std::env::var("QUIESCED_CHANNELS").map_or(200, |n| n.parse().expect("QUIESCED_CHANNELS must be a number"));
     let mut c = three_node_cluster(SLOTS, 1, None);
     let victim = slot_leader(&c, SlotId(0)).expect("the slot must have a leader");
-    let reader = (victim + 1) % 3;
-    send_to_channels(&mut c, reader, 0..channels);
+    let reading_node = (victim + 1) % 3;
+    send_to_channels(&mut c, reading_node, 0..channels);
     c.advance(12 * SECOND);
-    assert_eq!(assert_quiesced_reads(&mut c, reader, channels, "in memory"), 0);
+    assert_eq!(assert_quiesced_reads(&mut c, reading_node, channels, "in memory"), 0);
     c.advance(50 * SECOND);
     assert_eq!(c.nodes.iter().flatten().map(|node| node.channel_count()).sum::<usize>(), 0);
-    assert_eq!(assert_quiesced_reads(&mut c, reader, channels, "on disk"), 0);
+    assert_eq!(assert_quiesced_reads(&mut c, reading_node, channels, "on disk"), 0);
     let before = c.bytes_sent;
     c.advance(10 * SECOND);
     println!("idle, 3 nodes, {SLOTS} slots: {} bytes/s in total", (c.bytes_sent - before) / 10);
     c.crash(victim);
     wait_until(&mut c, |c| (0..SLOTS).all(|slot| slot_leader(c, SlotId(slot)).is_some()).then_some(()));
     c.advance(SECOND);
-    let head_requests = assert_quiesced_reads(&mut c, reader, channels, "after a leader crash");
+    let head_requests = assert_quiesced_reads(&mut c, reading_node, channels, "after a leader crash");
     assert!(
         (1..=2 * channels.div_ceil(CONCURRENT_CALLS)).contains(&(head_requests as usize)),
         "expected at most one head request per node and turn"
@@ -116,8 +122,8 @@ fn restart_led_by(c: &mut Cluster, winner: usize, other: usize) {
     for _ in 0..3 * SECOND / TICK {
         c.node(winner).advance(TICK);
         c.run_until_idle();
-        // Stop right after the election. With more time, the winner would recover the other node's dirty channels, and
-        // its rows would no longer be stale.
+        // Stop right after the election. With more time, the winner would recover the channels that are dirty on
+        // `other`. The winner's log would then no longer be stale, which the tests rely on.
         if slot_leader(c, SlotId(0)) == Some(winner) {
             break;
         }
@@ -134,6 +140,8 @@ fn cluster_with_quiesced_channel(mutant: Option<Mutant>) -> (Cluster, usize) {
     (c, first_leader)
 }
 
+/// Writes a second message while one node is down, then makes that node the slot leader. Returns the number of messages
+/// that a read on that node finds.
 fn read_at_lagging_new_leader(mutant: Option<Mutant>) -> usize {
     let (mut c, first_leader) = cluster_with_quiesced_channel(mutant);
     let offline = (first_leader + 1) % 3;
@@ -145,6 +153,8 @@ fn read_at_lagging_new_leader(mutant: Option<Mutant>) -> usize {
     read_message_count(&mut c, offline, 0..1)
 }
 
+/// Writes a second message that the leader loses in a crash, although both followers have stored it. Returns the number
+/// of messages that a read on the restarted leader finds.
 fn read_after_leader_lost_write(mutant: Option<Mutant>) -> usize {
     let (mut c, first_leader) = cluster_with_quiesced_channel(mutant);
     c.node(first_leader).hold_writes = true;

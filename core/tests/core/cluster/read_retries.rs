@@ -1,4 +1,7 @@
-//! Tests slot reads that complete or are retried after the slot's log, rows or leader have changed.
+//! Tests a slot's storage reads (loads) that complete or are retried after the slot's log, rows or leader have changed.
+//!
+//! A slot scans a table in *pages*, with one load per page. The tests configure very small pages, so that a scan needs
+//! several loads.
 
 use super::failover::set_token_call;
 use super::interrupted_work::{has_rows, write_entries};
@@ -40,6 +43,8 @@ fn run_one_second(c: &mut Cluster, should_hold: &impl Fn(&Load) -> bool) {
     }
 }
 
+/// Transfers the slot from the node with index `from` to the node with index `to`. Loads that match `should_hold` stay
+/// held.
 fn transfer(c: &mut Cluster, from: usize, to: usize, should_hold: &impl Fn(&Load) -> bool) {
     let request = ApiRequest::TransferSlot { slot: SLOT, to: NodeId(to as u16 + 1) };
     c.node(from).feed(0, Input::Call { call: CallId(1), request });
@@ -107,7 +112,8 @@ fn dirty_channel_page_is_retried_despite_reads_of_earlier_epoch() {
     for (from, to) in [(0, 1), (1, 0), (0, 1)] {
         transfer(&mut c, from, to, &should_hold);
     }
-    // Let the scan of the earlier epoch reach its second page, then fail the first page of the current epoch.
+    // Node 1 has become the leader twice, so it has started two scans of the dirty channels. Let the scan of the
+    // earlier epoch reach its second page, then fail the first page of the current epoch.
     let current_load = c.node(1).loads.pop_back().expect("a load must be held");
     while c
         .node(1)
@@ -132,7 +138,8 @@ fn page_requested_in_earlier_epoch_does_not_make_sweep_skip_lists() {
     let channel = |n| ChannelKey { id: format!("team{n}").into(), kind: 2 };
     let change = |n, change| ApiRequest::ChangeList { channel: channel(n), list: ListKind::Allowed, change };
     call_all(&mut c, 0, (0..5).map(|n| change(n, ListChange::Add(vec!["u".into()]))).collect());
-    // Make five lists obsolete while holding all reads of the obsolete list table and of the lists' rows.
+    // Replace the five allow lists, which makes the old lists obsolete. Hold all reads of the table of obsolete lists
+    // and of the lists' rows, so that the list sweeper cannot delete them yet.
     let is_list_page = |load: &Load| page_start_key(load, keys::table::OBSOLETE_LIST).is_some();
     let should_hold =
         |load: &Load| is_list_page(load) || matches!(load.queries[..], [Query::Range { .. }, Query::Get { .. }]);
@@ -149,7 +156,7 @@ fn page_requested_in_earlier_epoch_does_not_make_sweep_skip_lists() {
     complete_newest_page(&mut c);
     run_one_second(&mut c, &should_hold);
     transfer(&mut c, 1, 0, &should_hold);
-    // The second page arrives while node 1 is not the leader, and the third page is requested.
+    // The second page arrives while node 1 is not the leader, and node 1 requests the third page.
     complete_newest_page(&mut c);
     run_one_second(&mut c, &should_hold);
     transfer(&mut c, 0, 1, &should_hold);

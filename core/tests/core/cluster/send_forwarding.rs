@@ -1,5 +1,7 @@
-//! Tests SENDs on a node that is not the leader. Each SEND is forwarded once, and pending SENDs are retried in order
-//! after the leader fails.
+//! Tests SENDs that arrive on a follower, which forwards them to the leader. Each SEND is normally forwarded once. If
+//! the leader fails, the pending SENDs are retried in order.
+//!
+//! In these tests, `owner` is the index of the node that holds Alice's connection.
 
 use super::leases::{sum_counter, three_node_cluster};
 use super::{Cluster, Family, Record, TICK, set_mutant};
@@ -12,6 +14,7 @@ use wukong_core::limits::CHANNEL_QUEUE_MAX;
 use wukong_core::mutants::Mutant;
 use wukong_proto::{Flags, Frame, ReasonCode};
 
+/// The ID of Alice's connection.
 const ALICE: u64 = 1;
 const OK: ReasonCode = ReasonCode::SUCCESS;
 
@@ -63,6 +66,7 @@ fn check_sends_after_refusal(mutant: Option<Mutant>) {
     let (mut c, _, owner) = cluster_with_chat(mutant);
     send_messages(&mut c, owner, &[("a", "a"), ("", "b")]);
     assert_eq!((take_acks(&mut c, owner), send_attempts(&mut c, owner)), (vec![(OK, 2), (OK, 3)], (3, 0)));
+    // The first SEND is rejected, because it reuses the `client_msg_no` "a" with a different payload.
     send_messages(&mut c, owner, &[("a", "another text"), ("", "c"), ("d", "d")]);
     assert_eq!(take_acks(&mut c, owner)[1..], [(OK, 4), (OK, 5)]);
     assert_eq!(send_attempts(&mut c, owner), (8, 2));
@@ -72,8 +76,8 @@ fn check_sends_after_refusal(mutant: Option<Mutant>) {
 #[test]
 fn unacked_sends_are_stored_once_and_in_order_after_leader_crash() {
     let (mut c, leader, owner) = cluster_with_chat(None);
-    // The first message reaches the followers' logs. Two more queue behind it on the leader, and the last is sent while
-    // there is no leader.
+    // The first message reaches the followers' logs. The next two queue behind it on the leader, and the last one is
+    // sent while there is no leader.
     (0..3).for_each(|n| c.node(n).hold_writes = true);
     send_messages(&mut c, owner, &[("a", "a")]);
     send_messages(&mut c, owner, &[("", "in doubt"), ("b", "b")]);
@@ -82,6 +86,8 @@ fn unacked_sends_are_stored_once_and_in_order_after_leader_crash() {
     (0..3).filter(|n| *n != leader).for_each(|n| c.node(n).release_writes());
     assert_eq!(stored_payloads(&c, owner)[..2], ["first", "a"]);
     c.advance(8 * SECOND);
+    // The SEND without a `client_msg_no` that was in flight cannot be deduplicated, so it fails instead of being
+    // retried.
     assert_eq!(take_acks(&mut c, owner), [(ReasonCode::SYSTEM_ERROR, 0), (OK, 2), (OK, 3), (OK, 4)]);
     assert_eq!(stored_payloads(&c, owner), ["first", "a", "b", "c"]);
     let rows = c.node(owner).disk.0.iter().filter(|((family, _), _)| *family == Family::Log);
@@ -90,7 +96,8 @@ fn unacked_sends_are_stored_once_and_in_order_after_leader_crash() {
 
 #[test]
 fn send_of_closed_connection_does_not_overtake_timed_out_send() {
-    // The other nodes restart either before "a" times out, or between the timeouts of "a" and "b".
+    // The other nodes restart either before "a" times out, or between the timeouts of "a" and "b". A SEND times out
+    // after 10 s.
     for (outage, expected) in [(2 * SECOND, &["first", "a", "b"][..]), (6 * SECOND + SECOND / 5, &["first"])] {
         let (mut c, _, owner) = cluster_with_chat(None);
         let others = [(owner + 1) % 3, (owner + 2) % 3];
@@ -132,6 +139,7 @@ fn sends_after_rate_limited_send_are_rejected_without_retry() {
 }
 
 fn check_burst_at_full_channel(mutant: Option<Mutant>) {
+    // This is the smallest value that `shard_msg_credit` allows.
     const CREDIT: usize = wukong_core::limits::CONNS_PER_UID;
     let mut c = Cluster::with_config(3, 1, |config| {
         config.shard_msg_credit = CREDIT;
@@ -153,15 +161,18 @@ fn check_burst_at_full_channel(mutant: Option<Mutant>) {
         c.node(leader).send_bytes(conn, &flood);
         c.advance(SECOND / 100);
     }
+    // Delay the leader's responses, so that Alice's node does not learn yet that her next SEND was rejected.
     c.delayed.insert((leader, owner));
     send_messages(&mut c, owner, &[("", "refused")]);
-    // The queue has capacity again when the next SENDs arrive. The last of them wait for credit.
+    // The queue has capacity again when the next SENDs arrive. There are more SENDs than credits, so some of them wait
+    // on Alice's node.
     (0..3).for_each(|n| c.node(n).release_writes());
     c.advance(SECOND / 20);
     send_messages(&mut c, owner, &[("", "behind"); 2 * CREDIT]);
     let before = send_attempts(&mut c, owner);
     assert!((3..2 * CREDIT as u64).contains(&before.0), "{before:?}");
-    // A message from an API call shares the send window, but must not be rejected with the SENDs.
+    // An API call from Alice to Bob joins the same send window (the queue of one sender's messages to one channel). Its
+    // message must not be rejected together with the SENDs.
     let (from_uid, subscribers) = ("alice".into(), vec!["bob".into()]);
     let request = ApiRequest::SendBatch { from_uid, subscribers, flags: Flags::default(), payload: "call".into() };
     c.node(owner).feed(0, Input::Call { call: CallId(1), request });
@@ -213,17 +224,19 @@ fn connection_over_rate_limit_pauses_before_remote_authority_responds() {
     c.advance(SECOND);
     assert_eq!(c.send_acked(owner, ALICE, "bob", "first").0, OK);
     c.delayed.insert((leader, owner));
-    // Alice's own node rejects these SENDs, so the limit on pending acks does not slow her down.
+    // Alice's own node rejects these SENDs at once. They never count as pending acks, so only the rate limit can slow
+    // her down.
     let too_long = "n".repeat(wukong_core::limits::CLIENT_MSG_NO_MAX + 1);
     send_messages(&mut c, owner, &[(too_long.as_str(), "x"); 2_000]);
     let ack_count = take_acks(&mut c, owner).len();
     assert!((5..=wukong_core::limits::PENDING_ACKS_MAX).contains(&ack_count), "{ack_count}");
 }
 
-/// Tests a resend whose original entry is truncated. The leader stores "x" without replicating it, and finds it in its
-/// log during a dedup lookup in a later epoch. Another leader then overwrites the entry.
+/// Tests a resend whose original entry is truncated. The leader stores the message "x" without replicating it. In a
+/// later epoch, a resend of "x" makes the same leader find the entry in a dedup lookup. Another leader then overwrites
+/// the entry.
 ///
-/// Returns the stored payloads that match the seq and message id in the ack of a final resend of "x".
+/// Finally, "x" is sent once more. Returns the payloads that are stored under the seq and message id in its ack.
 fn payloads_acked_after_truncation(mutant: Option<Mutant>) -> Vec<String> {
     let mut c = three_node_cluster(1, 1, mutant);
     let isolate = |c: &mut Cluster| (1..3).for_each(|n| c.partition(0, n));
@@ -235,6 +248,7 @@ fn payloads_acked_after_truncation(mutant: Option<Mutant>) -> Vec<String> {
     (1..3).for_each(|n| c.freeze(n));
     send_x(&mut c);
     c.run_until_idle();
+    // Crash all nodes at the same instant, so that none of them can react to the crash of another.
     c.nodes
         .iter_mut()
         .zip(&mut c.disks)

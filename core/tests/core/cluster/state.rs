@@ -1,5 +1,6 @@
-//! Tests the cluster slot: all nodes store the cluster state, and a node whose configuration differs from it does not
-//! serve requests.
+//! Tests the cluster slot, an extra slot that replicates the `ClusterState` (the cluster's identity, shared settings
+//! and feature level). All nodes must store this state, and a node whose configuration differs from it must not serve
+//! requests.
 
 use super::*;
 use wukong_core::bootstrap::{ClusterIdentity, Member};
@@ -12,6 +13,7 @@ pub fn initial_state(nodes: usize) -> ClusterState {
     ClusterState::new(identity, 1, [("search.on".into(), "false".into())].into())
 }
 
+/// Returns the state of a three-node cluster with one changed setting and the given settings revision.
 fn revised_state(revision: u64) -> ClusterState {
     ClusterState { revision, settings: [("search.on".into(), "true".into())].into(), ..initial_state(3) }
 }
@@ -69,8 +71,8 @@ fn check_mismatch_is_rejected(mutant: Option<Mutant>) {
         (ClusterState { identity, ..revised_state(2) }, "IDENTITY"),
         (ClusterState { revision: 2, ..initial_state(4) }, "IDENTITY"),
     ] {
-        // Unlike the runtime, this test does not stop mismatched nodes, so one of them becomes the leader and proposes
-        // its state.
+        // The runtime would stop a node whose configuration does not match. This test keeps such nodes running, so one
+        // of them becomes the leader and proposes its own state.
         restart_with_state(&mut c, 2, state);
         let report = cluster_report(&mut c, 0);
         assert!(
@@ -133,7 +135,8 @@ fn snapshot_restored_at_boot_applies_settings_revision() {
     c.start(2);
     c.node(2).hold_writes = true;
     c.heal();
-    // Sync one write at a time, until the log is rebased on the snapshot while the snapshot's rows are still staged.
+    // Sync one write at a time. Stop when the stored base of the slot's log has moved to the snapshot. The snapshot's
+    // rows are then still staged: they are on disk, but have not replaced the slot's rows yet.
     let row = |c: &mut Cluster, table| {
         c.node(2).disk.0.get(&(Family::Raft, keys::singleton(SlotId(1), table).to_vec())).cloned()
     };

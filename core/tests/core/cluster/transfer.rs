@@ -1,5 +1,8 @@
 //! Tests slot placement and leadership transfer: shutdown, rebalancing, manual transfers, and clusters of more than
 //! three nodes.
+//!
+//! The tests identify a node by its index, which starts at 0. API requests and error messages use the node id, which is
+//! the index plus 1.
 
 use super::failover::{MS, OK, set_token_call};
 use super::leases::{slot_leader, sum_counter, three_node_cluster, wait_until};
@@ -37,7 +40,8 @@ fn transfer(c: &mut Cluster, slot: u16, to: u16) -> String {
 /// Runs non-idempotent SENDs and API calls on node 1, and calls `disrupt` partway through. Returns the number of SENDs
 /// and calls that did not succeed.
 ///
-/// Each sync takes one tick, so that some request is always in flight. Node 0 exits once it has shut down.
+/// Each disk sync takes one tick, so that some request is always in flight. If node 0 completes a shutdown, it is
+/// removed from the cluster, as if its process had exited.
 fn count_failures_under_load(c: &mut Cluster, disrupt: impl Fn(&mut Cluster)) -> usize {
     const ROUNDS: usize = 120;
     for round in 0..ROUNDS {
@@ -58,6 +62,7 @@ fn count_failures_under_load(c: &mut Cluster, disrupt: impl Fn(&mut Cluster)) ->
     2 * ROUNDS - acked - c.node(1).responses.drain(..).filter(|response| *response == ApiResponse::Done).count()
 }
 
+/// Shuts down node 0 under load. Returns the cluster and the number of failed requests.
 fn shut_down_under_load(slots: u16, mutant: Option<Mutant>) -> (Cluster, usize) {
     let mut c = three_node_cluster(slots, 2, mutant);
     c.log_in(1, 1, "alice");
@@ -71,6 +76,7 @@ fn shutdown_and_rebalance_fail_no_requests() {
     let (mut c, failed) = shut_down_under_load(6, None);
     assert_eq!((failed, slot_leaders(&c), c.nodes[0].is_none()), (0, vec![1, 1, 2, 2, 1, 2], true));
     c.start(0);
+    // Slots return to a restarted node only after `BALANCE_DELAY` (5 s).
     c.advance(4_900 * MS);
     assert!(!slot_leaders(&c).contains(&0));
     assert_eq!((count_failures_under_load(&mut c, |_| {}), slot_leaders(&c)), (0, vec![0, 1, 2, 0, 1, 2]));
@@ -130,8 +136,8 @@ fn requests_queued_during_failed_transfer_are_served() {
     assert_eq!((c.node(1).responses.pop(), c.node(1).take_acks(1)[0].0), (Some(ApiResponse::Done), OK));
 }
 
-/// Forwards frames in the first direction that has any, trying the nodes in `order`. Advances one tick if no frames are
-/// queued.
+/// Forwards the queued frames of one (sender, target) pair of nodes. It picks the first pair that has frames, trying
+/// the nodes in `order`. If no frames are queued, it advances time by one tick.
 fn forward_one_direction(c: &mut Cluster, order: [usize; 3]) {
     let directions = || order.into_iter().flat_map(|from| order.map(|to| (from, to)));
     let progressed = directions().any(|direction| {
@@ -145,8 +151,8 @@ fn forward_one_direction(c: &mut Cluster, order: [usize; 3]) {
     c.delayed.clear();
 }
 
-/// Crashes `victim` and sends one more message. Returns the milliseconds until Alice has its ack and the `pending_acks`
-/// earlier ones.
+/// Crashes `victim` and sends one more message from Alice, who is connected to the node `owner`. Returns the
+/// milliseconds until she has the acks for this message and for the `pending_acks` earlier messages.
 fn outage_ms(mut c: Cluster, owner: usize, victim: usize, pending_acks: usize) -> u64 {
     c.crash(victim);
     let (started, mut acks) = (c.time, Vec::new());
@@ -159,8 +165,8 @@ fn outage_ms(mut c: Cluster, owner: usize, victim: usize, pending_acks: usize) -
     (c.time - started) / MS
 }
 
-/// Steps through a slot transfer until node `to` also leads the channel. At each step, crashes `victim` in a copy of
-/// the cluster. Returns the outage for each step in milliseconds.
+/// Steps through a slot transfer until node `to` leads both the slot and Alice's channel. At each step, crashes
+/// `victim` in a copy of the cluster. Returns the outage for each step in milliseconds.
 fn outage_ms_per_step(mut c: Cluster, to: usize, victim: usize, order: [usize; 3]) -> Vec<u64> {
     let owner = (victim + 1) % 3;
     c.log_in(owner, 1, "alice");
@@ -169,6 +175,7 @@ fn outage_ms_per_step(mut c: Cluster, to: usize, victim: usize, order: [usize; 3
     let (channel, mut durations_ms) = (ChannelKey { id: compose("alice", "bob"), kind: 1 }, Vec::new());
     while !c.node(to).shards[0].as_ref().unwrap().view().leads_channel(&channel) {
         assert!(durations_ms.len() < 100, "the transfer did not finish in 100 steps");
+        // Alice sends another message on every eighth step, and her acks are not taken until the outage is measured.
         durations_ms.push(outage_ms(c.clone(), owner, victim, durations_ms.len() / 8));
         if durations_ms.len().is_multiple_of(8) {
             c.node(owner).send(1, "bob", &durations_ms.len().to_string(), "text");

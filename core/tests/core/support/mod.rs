@@ -1,5 +1,5 @@
-//! The test harness. [`Node`] runs one or more shards in memory with one shared disk and simulated clients. Tests can
-//! hold writes, loads and shard messages to control the order of events.
+//! The test harness. [`Node`] runs one or more shards in memory with one shared disk and simulated clients. To control
+//! the order of events, a test can *hold* writes, loads (storage reads) and shard messages, and complete them later.
 
 #![allow(dead_code)]
 
@@ -88,6 +88,7 @@ pub struct Node {
     pub loads: VecDeque<(usize, OpId, Load)>,
     /// If true, a load sees the store as it was when the load started, not when it completes.
     pub evaluate_loads_early: bool,
+    /// The results of pending loads, by (shard, operation), if `evaluate_loads_early` is set.
     early_results: BTreeMap<(usize, OpId), Completion>,
     /// If true, shard messages stay in `shard_msgs` until [`Node::deliver_shard_msg`] delivers them.
     pub hold_shard_msgs: bool,
@@ -99,10 +100,12 @@ pub struct Node {
     pub unreadable_prefix: Option<(Family, Vec<u8>)>,
     /// Outgoing frames with their target nodes, oldest first.
     pub peer_frames: VecDeque<(NodeId, Bytes)>,
-    /// Nodes whose link a shard has asked to reset.
+    /// Nodes to which a shard has asked to reset the link.
     pub link_resets: Vec<NodeId>,
     clients: BTreeMap<u64, Client>,
+    /// The close reason of each closed connection, by connection ID.
     pub closed: BTreeMap<u64, CloseReason>,
+    /// API responses that the test has not taken yet, oldest first.
     pub responses: Vec<ApiResponse>,
     /// Hook calls that the test has not completed, as (shard, id, call).
     pub hook_calls: VecDeque<(usize, HookId, HookCall)>,
@@ -153,7 +156,7 @@ impl Node {
 
     pub fn boot(&mut self, shard: usize) {
         let boot = BootInfo { store: self.store, incarnation: Incarnation(self.incarnation) };
-        // Vary the jitter by process, so that elections do not always have the same winner.
+        // Vary the timer jitter by node and incarnation, so that elections do not always have the same winner.
         let process_salt = (16 * self.store.0 as u8) ^ (self.incarnation as u8).wrapping_mul(37);
         let jitter = [(101 + shard as u8).wrapping_add(process_salt); 32];
         let seed = Seed { keys: [1 + shard as u8; 32], jitter };
@@ -177,7 +180,8 @@ impl Node {
         n
     }
 
-    /// Passes an input to a shard without draining its outputs. The runtime may also pass many inputs before it drains.
+    /// Passes an input to a shard without polling the shard's outputs. This is realistic, because the runtime may also
+    /// pass many inputs before it polls.
     pub fn feed(&mut self, shard: usize, input: Input) {
         if let Some(s) = &mut self.shards[shard] {
             s.handle(self.now, input);
@@ -368,6 +372,7 @@ impl Node {
             if s % 20 == 0 {
                 let open: Vec<u64> = self.clients.keys().copied().collect();
                 for c in open.into_iter().filter(|c| !self.closed.contains_key(c)).collect::<Vec<_>>() {
+                    // 0x70 is an encoded PING.
                     self.send_bytes(c, &[0x70]);
                 }
             }
@@ -472,13 +477,15 @@ impl Node {
             .collect()
     }
 
-    /// Starts an API call on `shard` and runs until idle. Returns the newest response, or `None` if there is none yet.
+    /// Starts an API call on `shard` and runs until idle. Removes and returns the newest response, or returns `None` if
+    /// there is none yet.
     pub fn call_on_shard(&mut self, shard: usize, request: ApiRequest) -> Option<ApiResponse> {
         let call = CallId(1);
         self.feed_and_run(shard, Input::Call { call, request });
         self.responses.pop()
     }
 
+    /// Makes an API call on the shard that is responsible for it. Panics if the call does not complete immediately.
     pub fn call(&mut self, request: ApiRequest) -> ApiResponse {
         let shard = request.target_shard(self.config.slots, self.config.shards);
         self.call_on_shard(usize::from(shard.0), request).expect("the call must complete immediately")
@@ -534,6 +541,7 @@ pub fn connect_frame_with_flag(device_flag: u8, uid: &str, device: &str, token: 
         device_id: Text::from(device),
         uid: Text::from(uid),
         token: Text::from(token),
+        // A valid X25519 public key, in base64.
         client_key: Text::from("CQAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA="),
         ..Connect::default()
     };

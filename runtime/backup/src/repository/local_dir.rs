@@ -14,7 +14,8 @@ use wukong_storage::file::sync_dir;
 pub struct LocalDir(pub PathBuf);
 
 impl LocalDir {
-    /// Runs `work` on the absolute form of `path`, and adds the operation and the path to any error.
+    /// Resolves `path` against the root directory and runs `work` on the absolute path. Adds the operation and the path
+    /// to any error.
     fn with_path<T>(&self, operation: &str, path: &str, work: impl FnOnce(&Path) -> io::Result<T>) -> Result<T> {
         let path = self.0.join(path);
         let result = std::path::absolute(&path).and_then(|path| work(&path));
@@ -48,16 +49,18 @@ impl FileStore for LocalDir {
         // The temporary name is random because two workers may write the same object concurrently.
         let extension = format!("{}.tmp", random_name()?);
         self.with_path("write", path, |path| {
-            let missing = Vec::from_iter(parent(path).ancestors().take_while(|dir| !dir.exists()));
+            let missing_dirs = Vec::from_iter(parent(path).ancestors().take_while(|dir| !dir.exists()));
             fs::create_dir_all(parent(path))?;
             let tmp_path = path.with_extension(extension);
             let mut file = File::create(&tmp_path)?;
             file.write_all(&content)?;
             file.sync_all()?;
-            // Leave the page cache to a server on the same host. This is only a hint, so a failure is ignored.
+            // Drop the file from the page cache, because a server on the same host needs that memory. This is only a
+            // hint, so a failure is ignored.
             let _ = fadvise(&file, 0, None, Advice::DontNeed);
             fs::rename(tmp_path, path)?;
-            missing.into_iter().chain([path]).try_for_each(|created| sync_dir(parent(created)))
+            // Make the new directories and the rename durable.
+            missing_dirs.into_iter().chain([path]).try_for_each(|created| sync_dir(parent(created)))
         })
     }
 

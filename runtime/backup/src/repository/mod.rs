@@ -1,8 +1,8 @@
 //! The backup repository: a local directory or an S3 prefix that stores backups (docs/operations/backup.md).
 //!
-//! Each backup has a manifest in `backups/`, which references one catalog per slot. A catalog references the objects
-//! that hold the slot's rows and messages. Objects are stored in `objects/` under their content hash and are shared
-//! between backups.
+//! Each backup has a [`Manifest`] in `backups/`, which references one [`Catalog`] per slot. A catalog references the
+//! *objects* (compressed files) that hold the slot's rows and its [`Pack`]s of messages. Objects are stored in
+//! `objects/` under their content hash and are shared between backups.
 
 mod local_dir;
 mod s3;
@@ -28,10 +28,11 @@ use wukong_util::time_format::rfc3339;
 pub const FORMAT: u32 = 1;
 const BACKUPS_DIR: &str = "backups";
 const OBJECTS_DIR: &str = "objects";
-/// The file that lists the latest catalog of each slot. The next backup reuses their packs.
+/// The file that lists the latest catalog of each slot. The next backup tries to reuse the packs in these catalogs.
 const LATEST_PATH: &str = "state/latest";
 /// The file that holds the token of the current `WriteLock`.
 const OWNER_PATH: &str = "state/owner";
+/// The advice in error messages about a missing or corrupt file.
 const REMEDY: &str = "Use another backup, and create the next one with --full";
 
 /// A storage backend for repository files. Paths have the form `directory/name`.
@@ -43,7 +44,7 @@ pub trait FileStore: Sync {
     /// Deletes a file. A missing file is not an error.
     fn delete(&self, path: &str) -> Result<()>;
     /// Returns the name and the size in bytes of each file in a directory.
-    fn list(&self, folder: &str) -> Result<BTreeMap<String, u64>>;
+    fn list(&self, dir: &str) -> Result<BTreeMap<String, u64>>;
 }
 
 /// A reference to a repository file that contains one LZ4 block.
@@ -71,11 +72,12 @@ pub struct Pack {
 pub struct Catalog {
     /// The epoch of the last entry in the slot's log.
     pub epoch: Epoch,
-    /// The index of the last entry in the slot's log. The rows in `tables` include all entries up to it.
+    /// The index of the last entry in the slot's log. The rows in `tables` reflect all entries up to this index.
     pub applied: u64,
     /// The total number of messages in `packs`.
     pub messages: u64,
-    /// The objects that hold the slot's `meta` rows and each channel's head, dirty flag, epoch markers and sender rows.
+    /// The objects that hold the slot's rows of the `meta` column family. They also hold each channel's head row, dirty
+    /// flag, epoch markers and sender rows.
     pub tables: Vec<Object>,
     pub packs: Vec<Pack>,
 }
@@ -102,7 +104,8 @@ pub struct Manifest {
     pub(crate) reserved_ms: u64,
     /// The total number of messages in all slots.
     pub messages: u64,
-    /// The total compressed size of the backup's objects. Most of them may be shared with other backups.
+    /// The total compressed size of the backup's objects in bytes, including the objects that it shares with other
+    /// backups.
     pub bytes: u64,
     /// The contents of the `PLUGINS` file, if the server has one.
     pub(crate) plugins: Option<Object>,
@@ -118,6 +121,7 @@ impl Manifest {
         format!("{} ({:.12x})", self.name, digest.finalize())
     }
 
+    /// Returns the objects that the manifest references directly: the catalogs and the plugin records.
     fn objects(&self) -> impl Iterator<Item = &Object> {
         self.slots.iter().chain(&self.plugins)
     }
@@ -173,6 +177,7 @@ impl Repository {
         Ok(names)
     }
 
+    /// Returns the name for a new backup: the next unused number and the UTC time of `taken_ms`.
     pub(crate) fn next_name(&self, taken_ms: u64) -> Result<String> {
         let next = self.backup_names()?.last().and_then(|name| backup_number(name)).unwrap_or(0).saturating_add(1);
         Ok(format!("{next}-{:.15}Z", rfc3339(taken_ms).replace(['-', ':'], "")))
@@ -235,9 +240,10 @@ impl Repository {
     }
 
     /// Deletes all but the newest `keep` backups, and every object that the remaining backups do not reference. Returns
-    /// the number of backups and the number of object bytes deleted.
+    /// the number of deleted backups and the total size in bytes of the deleted objects.
     ///
-    /// If there are backups to delete, `check` is first called with the newest manifest and the names of those backups.
+    /// If there are backups to delete, `check` is called first. It receives the manifest of the newest backup and the
+    /// names of the backups to delete.
     ///
     /// # Errors
     /// Fails without deleting anything if the repository has no backup, if a remaining backup is missing an object, or
@@ -251,6 +257,7 @@ impl Repository {
         self.find(None)?;
         let write_lock = WriteLock::acquire(self)?;
         let (mut unused, names) = (self.files.list(OBJECTS_DIR)?, self.backup_names()?);
+        // Delete only files whose names start with a SHA-256 hash: objects and their temporary files.
         unused.retain(|name, _| name.bytes().take_while(u8::is_ascii_hexdigit).count() == 2 * Sha256::output_size());
         let (old, retained) = names.split_at(names.len().saturating_sub(keep.get()));
         let mut referenced = HashSet::new();
@@ -263,6 +270,7 @@ impl Repository {
             }
             referenced.extend(manifest.objects().map(|object| object.name.clone()));
         }
+        // This search also removes the referenced objects from `unused`.
         if let Some(name) = referenced.iter().find(|name| unused.remove(*name).is_none()) {
             return Err(format!(
                 "nothing was pruned, because a backup to be kept is missing {OBJECTS_DIR}/{name}. {REMEDY}"
@@ -316,8 +324,8 @@ pub struct BackupWriter<'a> {
     write_lock: WriteLock<'a>,
     /// The name and compressed size of each object that can be reused without writing it again.
     existing_objects: Mutex<BTreeMap<String, u64>>,
-    /// The latest catalog of each slot, possibly from an interrupted backup. Only an optimization: without it, messages
-    /// are copied again.
+    /// The latest catalog of each slot, possibly from an interrupted backup. This is only an optimization: if a slot
+    /// has no entry, its messages are copied from the server again.
     latest_catalogs: Mutex<BTreeMap<u16, Object>>,
     bytes_written: AtomicU64,
 }
@@ -337,12 +345,13 @@ impl<'a> BackupWriter<'a> {
         })
     }
 
+    /// Returns whether `object` is already in the repository and may be reused.
     pub fn contains(&self, object: &Object) -> bool {
         lock(&self.existing_objects).get(&object.name) == Some(&object.bytes)
     }
 
-    /// Reads an object from an earlier backup. Returns `None` if the object is missing or unreadable, in which case it
-    /// is not reused.
+    /// Reads an object from an earlier backup. Returns `None` if the object is missing or unreadable. Such an object is
+    /// not reused, so a later `put` writes it again.
     pub fn get_previous<T: DeserializeOwned>(&self, object: &Object) -> Option<T> {
         let value = self.contains(object).then(|| self.repository.get_value(object).ok())?;
         if value.is_none() {
@@ -351,6 +360,7 @@ impl<'a> BackupWriter<'a> {
         value
     }
 
+    /// Returns the packs in the latest catalog of `slot`, or no packs if that catalog is missing or unreadable.
     pub fn previous_packs(&self, slot: SlotId) -> Vec<Pack> {
         let catalog = lock(&self.latest_catalogs).get(&slot.0).cloned();
         catalog
@@ -394,11 +404,13 @@ impl<'a> BackupWriter<'a> {
         Ok(object)
     }
 
-    /// Completes the backup by writing its manifest. Returns the number of object bytes written for the backup.
+    /// Completes the backup by writing its manifest. Returns the total size in bytes of the objects that this backup
+    /// wrote.
     pub fn finish(self, manifest: &Manifest, catalogs: &[Catalog]) -> Result<u64> {
         let files = &self.repository.files;
         self.write_lock.check()?;
-        // A prune that lost the lock to this backup may still have deleted one more object.
+        // Check that all objects still exist. A prune that lost the lock to this backup may have deleted one more
+        // object before it noticed.
         *lock(&self.existing_objects) = files.list(OBJECTS_DIR)?;
         if let Some(missing) =
             catalogs.iter().flat_map(Catalog::objects).chain(manifest.objects()).find(|o| !self.contains(o))
@@ -410,8 +422,9 @@ impl<'a> BackupWriter<'a> {
             &path,
             append_checksum(&(serde_json::to_string_pretty(manifest).map_err(|e| e.to_string())? + "\n")).into(),
         )?;
-        // A prune that started since the last check may have missed this manifest and deleted its objects, or may have
-        // kept only this backup. So leave the manifest in place, but do not report success.
+        // A prune may have started since the last check. If it did not see this manifest, it may have deleted the
+        // backup's objects, so do not report success. If it did see the manifest, it may have deleted all other
+        // backups, so leave the manifest in place.
         self.write_lock.check().map_err(|reason| format!("{reason}, and verify backup {}", manifest.name))?;
         Ok(self.bytes_written.into_inner())
     }

@@ -21,13 +21,14 @@ type BoxError = Box<dyn Error + Send + Sync>;
 /// A blocking S3 client that stores files under one key prefix in a bucket.
 pub struct S3 {
     bucket: Bucket,
-    /// The key prefix. Either empty or ends with a slash.
+    /// The key prefix. It is either empty or ends with a slash.
     prefix: String,
     credentials: Credentials,
     client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
     runtime: Runtime,
 }
 
+/// Returns the value of the first variable in `names` that is set and not empty.
 fn first_env_var(names: [&str; 2]) -> Option<String> {
     names.into_iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
 }
@@ -59,7 +60,8 @@ impl S3 {
         let endpoint = first_env_var(["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
         let style = match std::env::var("AWS_S3_ADDRESSING_STYLE").as_deref() {
             Ok("virtual") => UrlStyle::VirtualHost,
-            // Amazon's wildcard certificates do not match bucket names that contain dots.
+            // Virtual-host style puts the bucket name in the host name. Amazon's wildcard certificates do not match
+            // that host name if the bucket name contains dots.
             Err(_) if endpoint.is_none() && !name.contains('.') => UrlStyle::VirtualHost,
             Ok("path") | Err(_) => UrlStyle::Path,
             Ok(_) => return Err("AWS_S3_ADDRESSING_STYLE must be `path` or `virtual`".to_owned()),

@@ -1,5 +1,8 @@
 //! The JSON form of stored messages (http-api 2.7), and of the pages and conversations that contain them. Webhooks and
 //! the HTTP API share these types.
+//!
+//! A *person channel* is the chat between two users. Its stored id contains both uids (`alice@bob`), but the JSON shows
+//! only one of them.
 
 pub mod stream;
 
@@ -45,7 +48,7 @@ pub struct Message<'a> {
 }
 
 impl<'a> Message<'a> {
-    /// Creates the JSON form of `record`, without stream fields. `stored_id` is the channel id as stored, such as
+    /// Creates the JSON form of `record`, without [`StreamFields`]. `stored_id` is the channel id as stored, such as
     /// `alice@bob` for a person channel.
     #[must_use]
     pub fn new(record: &'a Record, stored_id: &'a str, channel_type: u8) -> Self {
@@ -72,11 +75,11 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// Appends the message as JSON without the closing brace, so that the caller can add fields. The fields are those
-    /// of [`Self::new`].
+    /// Appends the message as JSON without the closing brace, so that the caller can add fields. The fields are the
+    /// same as those that [`Self::new`] produces.
     ///
-    /// Every message of a `msg.notify` webhook is encoded here. The JSON is written by hand because serde spent most of
-    /// its time escaping the field names and the base64 payload.
+    /// Every message of a `msg.notify` webhook is encoded here, so speed matters. The JSON is written by hand because
+    /// serde spent most of its time escaping the field names and the base64 payload.
     ///
     /// # Errors
     /// Not expected to fail, because it only writes to memory.
@@ -91,9 +94,9 @@ impl<'a> Message<'a> {
         write_field(out, r#","sync_once":"#, u8::from(record.flags.sync_once()))?;
         write_field(out, r#"},"setting":"#, record.setting.0)?;
         out.extend_from_slice(br#","message_id":"#);
-        let digits = out.len();
+        let digits_start = out.len();
         write_field(out, "", record.message_id)?;
-        let digits = digits..out.len();
+        let digits = digits_start..out.len();
         out.extend_from_slice(br#","message_idstr":""#);
         out.extend_from_within(digits);
         write_string_field(out, r#"","client_msg_no":"#, record.client_msg_no.as_bytes())?;
@@ -121,8 +124,8 @@ impl<'a> Message<'a> {
         Self { channel_id: display_channel_id(stored_id, self.channel_type, uid), ..self }
     }
 
-    /// Like [`Self::new`], but adds the stream fields if `events` has an entry for the message. If `with_snapshots` is
-    /// `true`, they include the snapshot of each lane.
+    /// Like [`Self::new`], but adds the [`StreamFields`] if `events` has an entry for the message. If `with_snapshots`
+    /// is `true`, these fields include the accumulated content of each lane (a stream of updates to the message).
     #[must_use]
     pub fn with_events(
         record: &'a Record,
@@ -151,8 +154,8 @@ fn display_channel_id<'a>(stored_id: &'a str, channel_type: u8, from_uid: &str) 
     }
 }
 
-/// Like [`display_channel_id`], but for `msg.notify` and on bytes. The one difference matches upstream: a message from
-/// a user to themselves keeps the stored channel id.
+/// Like [`display_channel_id`], but works on bytes and is used for `msg.notify`. The result differs in one case, as it
+/// does in upstream WuKongIM: a message from a user to themselves keeps the stored channel id.
 fn notify_channel_id<'a>(stored_id: &'a [u8], channel_type: u8, from_uid: &[u8]) -> &'a [u8] {
     let mut parts = stored_id.split(|byte| *byte == b'@');
     match (parts.next(), parts.next(), parts.next()) {
@@ -164,8 +167,8 @@ fn notify_channel_id<'a>(stored_id: &'a [u8], channel_type: u8, from_uid: &[u8])
     }
 }
 
-/// Appends `prefix`, then `text` as a JSON string. Most ids are printable ASCII, which is copied without UTF-8
-/// validation or escaping.
+/// Appends `prefix`, then `text` as a JSON string. As a fast path for typical ids, printable ASCII without quotes or
+/// backslashes is copied without UTF-8 validation or escaping.
 fn write_string_field(out: &mut Vec<u8>, prefix: &str, text: &[u8]) -> serde_json::Result<()> {
     out.extend_from_slice(prefix.as_bytes());
     if !text.iter().fold(true, |plain, byte| plain & matches!(byte, b' '..=b'~') & !matches!(byte, b'"' | b'\\')) {
@@ -177,10 +180,10 @@ fn write_string_field(out: &mut Vec<u8>, prefix: &str, text: &[u8]) -> serde_jso
     Ok(())
 }
 
-/// Returns `client_msg_no`, or a generated one if it is blank (http-api 2.6).
+/// Returns `client_msg_no`, or generates a value if it is blank: 32 random hex digits followed by `0` (http-api 2.6).
 ///
-/// The node that receives the API call generates the value, so that it can resend the message without creating a
-/// duplicate if the channel's leader fails.
+/// The node that receives the API call generates the value. If the channel's leader fails, that node can then resend
+/// the message with the same value, which prevents a duplicate.
 #[must_use]
 pub fn msg_no_or_generate(client_msg_no: &str) -> Text {
     if client_msg_no.trim().is_empty() {
@@ -208,11 +211,12 @@ impl<'a> From<&'a MessagePage> for Page<'a> {
 }
 
 impl<'a> Page<'a> {
-    /// The end of a serialized page, after the last message.
+    /// The text that follows the last message in a serialized page. Code that streams a page appends it after the
+    /// messages.
     pub const JSON_SUFFIX: &'static str = "]}";
 
-    /// Creates the JSON form of `page`. If `with_snapshots` is `true`, streamed messages include the snapshot of each
-    /// lane.
+    /// Creates the JSON form of `page`. If `with_snapshots` is `true`, a message that has lanes (streams of updates)
+    /// includes the accumulated content of each lane.
     #[must_use]
     pub fn new(page: &'a MessagePage, with_snapshots: bool) -> Self {
         let (id, channel_type) = (page.channel_id.as_str(), page.channel_type);
@@ -241,8 +245,8 @@ pub struct ConversationItem<'a> {
     last_client_msg_no: &'a str,
     offset_msg_seq: i64,
     readed_to_msg_seq: u64,
-    /// The time of the newest message in Unix nanoseconds, rounded down to a second. It comes from the steady clock, so
-    /// it does not decrease when the wall clock is set back.
+    /// The time of the newest message in Unix nanoseconds, rounded down to a second. It comes from the server's
+    /// `SteadyClock`, so it does not decrease when the wall clock is set back.
     version: i64,
     recents: Vec<Message<'a>>,
 }
@@ -343,7 +347,8 @@ mod tests {
         assert_eq!(displayed(SYSTEM_UID, "a@____system", 1), pair("", "a"));
         assert_eq!(displayed(SYSTEM_UID, "____system@a", 1), pair("", "a"));
         assert_eq!(displayed("a", "a@____system", 1), pair("a", SYSTEM_UID));
-        // A person command channel, then groups.
+        // The first case is the command channel of a person channel. The other two are groups, whose ids are shown as
+        // stored.
         assert_eq!(displayed("b", "a@b____cmd", 1), pair("b", "b____cmd"));
         assert_eq!(displayed("a", "g@1", 2), pair("a", "g@1"));
         assert_eq!(displayed(SYSTEM_UID, "g", 2), pair("", "g"));

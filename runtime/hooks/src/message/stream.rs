@@ -1,5 +1,8 @@
 //! The JSON form of message events: the stream fields of a message object (http-api 2.7, 5.4) and the rows of
 //! `/message/eventsync` (http-api 5.3).
+//!
+//! A *message event* updates a message that was already sent, for example with the next part of an AI reply. Each event
+//! belongs to a *lane*, which is one stream of such updates. A lane's *snapshot* is its accumulated content.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -14,7 +17,8 @@ fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// The JSON fields that only messages with the stream bit have. The default value serializes to no fields.
+/// The JSON fields that a message has only if the stream bit of its `setting` is set. The default value serializes to
+/// no fields.
 #[derive(Debug, Default, Serialize)]
 pub struct StreamFields<'a> {
     #[serde(skip_serializing_if = "is_zero")]
@@ -67,6 +71,7 @@ struct LaneSummary<'a> {
     error: &'a str,
 }
 
+/// Returns the lane's snapshot as raw JSON, or `None` if it is empty or is not valid JSON.
 fn snapshot(lane: &Lane) -> Option<&RawValue> {
     serde_json::from_slice(&lane.snapshot).ok()
 }
@@ -96,7 +101,8 @@ impl<'a> StreamFields<'a> {
         };
         let hint = SyncHint { client_msg_no, from_msg_event_seq: 0 };
         let stream = Self { event_meta: Some(meta), event_sync_hint: Some(hint), ..Self::default() };
-        // Older clients only read the text and the end state of the `main` lane, from the top-level fields.
+        // Older clients do not know about lanes. They read the text and the end state of the `main` lane from top-level
+        // fields.
         let Some(main) = events.lane("main") else { return stream };
         let data = parse_text(&main.snapshot).map_or_else(|| main.snapshot.clone(), |text| text.into_bytes());
         Self {
@@ -109,7 +115,7 @@ impl<'a> StreamFields<'a> {
     }
 }
 
-/// One row in the response of `/message/eventsync`: the latest event of a lane.
+/// One row in the response of `/message/eventsync`: the last stored event of a lane.
 #[derive(Debug, Serialize)]
 pub struct EventRow<'a> {
     msg_event_seq: u64,

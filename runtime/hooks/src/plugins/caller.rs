@@ -1,5 +1,8 @@
 //! Translates the shards' hook calls into the plugin hooks `Send`, `PersistAfter` and `Receive` (backend-integration
 //! 4.2 to 4.4).
+//!
+//! `Send` checks a message before the server accepts it. `PersistAfter` reports stored messages. `Receive` delivers the
+//! messages for a *bot*, which is a user that is bound to the plugin.
 
 use super::conn::{CallError, CloseReason, PluginConn};
 use super::proto::{Conn, Message, MessageBatch, RecvPacket, SendPacket, is_visible_to_plugins};
@@ -21,7 +24,7 @@ const PERSIST_AFTER: u32 = 2;
 /// The type of the one-way message for the `Receive` hook.
 const RECEIVE: u32 = 3;
 
-/// A caller that returns the same result for every call.
+/// A [`HookCaller`] that returns the same result for every call.
 pub struct FixedResultCaller(pub HookResult);
 
 impl HookCaller for FixedResultCaller {
@@ -30,7 +33,7 @@ impl HookCaller for FixedResultCaller {
     }
 }
 
-/// A caller for one plugin. It looks up the plugin's current connection for each call.
+/// The [`HookCaller`] for one plugin. It looks up the plugin's current connection for each call.
 pub struct PluginCaller {
     pub plugins: Arc<Plugins>,
     pub plugin_no: String,
@@ -66,8 +69,8 @@ impl PluginCaller {
         let response = conn.request("/plugin/send", &send_packet(&message).encode_to_vec(), timeout).await;
         match &response {
             Ok(_) | Err(CallError::Failed(_)) => *lock(&conn.last_send_response_at) = Some(Instant::now()),
-            // A plugin that recently responded for other messages is slow, not hung. Keep it connected, or users could
-            // bypass it by overloading it.
+            // If the plugin recently responded to another `Send` call, it is slow, not hung. Keep it connected.
+            // Otherwise, users could bypass its checks by overloading it.
             Err(CallError::Timeout)
                 if lock(&conn.last_send_response_at).is_some_and(|at| at.elapsed() < timeout / 2) => {}
             Err(error) => {
@@ -76,8 +79,8 @@ impl PluginCaller {
                         "the plugin hangs: Send did not respond within {timeout:?} (plugin.timeout)"
                     )));
                 }
-                // Only one message fails per lost connection. The others are handled as if the plugin were not
-                // connected.
+                // When a connection is lost, only the first of its calls fails. The other calls are handled as if the
+                // plugin were not connected.
                 if !conn.claim_first_failure() {
                     return Ok(fallback());
                 }
@@ -86,6 +89,7 @@ impl PluginCaller {
         Ok(to_hook_result(SendPacket::decode(response?)?, &message.payload))
     }
 
+    /// Delivers `items` to the plugin's `PersistAfter` or `Receive` hook, depending on the kind of `feed`.
     async fn notify(&self, feed: Feed, items: &[HookItem]) -> Result<HookResult, CallError> {
         let records = self.plugins.records();
         let Some(plugin) = records.installed.get(&self.plugin_no).filter(|plugin| plugin.receiver == feed.to) else {
@@ -121,6 +125,7 @@ fn send_packet(message: &SendCheck) -> SendPacket {
 
 fn to_hook_result(response: SendPacket, original_payload: &Bytes) -> HookResult {
     match u8::try_from(response.reason) {
+        // Reason 1 is `SUCCESS`, and 0 means that the plugin set no reason. An empty payload keeps the original.
         Ok(0 | 1) => HookResult::Allowed(
             Some(response.payload).filter(|payload| !payload.is_empty() && payload != original_payload),
         ),

@@ -1,9 +1,9 @@
-//! Replicates plugin configurations and bindings across a cluster, and forwards HTTP requests to plugins on other
-//! nodes. Each node runs its own plugin processes.
+//! Replicates plugin configurations and bot bindings (together, the *shared state*) across a cluster. Also forwards
+//! HTTP requests to plugins on other nodes. Each node runs its own plugin processes.
 //!
-//! Before a node makes a change, it fetches the state from a majority, so the change is ordered after all acknowledged
-//! changes. The change is acknowledged when every connected node has it on disk. A node that was disconnected receives
-//! it from any other node after it reconnects.
+//! Before a node makes a change, it fetches the shared state from a majority of the nodes. This orders the new change
+//! after all acknowledged changes. The change is acknowledged when every connected node has it on disk. A node that was
+//! disconnected receives the change from any other node after it reconnects.
 
 use super::proto::{ForwardHttpReq, HttpResponse};
 use super::records::PluginRecords;
@@ -22,12 +22,12 @@ use wukong_net::rpc::{Base64Bytes, Rpc, RpcClass};
 #[derive(Debug, Serialize, Deserialize)]
 #[allow(clippy::enum_variant_names, reason = "the variant names are the wire format")]
 pub enum PluginRpc {
-    /// Fetches the node's plugin configurations and bindings. The response is `None` if this version already covers
-    /// them.
+    /// Fetches the shared state of the called node. Contains the caller's version vector. The response is `None` if the
+    /// caller already has all changes of the called node.
     PluginFetch(VersionVector),
-    /// Sends the sender's plugin configurations and bindings, for the node to merge.
+    /// Contains the caller's whole shared state, which the called node merges into its own.
     PluginChanges(SharedState),
-    /// Forwards a `/plugin/httpForward` request, encoded as protobuf, to a plugin on the node.
+    /// Forwards a `/plugin/httpForward` request, encoded as protobuf, to a plugin on the called node.
     PluginRoute(Base64Bytes),
 }
 
@@ -39,8 +39,8 @@ impl Rpc for PluginRpc {
 
 /// Sends `request` to all connected nodes and returns their responses.
 ///
-/// Fails if the call fails for a node that is still connected, or if the responding nodes and the local node are not a
-/// majority.
+/// Returns an error if the call fails for a node that is still connected, or if the responding nodes plus the local
+/// node do not form a majority.
 async fn call_quorum<T: DeserializeOwned + Send + 'static>(
     cluster: &Arc<Cluster>,
     request: PluginRpc,
@@ -50,6 +50,7 @@ async fn call_quorum<T: DeserializeOwned + Send + 'static>(
         match response {
             Ok(response) => responses.push(response),
             Err(error) if cluster.link(node).is_some() => return Err(error.msg),
+            // The node has disconnected. It receives the changes after it reconnects.
             Err(_) => {}
         }
     }
@@ -59,8 +60,8 @@ async fn call_quorum<T: DeserializeOwned + Send + 'static>(
     Ok(responses)
 }
 
-fn unpack<T: Message + Default>(packed: &Base64Bytes) -> Result<T, String> {
-    packed.decode().and_then(|bytes| T::decode(&bytes[..]).ok()).ok_or_else(|| Base64Bytes::DECODE_ERROR.to_owned())
+fn decode_protobuf<T: Message + Default>(encoded: &Base64Bytes) -> Result<T, String> {
+    encoded.decode().and_then(|bytes| T::decode(&bytes[..]).ok()).ok_or_else(|| Base64Bytes::DECODE_ERROR.to_owned())
 }
 
 impl Plugins {
@@ -111,7 +112,8 @@ impl Plugins {
     pub async fn merge(self: &Arc<Self>, shared: SharedState) -> Result<(), String> {
         let plugins = self.clone();
         let merge_task = async move {
-            // The same change can arrive from two nodes. Neither call may return before the plugin has received it.
+            // The same change can arrive from two nodes at once. The lock makes the second merge wait until the first
+            // one has sent the new configuration to the plugin.
             let _guard = plugins.merge_lock.lock().await;
             let before = plugins.records();
             let merge = |records: &mut PluginRecords| {
@@ -133,8 +135,8 @@ impl Plugins {
 
     /// Sends the shared state to `node` after every change and after every reconnect. Never returns.
     ///
-    /// All nodes do this, because the node that made a change can crash before it has replicated the change to all
-    /// others.
+    /// Every node also sends the changes that other nodes made, because the node that made a change can crash before
+    /// all nodes have received it.
     pub(super) async fn sync_to_node(self: Arc<Self>, cluster: Arc<Cluster>, node: NodeId) {
         self.wait_until(|state| !state.records.shared.is_empty()).await;
         let mut last_synced = None;
@@ -151,7 +153,8 @@ impl Plugins {
         }
     }
 
-    /// Handles `/plugin/httpForward`: calls the `Route` hook of a plugin on this node or on another node.
+    /// Handles `/plugin/httpForward`: calls the `Route` hook of a plugin on the node `to_node_id`. An id of 0 or less
+    /// means the local node.
     pub(super) async fn forward_http(&self, forward: ForwardHttpReq) -> Result<HttpResponse, String> {
         let Some(id) = u64::try_from(forward.to_node_id).ok().filter(|id| ![0, self.context.node_id].contains(id))
         else {
@@ -163,8 +166,8 @@ impl Plugins {
         let target = self.context.cluster.as_ref().and_then(|cluster| Some((cluster, cluster.find_remote_node(id)?)));
         let (cluster, node) =
             target.ok_or_else(|| format!("node {id} does not exist: /cluster/config lists the nodes"))?;
-        let packed = Base64Bytes::encode(&ForwardHttpReq { to_node_id: 0, ..forward }.encode_to_vec());
-        unpack(&cluster.call(node, &PluginRpc::PluginRoute(packed)).await.map_err(|error| error.msg)?)
+        let encoded = Base64Bytes::encode(&ForwardHttpReq { to_node_id: 0, ..forward }.encode_to_vec());
+        decode_protobuf(&cluster.call(node, &PluginRpc::PluginRoute(encoded)).await.map_err(|error| error.msg)?)
     }
 
     /// Handles a `/plugin/httpForward` request that another node forwarded. The request and the response are encoded as
@@ -174,6 +177,6 @@ impl Plugins {
     /// Returns an error if the request is malformed, the plugin is not running on this node, or the call to the plugin
     /// fails.
     pub async fn handle_forwarded_http(&self, request: &Base64Bytes) -> Result<Base64Bytes, String> {
-        Ok(Base64Bytes::encode(&self.forward_http(unpack(request)?).await?.encode_to_vec()))
+        Ok(Base64Bytes::encode(&self.forward_http(decode_protobuf(request)?).await?.encode_to_vec()))
     }
 }

@@ -52,29 +52,31 @@ impl From<prost::DecodeError> for CallError {
 
 /// A shared handle to one plugin connection.
 pub struct PluginConn {
-    /// The plugin number from the connect frame, such as `wk.plugin.hello`.
+    /// The plugin number (the plugin's string id) from the connect frame, such as `wk.plugin.hello`.
     pub plugin_no: String,
     /// The time of the last response to a `Send` hook, or `None` if there was none yet.
     pub last_send_response_at: Mutex<Option<Instant>>,
     write_queue: mpsc::Sender<QueuedFrame>,
     requests: Mutex<Requests>,
     close_reason: watch::Sender<Option<CloseReason>>,
-    /// Set after `/plugin/start` has succeeded and the warm-up delay has passed.
+    /// Set after `/plugin/start` has succeeded and [`limits::WARM_UP_DELAY`] has passed.
     ready: AtomicBool,
     stop_requested: watch::Sender<bool>,
+    /// Set by the first call to [`Self::claim_first_failure`].
     failure_reported: AtomicBool,
 }
 
 #[derive(Default)]
 struct Requests {
-    /// The number of requests sent, which is also the id of the last one.
+    /// The number of requests sent, which is also the id of the latest request.
     sent_count: u64,
     response_count: u64,
     /// Senders for the response status and body, by request id.
     pending: HashMap<u64, oneshot::Sender<(u8, Bytes)>>,
 }
 
-/// Removes a pending request when dropped, so that a timeout or cancellation does not leak it.
+/// Holds the connection and the id of a pending request. Removes the request when dropped, so that a timeout or
+/// cancellation does not leak it.
 struct PendingRequestGuard<'a>(&'a PluginConn, u64);
 
 impl Drop for PendingRequestGuard<'_> {
@@ -130,6 +132,7 @@ impl PluginConn {
         self.close_reason.send_modify(|current| *current = current.take().or(Some(reason)));
     }
 
+    /// Waits until the connection is closed, and returns the reason.
     pub async fn closed(&self) -> CloseReason {
         self.close_reason
             .subscribe()
@@ -140,7 +143,8 @@ impl PluginConn {
             .unwrap_or(CloseReason::Closed)
     }
 
-    /// Returns `true` on the first call only. This limits the messages that fail with a lost connection to one.
+    /// Returns `true` on the first call only. When the connection is lost, several `Send` hook calls can be in flight.
+    /// Only the call that gets `true` reports a failure.
     pub fn claim_first_failure(&self) -> bool {
         !self.failure_reported.swap(true, Ordering::SeqCst)
     }
@@ -157,6 +161,8 @@ impl PluginConn {
         written_rx.await.map_err(|_| CallError::NotConnected)
     }
 
+    /// Sends a request to the plugin and returns the response body. `timeout` includes the wait for space in the write
+    /// queue.
     pub async fn request(&self, path: &'static str, body: &[u8], timeout: Duration) -> Result<Bytes, CallError> {
         let (response_tx, response_rx) = oneshot::channel();
         let round_trip = async {
@@ -187,8 +193,8 @@ impl PluginConn {
         PendingRequestGuard(self, requests.sent_count)
     }
 
-    /// Passes a response to the waiting request. A late response is dropped. Returns `false` if the plugin sent more
-    /// responses than it received requests.
+    /// Passes a response to the task that waits for it. Drops the response if no task is waiting, for example after a
+    /// timeout. Returns `false` if the plugin sent more responses than it received requests.
     pub fn on_response(&self, id: u64, status: u8, body: Bytes) -> bool {
         let mut requests = lock(&self.requests);
         if let Some(response_tx) = requests.pending.remove(&id) {

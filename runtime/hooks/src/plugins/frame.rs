@@ -1,5 +1,8 @@
 //! The framing of `wkrpc`, the protocol between the server and plugins (backend-integration 3.2). Decodes the frames
 //! that a plugin sends and encodes the frames that the server sends.
+//!
+//! A frame consists of `WUKONG`, a type byte, the body length (big-endian) and the body. Integers in the body are
+//! little-endian. A heartbeat has no length and no body.
 
 use super::limits::FRAME_BYTES_MAX;
 use bytes::{Buf, Bytes, BytesMut};
@@ -22,6 +25,7 @@ pub const NOT_FOUND: u8 = 2;
 /// A frame received from a plugin.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Frame {
+    /// The first frame of a connection. `uid` is the plugin number, which identifies the plugin.
     Connect {
         id: u64,
         uid: String,
@@ -33,7 +37,7 @@ pub enum Frame {
         body: Bytes,
     },
     Heartbeat,
-    /// A connack or message frame. The server ignores both.
+    /// A `CONNACK` or `MESSAGE` frame. The server ignores the content of both.
     Other,
 }
 
@@ -86,8 +90,8 @@ fn read_string(body: &mut &[u8]) -> Option<String> {
     String::from_utf8(body.split_off(..length)?.to_vec()).ok()
 }
 
-/// Reads length-prefixed content. The content is copied, so that a queued request does not keep the whole read buffer
-/// alive and exceed its accounted size.
+/// Reads length-prefixed content and returns a copy. A slice would keep the whole read buffer alive, so a queued
+/// request would use more memory than is counted against the queue limit.
 fn read_content(body: &mut &[u8]) -> Option<Bytes> {
     let length = body.try_get_u32_le().ok()? as usize;
     body.get(..length).map(Bytes::copy_from_slice)
@@ -108,10 +112,12 @@ pub fn request(id: u64, path: &'static str, body: &[u8]) -> Vec<u8> {
     encode(REQUEST, id, [&(path.len() as u16).to_le_bytes(), path.as_bytes()], body)
 }
 
+/// Encodes the response to request `id`. Its timestamp field is always 0.
 pub fn response(id: u64, status: u8, body: &[u8]) -> Vec<u8> {
     encode(RESPONSE, id, [&[status], &0_i64.to_le_bytes()], body)
 }
 
+/// Encodes a one-way message, to which the plugin does not respond. Its id and timestamp are always 0.
 pub fn message(kind: u32, content: &[u8]) -> Vec<u8> {
     encode(MESSAGE, 0, [&kind.to_le_bytes(), &0_u64.to_le_bytes()], content)
 }

@@ -1,5 +1,6 @@
-//! Derives the shards' hook configuration from the installed plugins. The `Send` hook becomes an interceptor, and
-//! `PersistAfter` and `Receive` become feeds.
+//! Derives the shards' hook configuration from the installed plugins. The `Send` hook becomes an interceptor, which
+//! checks each message before the server accepts it. `PersistAfter` and `Receive` become feeds, which deliver messages
+//! afterward.
 
 use super::caller::{FixedResultCaller, PluginCaller};
 use super::records::MISSING_PLUGIN_RECEIVER;
@@ -16,7 +17,8 @@ use wukong_proto::Text;
 
 const NO_CHANNEL_TYPES: ChannelTypes = ChannelTypes::Only(Vec::new());
 
-/// Registers a caller for each installed plugin with the hub, and publishes the hook configuration.
+/// Registers a [`PluginCaller`] for each installed plugin with the hub, which routes hook calls to their receivers.
+/// Then publishes the hook configuration to the shards.
 pub(super) fn publish(plugins: &Arc<Plugins>, state: &State) {
     let (hub, options, records) = (&plugins.context.hub, &plugins.options, &state.records);
     let mut config = HookConfig::default();
@@ -40,6 +42,7 @@ pub(super) fn publish(plugins: &Arc<Plugins>, state: &State) {
         if intercepts && plugin.info.has_method("Send") {
             config.interceptors.push(interceptor(receiver, options.fail_open.contains(plugin_no)));
         }
+        // The plugin has no file and no connection, and it is no longer expected to return. It gets no feeds.
         if !state.last_seen.contains_key(plugin_no) {
             continue;
         }
@@ -50,8 +53,9 @@ pub(super) fn publish(plugins: &Arc<Plugins>, state: &State) {
             config.feeds.push(receive_feed_config(receiver, bots.keys().map(|uid| Text::from(uid.as_str())).collect()));
         }
     }
-    // Keep the feeds of uninstalled plugins, without new items, so that their hook tasks are drained. Otherwise the
-    // tasks would stay on disk permanently. Skip reinstalled plugins: in a cluster they get the same receiver again.
+    // Keep the feeds of uninstalled plugins, so that their remaining hook tasks are delivered to `PluginCaller`, which
+    // discards them. Otherwise, the tasks would stay on disk permanently. These feeds match no channel type, so they
+    // get no new tasks. Skip reinstalled plugins: in a cluster, they get the same receiver id again.
     let is_reinstalled = |receiver: &Receiver| records.installed.values().any(|plugin| plugin.receiver == *receiver);
     for receiver in state
         .uninstalled
@@ -66,8 +70,8 @@ pub(super) fn publish(plugins: &Arc<Plugins>, state: &State) {
     hub.configure(ConfigSource::Plugins, config);
 }
 
-/// Returns the interceptor settings for a plugin. The timeout is not `plugin.timeout`: [`PluginCaller`] enforces that
-/// one itself, because it must see the timeout expire to detect a hung plugin.
+/// Returns the interceptor settings for a plugin. The timeout is deliberately longer than `plugin.timeout`.
+/// [`PluginCaller`] enforces `plugin.timeout` itself, because it must see that timeout expire to detect a hung plugin.
 fn interceptor(receiver: Receiver, fail_open: bool) -> Interceptor {
     let fail_open = if fail_open { ChannelTypes::ALL } else { NO_CHANNEL_TYPES };
     Interceptor { receiver, timeout: INTERCEPT_TIMEOUT, channel_types: ChannelTypes::ALL, fail_open }

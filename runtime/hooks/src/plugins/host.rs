@@ -24,6 +24,7 @@ const READ_MESSAGES_PATH: &str = "/channel/messages";
 /// Handles the requests of one plugin connection.
 pub struct HostApi {
     plugins: Arc<Plugins>,
+    /// Held while a `/channel/messages` request is handled. See [`Self::lock_if_read`].
     read_lock: tokio::sync::Mutex<()>,
     pub(super) streams: Mutex<OpenStreams>,
 }
@@ -78,8 +79,8 @@ impl HostApi {
         Self { plugins, read_lock: tokio::sync::Mutex::default(), streams: Mutex::default() }
     }
 
-    /// Acquires the read lock if `path` reads messages. Hold the guard until the response is written: a response can be
-    /// several megabytes, so each connection reads for one request at a time.
+    /// Acquires `read_lock` if the request for `path` reads messages. The caller must hold the guard until the response
+    /// is written. A response can be several megabytes, so each connection handles only one such request at a time.
     pub async fn lock_if_read(&self, path: &str) -> Option<tokio::sync::MutexGuard<'_, ()>> {
         if path == READ_MESSAGES_PATH { Some(self.read_lock.lock().await) } else { None }
     }
@@ -100,6 +101,7 @@ impl HostApi {
         })
     }
 
+    /// Executes an API request on the shards. A refusal is returned as an error message.
     pub(super) async fn call_core(&self, mut request: ApiRequest) -> Result<ApiResponse, String> {
         request.normalize_and_check().map_err(refusal_text)?;
         match self.plugins.context.core.call(request).map_err(refusal_text)?.await {
@@ -132,8 +134,8 @@ impl HostApi {
                 if request.limit == 0 { SYNC_MESSAGES_DEFAULT } else { SYNC_MESSAGES_MAX.min(request.limit.into()) }
                     as usize;
             let messages = self.read_messages(&request, limit, &mut bytes_left).await?;
-            // A plugin requests the next page only if it received `limit` messages, so lower `limit` when the response
-            // is truncated.
+            // A plugin requests the next page only if the number of messages equals the `limit` in the response. If the
+            // size limit truncated the page, report the actual number of messages as `limit`.
             let limit = if bytes_left == 0 { messages.len() } else { limit } as u32;
             let ChannelMessageReq { channel_id, channel_type, start_message_seq, .. } = request;
             channels.push(ChannelMessageResp { channel_id, channel_type, start_message_seq, limit, messages });
@@ -149,7 +151,8 @@ impl HostApi {
         limit: usize,
         bytes_left: &mut usize,
     ) -> Result<Vec<Message>, String> {
-        // The core reads on behalf of a user, and only a participant can read a person channel.
+        // The shards read on behalf of a user. Only a participant can read a person channel, so use its first
+        // participant. For all other channels, use the system user.
         let participants = channel::split(&request.channel_id).filter(|_| request.channel_type == u32::from(PERSON));
         let mut query = MessageSync {
             login_uid: participants.map_or(channel::SYSTEM_UID, |(first_uid, _)| first_uid).into(),
@@ -223,8 +226,7 @@ impl HostApi {
         Ok(ClusterConfig { nodes, slots: slots.collect() })
     }
 
-    /// Groups channels by the node that leads their slot. The plugins on that node receive the hooks for these
-    /// channels.
+    /// Groups channels by the node that leads their slot. The hooks for a channel are called on that node.
     async fn group_by_node(&self, request: Channels) -> Result<BelongNodeBatchResp, String> {
         let (leaders, mut by_node) = (self.slot_leaders().await?, BTreeMap::<u64, Vec<Channel>>::new());
         for channel in request.channels {

@@ -7,33 +7,35 @@ const MIB: usize = KIB * KIB;
 
 /// Maximum number of plugin files that run at the same time.
 pub const PROCESSES_MAX: usize = 32;
-/// Maximum number of open connections. A plugin can reconnect before its previous connection is closed.
+/// Maximum number of open plugin connections. It allows two per process, because a plugin can reconnect before its
+/// previous connection is closed.
 pub const CONNECTIONS_MAX: usize = 2 * PROCESSES_MAX;
 /// File descriptors reserved for plugins: the connections, a pipe and a handle per process, the listening socket and
 /// the event loop.
 pub const FILE_DESCRIPTORS: usize = CONNECTIONS_MAX + 2 * PROCESSES_MAX + 8;
 /// Maximum number of installed plugins.
 pub const INSTALLED_MAX: usize = 256;
-/// Maximum total number of bindings of all plugins.
+/// Maximum number of bot bindings, summed over all plugins.
 pub const BINDINGS_MAX: usize = 10_000;
-/// Maximum size in bytes of all configurations and bindings in a cluster. Nodes exchange them in a single RPC.
+/// Maximum size in bytes of the *shared state*: all plugin configurations and bot bindings of a cluster. Nodes exchange
+/// the whole shared state in a single RPC.
 pub const SHARED_STATE_BYTES_MAX: usize = 8 * MIB;
-/// Interval between checks whether the shared state must be sent to another node.
+/// Interval at which a node checks whether it must send the shared state to another node.
 pub const SYNC_INTERVAL: Duration = Duration::from_millis(200);
-/// Backoff after sending the shared state to another node failed.
+/// Backoff after a failed attempt to send the shared state to another node.
 pub const SYNC_RETRY_BACKOFF: Duration = Duration::from_secs(1);
-/// Maximum length of a plugin number in bytes.
+/// Maximum length in bytes of a plugin number, the string that identifies a plugin.
 pub const PLUGIN_NO_BYTES_MAX: usize = 128;
 /// Maximum size in bytes of a plugin's `PluginInfo`, and of its configuration.
 pub const INFO_BYTES_MAX: usize = 64 * KIB;
-/// Maximum length of a Unix socket path in bytes. This is the macOS limit; Linux allows four more.
+/// Maximum length of a Unix socket path in bytes. This is the macOS limit; Linux allows four more bytes.
 pub const SOCKET_PATH_MAX: usize = 103;
 
 /// Interval between scans of the plugin directory.
 pub const SCAN_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between scans of the plugin directory until the first plugin appears.
 pub const IDLE_SCAN_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between checks whether the shards are ready.
+/// Interval at which the plugin thread checks whether the shards are ready.
 pub const READY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Time that a file must stay unchanged before it is considered completely written.
 pub const FILE_STABLE_DELAY: Duration = Duration::from_secs(1);
@@ -46,27 +48,31 @@ pub const PROCESS_START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for each handshake step of a new connection: the connect frame, then `/plugin/start`.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between `/plugin/start` and the first hook call. In this time, upstream's plugin development kit (PDK) applies
-/// the configuration and runs `Setup`. It does not signal when it is done.
+/// the configuration and runs the plugin's `Setup` function. A fixed delay is needed because the PDK does not signal
+/// when it is done.
 pub const WARM_UP_DELAY: Duration = Duration::from_millis(100);
-/// Maximum time after a server start for which messages wait for installed plugins with a `Send` hook to connect.
+/// After a server start, messages wait until the installed plugins with a `Send` hook have connected. This is the
+/// maximum duration of that phase.
 pub const STARTUP_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time between the `/stop` request to a plugin and SIGTERM.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time between SIGTERM and SIGKILL.
 pub const TERMINATE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time for which new messages are still queued for a plugin that has neither a file nor a connection. An operator may
-/// be replacing the file.
+/// Time for which the server keeps queuing new messages for a plugin that has neither a file nor a connection. This
+/// gives an operator time to replace the file.
 pub const ABSENCE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Upper bound for `plugin.timeout`. It must be shorter than the core's total timeout for all interceptors.
+/// Upper bound for `plugin.timeout`. It must be shorter than `INTERCEPT_TIMEOUT`, the total time that all interceptors
+/// have for one message.
 pub const SEND_TIMEOUT_MAX: Duration = Duration::from_millis(4_500);
 /// Timeout for a response to `Route` or `PersistAfter`, and for the plugin to read one frame.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the response to a configuration update.
 pub const CONFIG_UPDATE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Max retry age for the `Receive` hook. A user does not wait longer than this for a bot's reply.
+/// Time after which the server stops retrying a `Receive` call. A user is unlikely to wait longer for a bot's reply.
 pub const RECEIVE_RETRY_AGE_MAX: Duration = Duration::from_secs(3_600);
-/// Maximum retry backoff of a plugin feed. It is short because checking whether a plugin has reconnected is cheap.
+/// Maximum backoff between retries of a `PersistAfter` or `Receive` call. It is short because checking whether a plugin
+/// has reconnected is cheap.
 pub const FEED_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// Maximum body size in bytes of a frame from a plugin, and of an HTTP request to a plugin.
@@ -98,11 +104,12 @@ pub const OUTPUT_BYTES_PER_SECOND: usize = 16 * MIB;
 
 /// Maximum number of channels in one `/channel/messages` request.
 pub const READ_CHANNELS_MAX: usize = 1_000;
-/// Maximum size in bytes of the messages in one `/channel/messages` response. The last message may exceed it.
+/// Maximum total size in bytes of the messages in one `/channel/messages` response. The message that crosses this limit
+/// is still included.
 pub const READ_BYTES_MAX: usize = 8 * MIB;
 /// Maximum number of open streams per plugin.
 pub const STREAMS_MAX: usize = 4_096;
-/// Time without a write after which an open stream can be evicted. The core also discards the text of an idle stream.
+/// Time without a write after which an open stream can be evicted. The shards also discard the text of an idle stream.
 pub const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 const _: () = assert!(SEND_TIMEOUT_MAX.as_millis() < wukong_api::limits::INTERCEPT_TIMEOUT.as_millis());

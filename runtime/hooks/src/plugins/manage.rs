@@ -1,4 +1,5 @@
-//! The plugin management operations behind the HTTP API: list, bind, configure, uninstall and route (http-api 13).
+//! The plugin management operations behind the HTTP API: list, bind, configure, uninstall and route (http-api 13). A
+//! plugin is identified by its *plugin number*, a string such as `wk.plugin.hello`.
 
 use super::conn::{CallError, CloseReason};
 use super::output::ProcessLog;
@@ -20,7 +21,7 @@ pub struct PluginStatus {
     pub plugin: InstalledPlugin,
     /// `true` if the plugin is connected and receives hook calls.
     pub running: bool,
-    /// The reason why the process last exited or failed to start. Empty if there was no failure.
+    /// The reason why the plugin's process last failed or could not be started. Empty if there was no failure.
     pub last_error: String,
 }
 
@@ -63,8 +64,8 @@ impl Plugins {
         state.records.installed.values().map(to_status).collect()
     }
 
-    /// Returns all plugin files that the server tried to start, sorted by name. Configured secrets are masked in their
-    /// output.
+    /// Returns all plugin files that the server tried to start, sorted by name. Configured secrets are masked in the
+    /// output of each plugin.
     #[must_use]
     pub fn files(&self) -> Vec<PluginFile> {
         let (state, mut files) = (lock(&self.state), Vec::new());
@@ -140,17 +141,19 @@ impl Plugins {
         .await
     }
 
-    /// Sends the latest configuration to a running plugin. Does nothing if `changed_key` is a binding.
+    /// Sends the latest configuration to the plugin that `changed_key` names. Does nothing if the plugin is not running
+    /// or if `changed_key` identifies a binding.
     pub(super) async fn push_config(&self, changed_key: &EntryKey) -> Result<(), String> {
         let EntryKey::Config { no: plugin_no } = changed_key else { return Ok(()) };
         let _guard = self.push_config_lock.lock().await;
-        // Wait for a starting plugin, which is still applying its initial configuration.
+        // If the plugin is starting, wait until it has applied its initial configuration.
         self.wait_until(|state| state.conns.get(plugin_no).is_none_or(|conn| conn.is_serving())).await;
         let Some(conn) = self.serving_conn(plugin_no) else { return Ok(()) };
         let config = self.records().installed.get(plugin_no).ok_or_else(unknown_plugin_error)?.config_json();
         match conn.request("/plugin/config_update", &config, limits::CONFIG_UPDATE_TIMEOUT).await {
             Err(CallError::Failed(reason)) => return Err(format!("the config is stored, but {reason}")),
-            // The plugin receives the configuration when it restarts.
+            // Closing the connection with a fault restarts the plugin. It receives the new configuration when it
+            // starts.
             Err(CallError::Timeout) => {
                 conn.close(CloseReason::Fault("the plugin hangs: ConfigUpdate did not respond in time".to_owned()))
             }
@@ -159,12 +162,12 @@ impl Plugins {
         Ok(())
     }
 
-    /// Stops a plugin on this node and removes its file and its record. Its bindings and its sandbox directory are
-    /// kept.
+    /// Stops a plugin on this node and removes its executable file and its stored record. Its bindings and its sandbox
+    /// directory, which holds the plugin's own files, are kept.
     ///
     /// # Errors
-    /// Returns an error if the plugin is not installed, is listed in `plugin.failClosed`, or its file or record cannot
-    /// be removed.
+    /// Returns an error if the plugin is not installed or is listed in `plugin.failClosed`, or if its file or record
+    /// cannot be removed.
     pub async fn uninstall(self: &Arc<Self>, plugin_no: String) -> Result<(), String> {
         let records = self.records();
         let plugin = records.installed.get(&plugin_no).ok_or_else(unknown_plugin_error)?;

@@ -1,10 +1,13 @@
 //! The plugin host. A plugin is a program that the server starts and calls to check or process messages
 //! (docs/guide/plugins.md). Each plugin is identified by its *plugin number*, a string such as `wk.plugin.hello`.
 //!
+//! The *records* ([`PluginRecords`]) store the installed plugins, their configurations and the users that are bound to
+//! them as bots. A cluster replicates the configurations and bindings as its *shared state* ([`SharedState`]).
+//!
 //! Plugins are served on a dedicated thread, so that a plugin that floods the server does not slow down webhooks. On
-//! that thread, `supervisor` watches the plugin directory, `process` keeps each file running, `session` serves each
-//! connection and `host` handles the requests of plugins. The hub thread (`caller`) and the HTTP API (`manage`) reach a
-//! plugin through its connection handle (`conn`).
+//! that thread, `supervisor` watches the plugin directory, `process` keeps one process running for each plugin file,
+//! `session` serves each connection and `host` handles the requests of plugins. The thread of the [`Hub`] (see
+//! `caller`) and the HTTP API (see `manage`) reach a plugin through its connection handle (`conn`).
 
 mod caller;
 mod cluster;
@@ -61,9 +64,9 @@ pub struct PluginOptions {
     pub socket: Option<PathBuf>,
     /// Timeout for one plugin's `Send` hook for one message.
     pub timeout: Duration,
-    /// Numbers of the required plugins. Messages are rejected while one of them is not running.
+    /// The plugin numbers of the required plugins. Messages are rejected while one of these plugins is not running.
     pub fail_closed: Vec<String>,
-    /// Numbers of the plugins whose failures never reject a message.
+    /// The plugin numbers of the plugins whose failure never causes a message to be rejected.
     pub fail_open: Vec<String>,
 }
 
@@ -132,16 +135,18 @@ struct State {
     conns: BTreeMap<String, Arc<PluginConn>>,
     /// Running processes, by file name.
     processes: BTreeMap<String, Arc<Process>>,
-    /// The reason why the process last exited or failed to start, by file name.
+    /// The reason why the process last failed or could not be started, by file name.
     last_errors: BTreeMap<String, String>,
     /// The start count and recent output of each supervised file, by file name.
     process_logs: BTreeMap<String, Arc<Mutex<output::ProcessLog>>>,
-    /// The last time each plugin had a file or a connection, by plugin number. No new hook tasks are created for a
-    /// plugin without an entry.
+    /// The last time each plugin had a file or a connection, by plugin number. An entry expires after
+    /// [`limits::ABSENCE_TIMEOUT`]. No new hook tasks are created for a plugin without an entry.
     last_seen: BTreeMap<String, Instant>,
-    /// Plugins that have not connected since the server started. Their `Send` hook calls wait for them.
+    /// The installed plugins that are expected to connect after the server start, but have not connected yet. `Send`
+    /// hook calls to these plugins wait, until at most [`limits::STARTUP_WAIT_TIMEOUT`] after the start.
     pending_startup: Vec<String>,
-    /// The receivers of uninstalled plugins, with the time of removal. Their remaining hook tasks are being discarded.
+    /// The hook receiver ids of uninstalled plugins, each with the time of removal. Their remaining hook tasks are
+    /// being discarded.
     uninstalled: Vec<(Receiver, Instant)>,
 }
 
@@ -191,12 +196,13 @@ impl Plugins {
             stopping,
             thread,
         });
+        // Publish the initial hook configuration.
         plugins.update(|_| ());
         Ok(plugins)
     }
 
-    /// Starts the plugin thread, which runs the files in the plugin directory. In a cluster, also starts replicating
-    /// the shared state.
+    /// Starts the plugin thread, which runs the executables in the plugin directory. In a cluster, also starts
+    /// replicating the shared state.
     pub fn start(self: &Arc<Self>) {
         if let Some(cluster) = &self.context.cluster {
             for node in cluster.nodes().into_iter().filter(|node| *node != cluster.node()) {
@@ -273,7 +279,8 @@ impl Plugins {
         tokio::task::spawn_blocking(write).await.unwrap_or_else(|_| Err("the server is stopping".to_owned()))
     }
 
-    /// Returns the directory that contains one sandbox directory per plugin, for the plugin's own files.
+    /// Returns the parent of the sandbox directories. Each plugin gets a sandbox directory, in which it can store its
+    /// own files.
     fn sandbox_root(&self) -> PathBuf {
         self.dir.join("plugindata")
     }

@@ -18,7 +18,7 @@ pub struct OutputLine {
     pub(super) text: String,
 }
 
-/// The start count and the most recent output of the processes of one plugin file.
+/// The number of times that one plugin file was started, and the most recent output of its processes.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct ProcessLog {
     pub(super) starts: u64,
@@ -60,7 +60,8 @@ pub async fn log_output(file: String, output: pipe::Receiver, process_log: Arc<M
                     "plugin output exceeds the rate limit; dropping lines"
                 );
             }
-            // Discard the whole buffer. Dropping line by line would let a flood of empty lines keep the thread busy.
+            // Discard all buffered output at once. If lines were dropped one at a time, a flood of empty lines could
+            // keep the plugin thread busy.
             let buffered = output.buffer().len();
             output.consume(buffered);
             bytes_read += buffered;

@@ -31,7 +31,7 @@ pub struct Process {
 enum ExitReason {
     /// The file was changed or removed, or the server is shutting down.
     Stopped,
-    /// Another process uses the same plugin number.
+    /// Another process uses the same plugin number (the string that identifies a plugin). Contains that number.
     DuplicatePluginNo(String),
     /// The process failed to start, exited by itself or was terminated after a fault.
     Failed(String),
@@ -66,8 +66,8 @@ impl Process {
         self.conn.borrow().clone()
     }
 
-    /// Waits until the process must be terminated. Returns the fault, or `None` if a stop was requested on its
-    /// connection.
+    /// Waits until the process must be terminated. Returns a description of the fault, or `None` if there is no fault
+    /// but the server requested a stop on the process's connection.
     async fn wait_for_fault(&self) -> Option<String> {
         let mut conns = self.conn.subscribe();
         loop {
@@ -107,14 +107,15 @@ impl Process {
     }
 }
 
-/// Runs a plugin file and restarts it as needed, until `desired` becomes `None`.
+/// Runs a plugin file and restarts it as needed. `desired` holds the version of the file that should run. Returns when
+/// `desired` becomes `None`.
 pub async fn supervise(plugins: Arc<Plugins>, file: String, mut desired: watch::Receiver<DesiredProcess>) {
     let mut backoff = limits::RESTART_BACKOFF_MIN;
     loop {
         let Some((version, socket)) = desired.borrow_and_update().clone() else { break };
         let started_at = Instant::now();
-        // A file that changed since the scan is still being written. On Linux, exec also fails with `ETXTBSY` while a
-        // paused writer has the file open.
+        // If the file has changed since the directory scan, it is still being written. Treat this like `ETXTBSY`, with
+        // which exec fails on Linux while a writer has the file open. In both cases, try again later.
         let spawned = if version.matches_file(&plugins.dir.join(&file)) {
             spawn(&plugins, &file, &socket)
         } else {
@@ -139,6 +140,7 @@ pub async fn supervise(plugins: Arc<Plugins>, file: String, mut desired: watch::
                     plugin = %plugin_no,
                     "plugin stopped because another plugin has the same number; remove one of them"
                 );
+                // Wait until the plugin number is free or the file changes.
                 while is_plugin_no_in_use(&plugins, &plugin_no, &file)
                     && timeout(limits::RESTART_BACKOFF_MIN, desired.changed()).await.is_err()
                 {}
@@ -159,8 +161,8 @@ pub async fn supervise(plugins: Arc<Plugins>, file: String, mut desired: watch::
 
 /// Returns `true` if an open connection, or an existing file other than `file`, uses `plugin_no`.
 fn is_plugin_no_in_use(plugins: &Plugins, plugin_no: &str, file: &str) -> bool {
-    let holder = plugins.records().installed.get(plugin_no).and_then(|plugin| plugin.file.clone());
-    holder.is_some_and(|holder| holder != file && plugins.dir.join(holder).exists())
+    let recorded_file = plugins.records().installed.get(plugin_no).and_then(|plugin| plugin.file.clone());
+    recorded_file.is_some_and(|recorded_file| recorded_file != file && plugins.dir.join(recorded_file).exists())
         || lock(&plugins.state).conns.get(plugin_no).is_some_and(|conn| conn.is_open())
 }
 
@@ -228,7 +230,8 @@ fn spawn(plugins: &Plugins, file: &str, socket: &Path) -> io::Result<(Child, Pid
 
 /// Makes the kernel kill the plugin when the server exits, even if the server is killed.
 ///
-/// The signal is tied to the thread that forked. That is the plugin thread, which outlives all plugin processes.
+/// The kernel sends the signal when the thread that forked the process exits. That thread is the server's plugin
+/// thread, which outlives all plugin processes.
 #[cfg(target_os = "linux")]
 fn kill_on_parent_exit(command: &mut Command) {
     use rustix::process::{getpid, getppid, set_parent_process_death_signal};

@@ -19,7 +19,7 @@ pub struct PluginInfo {
     pub methods: Vec<String>,
     #[prost(string, tag = "4")]
     pub version: String,
-    /// `Send` hooks run in order of descending priority.
+    /// The `Send` hooks of different plugins run in order of descending priority.
     #[prost(int32, tag = "5")]
     pub priority: i32,
     /// If `true`, the server waits for a response to each `PersistAfter` call and retries on failure.
@@ -183,7 +183,8 @@ pub struct Header {
     pub sync_once: bool,
 }
 
-/// The request of `/message/send`. Also decodes `Stream`, the request of `/stream/open`, which has the same fields.
+/// The request of `/message/send`. This type is also used for the protocol's `Stream` message (the request of
+/// `/stream/open`), which has the same fields.
 #[derive(prost::Message)]
 pub struct SendReq {
     #[prost(message, optional, tag = "1")]
@@ -200,7 +201,8 @@ pub struct SendReq {
     pub payload: Bytes,
 }
 
-/// The response to `/message/send`. Also encodes `StreamWriteResp`; only that message has `client_msg_no`.
+/// The response to `/message/send`. This type is also used for the protocol's `StreamWriteResp` message. Only
+/// `StreamWriteResp` has the field `client_msg_no`.
 #[derive(prost::Message)]
 pub struct SendResp {
     #[prost(int64, tag = "1")]
@@ -283,13 +285,15 @@ pub struct Channel {
     pub channel_type: u32,
 }
 
-/// A list of channels. Represents both `ClusterChannelBelongNodeReq` and `ConversationChannelResp`.
+/// A list of channels. This type is used for the protocol messages `ClusterChannelBelongNodeReq` and
+/// `ConversationChannelResp`.
 #[derive(prost::Message)]
 pub struct Channels {
     #[prost(message, repeated, tag = "1")]
     pub channels: Vec<Channel>,
 }
 
+/// A node and the requested channels whose slots it leads. Part of the response to `/cluster/channels/belongNode`.
 #[derive(prost::Message)]
 pub struct BelongNodeResp {
     #[prost(uint64, tag = "1")]
@@ -320,7 +324,7 @@ pub struct ForwardHttpReq {
     pub request: Option<HttpRequest>,
 }
 
-/// The id of a stream. Represents both `StreamOpenResp` and `StreamCloseReq`.
+/// The id of a stream. This type is used for the protocol messages `StreamOpenResp` and `StreamCloseReq`.
 #[derive(prost::Message)]
 pub struct StreamNo {
     #[prost(string, tag = "1")]
@@ -349,8 +353,9 @@ impl PluginInfo {
     }
 }
 
-/// Returns `false` for a message that is restricted to an audience. The protocol has no field for the audience, so a
-/// plugin could quote the message to the whole group or make it searchable by all members.
+/// Returns `false` for a message that only some members of a group (its audience) may see. The protocol has no field
+/// for the audience, so a plugin could unknowingly quote the message to the whole group or make it searchable by all
+/// members.
 pub fn is_visible_to_plugins(record: &Record) -> bool {
     record.audience().is_empty()
 }

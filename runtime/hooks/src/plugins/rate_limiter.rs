@@ -15,7 +15,7 @@ impl RateLimiter {
         Self { limit, used: 0, window_end: Instant::now() }
     }
 
-    /// Adds `amount` to the current window. Returns `false` if the limit is exceeded.
+    /// Adds `amount` to the usage of the current window. Returns `false` if the usage then exceeds the limit.
     pub fn try_acquire(&mut self, amount: usize) -> bool {
         let now = Instant::now();
         if now >= self.window_end {
@@ -25,7 +25,8 @@ impl RateLimiter {
         self.used <= self.limit
     }
 
-    /// Adds `amount` to the current window. If the limit is exceeded, waits until the window ends.
+    /// Adds `amount` to the usage of the current window. If the usage then exceeds the limit, waits until the window
+    /// ends.
     pub async fn throttle(&mut self, amount: usize) {
         if !self.try_acquire(amount) {
             sleep_until(self.window_end).await;

@@ -1,5 +1,9 @@
 //! The persistent state of plugins: the installed plugins, their configurations and their bindings. It is stored as
 //! JSON in the file `PLUGINS` in the data directory.
+//!
+//! A plugin is identified by its *plugin number*, a string such as `wk.plugin.hello`. A *binding* makes a user a *bot*
+//! of a plugin, so that the plugin receives the messages to that user. Each installed plugin also has a numeric
+//! *receiver id*, to which the shards address its hook tasks.
 
 use super::limits;
 use super::proto::{Field, PluginInfo};
@@ -16,8 +20,8 @@ use wukong_storage::{OpenError, PLUGINS_FILE, file};
 /// Replaces a secret in API responses and in plugin output. In a configuration update, it means "keep the stored
 /// secret".
 const MASK: &str = "******";
-/// A receiver id that no plugin gets. In the interceptor chain, it represents the plugins in `plugin.failClosed` that
-/// are not installed.
+/// A receiver id that is never assigned to a plugin. In the list of interceptors, it represents the plugins that are
+/// listed in `plugin.failClosed` but are not installed.
 pub const MISSING_PLUGIN_RECEIVER: Receiver = Receiver(u16::MAX);
 
 /// A plugin's configuration values, by field name.
@@ -31,9 +35,11 @@ pub struct PluginRecords {
     receivers: u16,
     /// The installed plugins, by plugin number.
     pub installed: BTreeMap<String, InstalledPlugin>,
-    /// The bots of each plugin number, as a map from uid to the binding's creation time in Unix milliseconds.
+    /// The bots of each plugin, by plugin number. The inner map goes from a bot's uid to the creation time of its
+    /// binding, in Unix milliseconds.
     pub bindings: BTreeMap<String, BTreeMap<String, u64>>,
-    /// The replicated state. In a cluster, bindings and configurations are derived from it. Empty on a standalone node.
+    /// The state that a cluster replicates. In a cluster, bindings and configurations are derived from it. Empty on a
+    /// standalone node.
     #[serde(default, skip_serializing_if = "SharedState::is_empty")]
     pub shared: SharedState,
 }
@@ -112,8 +118,9 @@ impl PluginRecords {
         file::write_atomic(dir, PLUGINS_FILE, file::append_checksum(&text).as_bytes()).map_err(|e| e.to_string())
     }
 
-    /// Converts restored records in `dir` if the backup came from a standalone node and is restored into a cluster, or
-    /// vice versa. The conversion is deterministic, so all nodes get the same result.
+    /// Converts the restored records in `dir` if a backup of a standalone node was restored into a cluster, or vice
+    /// versa. `standalone` describes the node that was restored. The conversion is deterministic, so all nodes get the
+    /// same result.
     ///
     /// # Errors
     /// Returns an error if the file cannot be read or written.
@@ -135,6 +142,7 @@ impl PluginRecords {
                 );
             }
             changes.sort_by_key(|(at, _)| *at);
+            // Attribute the changes to node 0 instead of the local node, so that all nodes create identical entries.
             changes.into_iter().for_each(|(at, key)| records.shared.set(0, at, key.clone(), original.values(&key)));
         }
         if records == original { Ok(()) } else { records.write(dir) }
@@ -148,11 +156,12 @@ impl PluginRecords {
     /// another plugin.
     pub fn install(&mut self, info: PluginInfo, file: Option<String>, standalone: bool) -> Result<(), String> {
         let now = now_ms();
-        // The file may have contained another plugin before. Uninstalling that plugin must not delete the file.
+        // The file may have contained another plugin before. Remove the file name from that plugin's record, so that
+        // uninstalling that plugin does not delete the file.
         let others = self.installed.values_mut().filter(|other| other.info.no != info.no && other.file == file);
         others.for_each(|other| other.file = None);
         if let Some(existing) = self.installed.get_mut(&info.no) {
-            // A plugin that is temporarily started manually keeps its file.
+            // If the plugin was started manually this time, keep the file name that is already recorded.
             let file = file.or_else(|| existing.file.clone());
             if (&existing.info, &existing.file) != (&info, &file) {
                 (existing.info, existing.file, existing.updated_ms) = (info, file, now);
@@ -185,7 +194,7 @@ impl PluginRecords {
     }
 
     /// Derives a plugin's receiver id from the plugin number alone. All nodes must agree on the id, because hook tasks
-    /// move between nodes with their slots. The id is part of keys on disk, so this formula must not change.
+    /// move between nodes with their slots. The id is part of storage keys, so this formula must not change.
     fn cluster_receiver(&self, plugin_no: &str) -> Result<Receiver, String> {
         let first = Receiver::FIRST_PLUGIN.0;
         let receiver = Receiver(
@@ -311,16 +320,17 @@ impl InstalledPlugin {
         self.secrets.contains(name) || self.field(name).is_some_and(|field| field.r#type == "secret")
     }
 
-    /// Returns the configuration values that match the fields of the plugin's current version. Upstream's plugin
-    /// development kit (PDK) drops the whole configuration if one value has the wrong type.
+    /// Returns only the configuration values whose name and type match a field of the plugin's current version. The
+    /// others are omitted, because upstream's plugin development kit (PDK) drops the whole configuration if one value
+    /// has the wrong type.
     fn compatible_config(&self) -> Option<PluginConfig> {
         let mut config = self.config.clone()?;
         config.retain(|name, value| self.field(name).is_some_and(|field| matches_field_type(field, value)));
         Some(config)
     }
 
-    /// Returns the configuration as it is sent to the plugin. Empty if the plugin was never configured, so that it
-    /// keeps its own defaults.
+    /// Returns the configuration as it is sent to the plugin. The result is empty if the plugin was never configured,
+    /// so that the plugin keeps its own defaults.
     pub(super) fn config_json(&self) -> Vec<u8> {
         self.compatible_config().map(|config| Value::Object(config).to_string().into_bytes()).unwrap_or_default()
     }

@@ -57,7 +57,7 @@ struct Session {
     process: Option<Arc<Process>>,
 }
 
-/// Serves a connection until it closes. Only processes of root or of the server's user are accepted.
+/// Serves a connection until it closes. Accepts only processes that run as root or as the same OS user as the server.
 pub async fn serve(plugins: Arc<Plugins>, stream: UnixStream) {
     let trusted_uids = [0, rustix::process::geteuid().as_raw()];
     let Some(peer) = stream.peer_cred().ok().filter(|peer| trusted_uids.contains(&peer.uid())) else { return };
@@ -78,6 +78,7 @@ pub async fn serve(plugins: Arc<Plugins>, stream: UnixStream) {
         close_reason = session.watch_for_stop() => close_reason,
         close_reason = conn.closed() => close_reason,
     };
+    // If the server started the plugin, `process::supervise` logs the fault instead.
     if let (CloseReason::Fault(reason), None) = (&close_reason, &session.process) {
         let plugin_no = output::printable(conn.plugin_no.as_bytes());
         tracing::warn!(plugin = %plugin_no, error = %reason, "plugin disconnected after a fault");
@@ -89,8 +90,8 @@ pub async fn serve(plugins: Arc<Plugins>, stream: UnixStream) {
     host.abandon_streams().await;
 }
 
-/// Reads and dispatches frames. It only ever waits for the socket, so queued requests cannot delay heartbeats and
-/// responses.
+/// Reads and dispatches frames. This loop waits only for the socket, never for space in the request queue, so queued
+/// requests cannot delay heartbeats and responses.
 async fn read_loop(conn: &PluginConn, mut frames: FrameReader, requests: mpsc::Sender<QueuedRequest>) -> CloseReason {
     let mut unsolicited_limiter = RateLimiter::per_second(limits::UNSOLICITED_FRAMES_PER_SECOND);
     let queue_bytes = Arc::new(Semaphore::new(limits::QUEUED_REQUEST_BYTES_MAX));
@@ -150,13 +151,13 @@ async fn respond(conn: &PluginConn, id: u64, result: Option<Result<Vec<u8>, Stri
 }
 
 impl Session {
-    /// Returns `true` if this is the registered connection for its plugin number.
+    /// Returns `true` if this session's connection is the one that is registered for the plugin in `State::conns`.
     fn is_current(&self) -> bool {
         lock(&self.plugins.state).conns.get(&self.conn.plugin_no).is_some_and(|conn| Arc::ptr_eq(conn, &self.conn))
     }
 
-    /// Returns when the connection must be closed: the plugin did not register in time, or a stop was requested and the
-    /// stop timeout has expired.
+    /// Sends `/stop` to the plugin when a stop is requested, and returns after the stop timeout. Also returns if the
+    /// plugin does not register with `/plugin/start` in time. The caller then closes the connection.
     async fn watch_for_stop(&self) -> CloseReason {
         if timeout(limits::HANDSHAKE_TIMEOUT, self.conn.wait_for_stop_request()).await.is_err() && !self.is_current() {
             return CloseReason::Closed;
@@ -168,7 +169,7 @@ impl Session {
         CloseReason::Closed
     }
 
-    /// Starts requests in arrival order, within the rate and concurrency limits.
+    /// Starts handling the queued requests in arrival order, within the rate and concurrency limits.
     async fn serve_requests(
         &self,
         host: &Arc<HostApi>,
@@ -216,8 +217,8 @@ impl Session {
         true
     }
 
-    /// Validates and installs the plugin, and replaces any previous connection with the same plugin number. Returns the
-    /// encoded `StartupResp`.
+    /// Validates and installs the plugin, and replaces any previous connection with the same plugin number (the string
+    /// that identifies a plugin). Returns the encoded `StartupResp`.
     async fn register(&self, info: Bytes) -> Result<Vec<u8>, String> {
         let Self { plugins, conn, process } = self;
         if info.len() > limits::INFO_BYTES_MAX {

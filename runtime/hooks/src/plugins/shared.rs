@@ -1,7 +1,9 @@
-//! The plugin configurations and bindings that the nodes of a cluster replicate, as an observed-remove set (a CRDT).
+//! The plugin configurations and bot bindings that the nodes of a cluster replicate, as an observed-remove set (a
+//! CRDT).
 //!
-//! Replicas converge regardless of the order and number of merges. There are no tombstones: if a replica's version
-//! vector covers an entry that the replica does not contain, the entry was removed.
+//! Replicas converge regardless of the order and number of merges. A removed entry leaves no deletion marker. Instead,
+//! if a replica's version vector covers the change that created an entry, but the replica does not contain the entry,
+//! then the entry was removed.
 
 use super::records::PluginConfig;
 use serde::{Deserialize, Serialize};
@@ -10,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Maps each node id to the timestamp of the latest known change made by that node.
 pub type VersionVector = BTreeMap<u16, u64>;
 
-/// Identifies the unit of change: one plugin's configuration, or one binding. `no` is the plugin number.
+/// Identifies an entry: one plugin's configuration, or one binding of a bot to a plugin. `no` is the plugin number, the
+/// string that identifies the plugin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EntryKey {
     Config { no: String },
@@ -26,8 +29,8 @@ pub struct EntryValues {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// The timestamp (Unix milliseconds) and node id of the change. The timestamp is greater than all that the node
-    /// knew at the time, even if clocks are skewed.
+    /// The timestamp (Unix milliseconds) and node id of the change that created the entry. The timestamp is greater
+    /// than all timestamps that the node knew at the time, even if clocks are skewed.
     pub made: (u64, u16),
     pub key: EntryKey,
     pub values: EntryValues,
@@ -41,6 +44,7 @@ pub struct SharedState {
     pub(super) entries: Vec<Entry>,
 }
 
+/// Returns `true` if a replica with `version` has seen the change that `node` made at timestamp `at`.
 fn covers(version: &VersionVector, (at, node): (u64, u16)) -> bool {
     version.get(&node).is_some_and(|known| at <= *known)
 }

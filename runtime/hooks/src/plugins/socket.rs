@@ -1,5 +1,5 @@
-//! The Unix socket to which plugins connect. A connected process can read all messages and send as any user, so only
-//! the server's user may access the socket.
+//! The Unix socket to which plugins connect. A connected process can read all messages and send as any chat user, so
+//! only the OS user that runs the server may access the socket.
 
 use super::PluginOptions;
 use super::limits::SOCKET_PATH_MAX;
@@ -47,18 +47,21 @@ pub fn create_private_dir(path: &Path) -> io::Result<()> {
 }
 
 impl PluginSocket {
-    /// Binds the socket at the configured path. Without one, tries the data directory and then temporary directories.
+    /// Binds the socket at the configured path. If no path is configured, tries the data directory and then temporary
+    /// directories.
     pub fn open(options: &PluginOptions, data_dir: &Path) -> io::Result<Self> {
         if let Some(path) = &options.socket {
             path.parent().map_or(Ok(()), create_private_dir)?;
             return Self::bind(path, false);
         }
-        // Use the same path after a crash, so that orphaned plugins reconnect and can be stopped.
+        // Derive the directory name from the data directory, so that the path is the same after a crash. Orphaned
+        // plugin processes then reconnect, and the server can stop them.
         let stable_suffix = u64::from(crc32fast::hash(data_dir.as_os_str().as_bytes()));
         Self::bind(&data_dir.join(SOCKET_FILE_NAME), false)
             .or_else(|_| Self::bind_in_temp_dir(&std::env::temp_dir(), stable_suffix))
             .or_else(|_| Self::bind_in_temp_dir(Path::new("/tmp"), stable_suffix))
-            // Another user may have created a directory with the predictable name.
+            // Fall back to a random name, because another OS user may have created a directory with the predictable
+            // name.
             .or_else(|_| Self::bind_in_temp_dir(Path::new("/tmp"), getrandom::u64().unwrap_or_default()))
     }
 

@@ -1,5 +1,6 @@
-//! Implements the `/stream/*` plugin requests with message events (backend-integration 4.5). A stream is a message that
-//! users can read while the plugin is still writing it.
+//! Implements the `/stream/*` plugin requests (backend-integration 4.5). A stream is a message that users can read
+//! while the plugin is still writing it. Opening a stream sends the message, and each write appends an event to that
+//! message.
 
 use super::host::{HostApi, to_send_request};
 use super::limits;
@@ -13,12 +14,13 @@ use wukong_api::api::{ApiRequest, EventRequest};
 use wukong_proto::Setting;
 use wukong_util::sync::lock;
 
-/// The default payload. A message must have a payload, but upstream's plugin development kit (PDK) opens a stream
-/// without one by default.
-const EMPTY_TEXT: &str = r#"{"type":1,"content":""}"#;
-const NOT_OPEN: &str = "no stream with this streamNo is open";
+/// The payload of a stream that is opened without one. Every message must have a payload, but upstream's plugin
+/// development kit (PDK) sends none by default.
+const EMPTY_TEXT_PAYLOAD: &str = r#"{"type":1,"content":""}"#;
+const NOT_OPEN_ERROR: &str = "no stream with this streamNo is open";
 
-/// The open streams of a connection, by their `client_msg_no`.
+/// The open streams of a connection, by stream number. The stream number is the `client_msg_no` of the stream's
+/// message.
 pub type OpenStreams = HashMap<String, OpenStream>;
 
 pub struct OpenStream {
@@ -58,7 +60,7 @@ impl HostApi {
         let mut request = to_send_request(message)?;
         request.setting = Setting::STREAM;
         if request.payload.is_empty() {
-            request.payload = EMPTY_TEXT.into();
+            request.payload = EMPTY_TEXT_PAYLOAD.into();
         }
         let result = self.send(request.clone()).await?;
         let stream_no = result.client_msg_no.to_string();
@@ -70,8 +72,8 @@ impl HostApi {
             client_msg_no: result.client_msg_no,
             ..EventRequest::default()
         };
-        // Check again, because a concurrent request may have opened the same stream number. Replacing that stream would
-        // send its text to the wrong channel.
+        // Check again, because a concurrent request may have opened a stream with the same number. If this stream
+        // replaced it, the text of that stream would go to the wrong channel.
         self.check_can_open(&stream_no)?;
         lock(&self.streams)
             .insert(stream_no.clone(), OpenStream { event_template, event_count: 0, last_used: Instant::now() });
@@ -96,21 +98,24 @@ impl HostApi {
         let delta = json!({"kind": "text", "delta": chunk_text(&chunk.payload)});
         let delta_event =
             |stream: &mut OpenStream| (stream.event_template.message_id, stream.next_event("stream.delta", &delta));
-        let (message_id, event) = lock(&self.streams).get_mut(&chunk.stream_no).map(delta_event).ok_or(NOT_OPEN)?;
+        let (message_id, event) =
+            lock(&self.streams).get_mut(&chunk.stream_no).map(delta_event).ok_or(NOT_OPEN_ERROR)?;
         self.call_core(event).await?;
         Ok(SendResp { message_id, client_msg_no: chunk.stream_no })
     }
 
     pub(super) async fn close_stream(&self, request: StreamNo) -> Result<(), String> {
-        let event =
-            lock(&self.streams).get_mut(&request.stream_no).ok_or(NOT_OPEN)?.next_event("stream.close", &json!({}));
+        let event = lock(&self.streams)
+            .get_mut(&request.stream_no)
+            .ok_or(NOT_OPEN_ERROR)?
+            .next_event("stream.close", &json!({}));
         self.call_core(event).await?;
         lock(&self.streams).remove(&request.stream_no);
         Ok(())
     }
 
-    /// Ends all open streams with `stream.error` after the connection has closed. This stores the text written so far,
-    /// and clients stop waiting for more.
+    /// Ends all open streams with a `stream.error` event after the connection has closed. The event makes the shards
+    /// store the text written so far, and tells clients to stop waiting for more.
     pub async fn abandon_streams(&self) {
         let streams = std::mem::take(&mut *lock(&self.streams));
         for mut stream in streams.into_values() {

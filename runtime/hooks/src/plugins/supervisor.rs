@@ -1,5 +1,5 @@
-//! The main loop of the plugin thread. It scans the plugin directory, starts and stops processes to match it, and
-//! accepts connections.
+//! The main loop of the plugin thread. It scans the plugin directory, starts and stops processes so that one runs for
+//! each plugin file, and accepts connections.
 
 use super::socket::PluginSocket;
 use super::{Plugins, limits, process, session};
@@ -26,7 +26,8 @@ pub struct FileVersion {
     modified: Option<SystemTime>,
 }
 
-/// The file version that should run and the socket path to pass to it. `None` means that the process should stop.
+/// The version of a plugin file that should run, and the socket path to pass to its process. `None` means that the
+/// process should stop.
 pub type DesiredProcess = Option<(FileVersion, PathBuf)>;
 
 impl FileVersion {
@@ -66,7 +67,7 @@ fn scan_dir(dir: &Path) -> io::Result<BTreeMap<String, FileVersion>> {
     Ok(files)
 }
 
-/// Runs the plugin thread until shutdown. The event loop and the socket are only created when a plugin exists or a
+/// Runs the plugin thread until shutdown. The event loop and the socket are not created until a plugin exists or a
 /// socket path is configured.
 pub fn run(plugins: &Arc<Plugins>, mut stopping: watch::Receiver<bool>) {
     let mut supervisor = Supervisor::new(plugins.clone());
@@ -93,7 +94,8 @@ pub fn run(plugins: &Arc<Plugins>, mut stopping: watch::Receiver<bool>) {
 struct Supervisor {
     plugins: Arc<Plugins>,
     socket: Option<PluginSocket>,
-    /// The plugin files by name, each with the time from which it is considered completely written.
+    /// The plugin files by name. Each has its version and the time at which it counts as completely written, unless it
+    /// changes again.
     files: BTreeMap<String, (FileVersion, Instant)>,
     /// The desired state and the supervising task of each file, by name.
     supervised: BTreeMap<String, (watch::Sender<DesiredProcess>, JoinHandle<()>)>,
@@ -102,7 +104,8 @@ struct Supervisor {
 
 impl Supervisor {
     fn new(plugins: Arc<Plugins>) -> Self {
-        // At startup, the file's age counts toward the delay, so that old files start immediately.
+        // At startup, the file's age counts toward `FILE_STABLE_DELAY`, so that the plugins in old files start
+        // immediately.
         let stable_at = |version: FileVersion| Instant::now() + limits::FILE_STABLE_DELAY.saturating_sub(version.age());
         let scanned = scan_dir(&plugins.dir).unwrap_or_default().into_iter();
         let files = scanned.map(|(name, version)| (name, (version, stable_at(version)))).collect();
@@ -128,7 +131,8 @@ impl Supervisor {
                     self.ensure_listening();
                     self.reconcile_processes();
                     self.expire_absent_plugins(started_at);
-                    // Free connection capacity only on a tick. This also limits the rate of new connections.
+                    // Ended sessions count against `CONNECTIONS_MAX` until they are removed here. Removing them only
+                    // once per tick also limits the rate of new connections.
                     while sessions.try_join_next().is_some() {}
                     accepting = true;
                 }
@@ -182,8 +186,8 @@ impl Supervisor {
         }
     }
 
-    /// Starts processes for new files and stops those of removed files. While a file is being changed, its old version
-    /// keeps running.
+    /// Starts processes for new files, restarts the processes of changed files and stops the processes of removed
+    /// files. While a file is still being written, the process of its old version keeps running.
     fn reconcile_processes(&mut self) {
         let set_desired = |desired: &watch::Sender<DesiredProcess>, target: DesiredProcess| {
             if *desired.borrow() != target {
@@ -235,6 +239,7 @@ impl Supervisor {
         }
         if previous_counts != (state.last_seen.len(), state.pending_startup.len(), state.uninstalled.len()) {
             drop(guard);
+            // Publish the hook configuration again, and wake the calls that wait for a plugin to start.
             self.plugins.update(|_| ());
         }
     }

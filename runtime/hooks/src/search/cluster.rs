@@ -1,7 +1,8 @@
 //! Search in a cluster. Every node has a complete index, so a query never needs the index of another node.
 //!
-//! Each index is a separate hook receiver, and the leaders of all slots deliver messages to it. Messages that a node
-//! misses while it is unreachable remain pending as ordinary hook tasks.
+//! Each node's index is a separate hook receiver, and the leaders of all slots deliver messages to it. While a node is
+//! unreachable, the messages for its index remain pending as ordinary hook tasks. These pending messages are the
+//! *backlog* of the index.
 
 use super::maintenance::Backlog;
 use super::terms::Document;
@@ -21,9 +22,10 @@ const _: () = assert!(Receiver::SEARCH.0 as usize + BOOTSTRAP_NODES_MAX <= Recei
 /// Node RPCs between the search indexes of a cluster.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum SearchRpc {
-    /// Adds a batch of messages, encoded with postcard, to the node's index.
+    /// Adds a batch of messages, encoded with postcard, to the index of the called node.
     Index(Base64Bytes),
-    /// Requests the [`Backlog`] of messages that the node has yet to deliver to this index.
+    /// Requests the [`Backlog`] that the called node has yet to deliver to the caller's index. Contains the receiver id
+    /// of the caller's index.
     IndexBacklog(Receiver),
 }
 
@@ -36,7 +38,8 @@ impl Rpc for SearchRpc {
 /// The index of one cluster node.
 struct Member {
     node: NodeId,
-    /// The earliest time for the next batch. The lock is held while a batch is in flight.
+    /// The earliest time at which the next batch of messages may be sent to `node`. The lock is held while a batch is
+    /// in flight.
     next_send_at: tokio::sync::Mutex<Instant>,
 }
 
@@ -44,7 +47,7 @@ struct Member {
 pub(super) struct ClusterIndexes {
     cluster: Arc<Cluster>,
     members: BTreeMap<Receiver, Member>,
-    /// The peer links that existed when the local index last caught up.
+    /// The links to other nodes that were up when the local index last caught up with its backlog.
     caught_up_links: Mutex<Vec<PeerProcess>>,
 }
 
@@ -69,12 +72,13 @@ impl ClusterIndexes {
         self.members.iter().map(|(to, member)| (*to, format!("search@{}", member.node))).collect()
     }
 
+    /// Returns an error if the link to the node that hosts the index `to` is down.
     pub fn check_link(&self, to: Receiver) -> Result<(), Error> {
         let node = self.members.get(&to).ok_or(Error::UnexpectedResponse)?.node;
         self.cluster.link(node).map(drop).ok_or_else(|| Error::RemoteNode(format!("there is no link to node {node}")))
     }
 
-    /// Sends documents to the index of another node and waits until they are on its disk.
+    /// Sends documents to the index `to` on another node, and waits until that node has written them to disk.
     pub async fn send(&self, to: Receiver, documents: Vec<Document>) -> Result<(), Error> {
         let Member { node, next_send_at } = self.members.get(&to).ok_or(Error::UnexpectedResponse)?;
         let mut next_send_at = next_send_at.lock().await;
@@ -88,8 +92,8 @@ impl ClusterIndexes {
             .map_err(|error| Error::RemoteNode(error.msg))
     }
 
-    /// Returns `true` if the local index may be missing messages: the node has no links, or has not caught up since a
-    /// link was established.
+    /// Returns `true` if the local index may be missing messages. That is the case if the local node has no link to any
+    /// other node, or if the index has not caught up since one of the links was established.
     pub fn is_lagging(&self) -> bool {
         let (links, caught_up_links) = (self.cluster.links(), lock(&self.caught_up_links));
         links.is_empty() || links.iter().any(|link| !caught_up_links.contains(link))
@@ -106,7 +110,8 @@ impl ClusterIndexes {
             backlog.add(response.unwrap_or_else(|error| Backlog { waiting: 0, more: true, error: error.msg }));
             queried_nodes.push(node);
         }
-        // The sum misses the hook tasks of a slot that moved during the queries or whose leader was not queried.
+        // The sum is incomplete if a slot changed its leader while the nodes were queried, or if the leader of a slot
+        // was not queried.
         let routes_after = self.cluster.routes().await;
         backlog.more |= routes_before != routes_after
             || routes_after.is_none_or(|routes| routes.iter().any(|r| !queried_nodes.contains(&r.leader.node())));
@@ -119,10 +124,10 @@ impl Search {
     ///
     /// # Errors
     /// Returns an error if the data is malformed or the index cannot be written.
-    pub async fn add_remote_documents(&self, packed: Base64Bytes) -> Result<(), Error> {
+    pub async fn add_remote_documents(&self, encoded: Base64Bytes) -> Result<(), Error> {
         self.check_space()?;
         self.run_on(&self.writer, move |index| {
-            let documents = packed.decode().and_then(|bytes| postcard::from_bytes(&bytes).ok());
+            let documents = encoded.decode().and_then(|bytes| postcard::from_bytes(&bytes).ok());
             index.add(documents.ok_or_else(|| Error::RemoteNode(Base64Bytes::DECODE_ERROR.to_owned()))?)
         })
         .await
@@ -132,19 +137,23 @@ impl Search {
     /// immediately on a standalone node.
     pub(super) async fn watch_links(self: Arc<Self>) {
         let Some(indexes) = &self.cluster_indexes else { return };
-        let mut idle_polls = 0;
+        let mut small_backlog_polls = 0;
         loop {
             sleep(if indexes.is_lagging() { limits::POLL_INTERVAL } else { limits::LINK_POLL_INTERVAL }).await;
             let links = indexes.cluster.links();
             if !indexes.cluster.unlinked_nodes().is_empty() && indexes.cluster.count_leaderless_slots().await != Some(0)
             {
-                // An unreachable node may still lead a slot and accept messages that this index does not receive.
+                // An unreachable node may still lead a slot and accept messages that the local index does not receive.
+                // Mark the local index as lagging.
                 lock(&indexes.caught_up_links).clear();
-                idle_polls = 0;
+                small_backlog_polls = 0;
             } else if indexes.is_lagging()
-                && indexes.total_backlog(&self).await.is_ok_and(|backlog| backlog.has_caught_up(&mut idle_polls))
+                && indexes
+                    .total_backlog(&self)
+                    .await
+                    .is_ok_and(|backlog| backlog.has_caught_up(&mut small_backlog_polls))
             {
-                (*lock(&indexes.caught_up_links), idle_polls) = (links, 0);
+                (*lock(&indexes.caught_up_links), small_backlog_polls) = (links, 0);
             }
         }
     }

@@ -5,12 +5,13 @@ use rusqlite::ErrorCode;
 use std::{fmt, io};
 use wukong_api::error::Refusal;
 
-/// An error of a query or of index maintenance. The `Display` text includes the cause and the remedy.
+/// An error of a query or of index maintenance. The `Display` text gives the cause and, where possible, the remedy.
 #[derive(Debug)]
 pub enum Error {
     /// A shard rejected a request or did not respond in time.
     Core(Refusal),
-    /// A shard returned a response of the wrong type, or a call named an unknown index. This indicates a bug.
+    /// A shard returned a response of the wrong type, or a hook call was addressed to an unknown index. This indicates
+    /// a bug.
     UnexpectedResponse,
     /// Too many queries or index jobs are in flight.
     Busy,

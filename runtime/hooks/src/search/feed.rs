@@ -1,5 +1,5 @@
-//! Connects the index to the hook system. The index receives two feeds: stored messages, and the ended lanes of
-//! streamed messages.
+//! Connects the search index to the hook system. The index receives two feeds: stored messages, and the lanes that have
+//! ended. A *lane* is one stream of updates to a message that was already sent, such as the text of an AI reply.
 
 use super::terms::Document;
 use super::{Error, Search, limits};
@@ -17,8 +17,8 @@ use wukong_api::store::hooks::EndedStream;
 use wukong_proto::Text;
 use wukong_proto::events::parse_text;
 
-/// Returns the feeds of all indexes. They exclude commands and channel types without conversations, because no query
-/// could return those messages.
+/// Returns the feed settings for the index of every node. The feeds exclude commands, and channel types that do not
+/// appear in conversation lists, because no query could return those messages.
 pub fn hook_config(search: &Search) -> HookConfig {
     let feed = |to, kind, batch_size| FeedConfig {
         batch_size,
@@ -47,8 +47,8 @@ impl HookCaller for Search {
             };
             match self.index_items(call.to, items).await {
                 Ok(()) => HookResult::Accepted,
-                // A single message may be the cause. `Failed` lets the shard isolate it, so that it does not block the
-                // others.
+                // A single message may be the cause. `Failed` lets the shard isolate that message, so that it does not
+                // block the other messages.
                 Err(error @ Error::Core(Refusal::Invalid(_) | Refusal::Store(StoreFault::Corrupt))) => {
                     HookResult::Failed(error.to_string().into())
                 }
@@ -59,6 +59,7 @@ impl HookCaller for Search {
 }
 
 impl Search {
+    /// Adds the messages in `items` to the index `to`, which may be on another node.
     async fn index_items(&self, to: Receiver, items: Vec<HookItem>) -> Result<(), Error> {
         let remote = self.cluster_indexes.as_ref().filter(|indexes| indexes.local_receiver() != to);
         remote.map_or_else(|| self.check_space(), |indexes| indexes.check_link(to))?;
@@ -76,8 +77,8 @@ impl Search {
                 HookItem::Offline { .. } | HookItem::Status { .. } => continue,
             };
             for record in records {
-                // Always read the lanes from the store. A rebuild delivers no lane items, and only the store knows
-                // which lanes are private.
+                // Always read the lanes from the store instead of taking them from the hook item. An index rebuild
+                // replays only messages, not ended lanes. Also, only the store knows which lanes are private.
                 let lanes = self.read_lanes(&channel, &record).await?;
                 let stream_texts =
                     lanes.iter().filter(|l| l.status.is_terminal()).filter_map(|l| parse_text(&l.snapshot)).collect();
@@ -93,8 +94,8 @@ impl Search {
         add(documents).await
     }
 
-    /// Returns the messages to which an ended lane belongs. The lookup uses `client_msg_no`, because the message id in
-    /// an event is an unverified value from its producer.
+    /// Returns the messages to which an ended lane belongs. The lookup uses `client_msg_no` instead of the message id,
+    /// because the server does not verify the message id that the sender of an event supplies.
     async fn stream_messages(&self, ended: &EndedStream) -> Result<Vec<Record>, Error> {
         let locator = ChannelLocator {
             login_uid: Text::EMPTY,
@@ -126,7 +127,8 @@ impl Search {
         };
         match self.call_core(ApiRequest::EventSync(Box::new(query))).await {
             Ok(ApiResponse::Events(lanes, _)) => Ok(lanes),
-            // The message's ids are not valid in an event request, so it cannot have events.
+            // The message's channel id or `client_msg_no` is not valid in an event request, so the message cannot have
+            // events.
             Err(Error::Core(Refusal::Invalid(_))) => Ok(Vec::new()),
             other => other.and(Err(Error::UnexpectedResponse)),
         }

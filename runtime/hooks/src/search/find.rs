@@ -14,8 +14,8 @@ use wukong_api::store::Record;
 use wukong_api::store::events::MessageEvents;
 use wukong_util::sync::lock;
 
-/// The result of [`Search::find`]: the locations of the matching messages. It counts against the limit of concurrent
-/// queries until it is dropped.
+/// The result of [`Search::find`]: the locations of the matching messages. The query counts against the limit of
+/// concurrent queries until this value is dropped.
 pub struct Matches<'a> {
     total: usize,
     page: Vec<Match>,
@@ -33,15 +33,16 @@ impl Matches<'_> {
 /// One page of search results.
 pub struct Hits {
     /// The number of matches on all pages. Counting stops at [`limits::MATCH_COUNT_MAX`] or at the first match after
-    /// this page, whichever is later.
+    /// this page, whichever gives the higher count.
     pub total: usize,
-    /// The messages, newest first, each with the stored key of its channel.
+    /// The messages, newest first, each with the key under which its channel is stored.
     pub messages: Vec<(ChannelKey, Record)>,
-    /// The visible lanes of the streamed messages, by message id.
+    /// The visible lanes (streams of updates) of the streamed messages, by message id.
     pub events: Events,
 }
 
-/// Interrupts the running SQLite statement when dropped, that is, when the query times out or is canceled.
+/// Interrupts the running SQLite statement, if any, when dropped. This stops a query that has timed out or was
+/// canceled.
 #[derive(Default)]
 struct InterruptGuard(Arc<Mutex<Option<InterruptHandle>>>);
 
@@ -80,8 +81,8 @@ impl Search {
         if matches.bytes() > limits::PAGE_BYTES_MAX { Err(Error::PageTooLarge) } else { Ok(matches) }
     }
 
-    /// Reads the matching messages from the channel logs. The logs are authoritative: a match is omitted if the log
-    /// does not show the message to this user.
+    /// Reads the matching messages from the channel logs. The logs are authoritative: a match is omitted if its message
+    /// is no longer in the log or is not visible to the user.
     ///
     /// # Errors
     /// Returns an error if a log cannot be read or the page is too large.

@@ -1,7 +1,8 @@
-//! The search index on disk: one SQLite database with an FTS5 table.
+//! The search index on disk: one SQLite database with an FTS5 (full-text search) table.
 //!
-//! All of its data can be derived from the channel logs, so an index that may be invalid is deleted and rebuilt. All
-//! database access in this module is blocking.
+//! All data in the index can be derived from the channel logs, so an index that may be invalid is deleted and rebuilt.
+//! In a *rebuild*, the shards replay the messages of every channel to the empty index. All database access in this
+//! module is blocking.
 
 use super::terms::{self, Document};
 use super::{Error, limits, order};
@@ -18,11 +19,13 @@ use wukong_util::sync::lock;
 
 /// The format version of the tables and terms. An index with a different version is rebuilt.
 const FORMAT: u32 = 2;
-/// The files of the index. The database is first, so that it is deleted first; without it, the other files have no
-/// effect.
+/// The files of the index. The database file is listed first, so that it is deleted first. If a crash then leaves the
+/// other files behind, they have no effect.
 const FILES: [&str; 4] = ["index.db", "index.db-wal", "index.db-shm", "index.db-journal"];
 
-/// A message's rowid in `terms` equals its id in `messages`. Rowids increase with arrival time (see `order.rs`).
+/// The tables of the index. A message's rowid in `terms` equals its id in `messages`. Rowids increase with arrival time
+/// (see `order.rs`). `periods` holds the lowest and highest rowid of each hour, to convert a time range to a rowid
+/// range.
 const SCHEMA: &str = "
     CREATE TABLE state (id INTEGER PRIMARY KEY, json TEXT NOT NULL);
     CREATE TABLE messages (id INTEGER PRIMARY KEY, channel INTEGER NOT NULL, seq INTEGER NOT NULL, second INTEGER NOT \
@@ -39,16 +42,16 @@ pub(super) struct IndexState {
     format: u32,
     /// The store id of the data directory from which the index was built, in hex.
     store: String,
-    /// The last server incarnation that ran with this index.
+    /// The incarnation (start count of the data directory) of the last server run that opened this index.
     incarnation: u64,
     /// The number of indexed messages.
     pub messages: u64,
-    /// The progress of the current rebuild. `None` means that every message is either indexed or pending as a hook
-    /// task.
+    /// The progress of the current rebuild. `None` means that no rebuild is running: every message is either indexed or
+    /// pending as a hook task.
     pub rebuild: Option<RebuildProgress>,
 }
 
-/// The position up to which a rebuild has requested a replay of the channels.
+/// The progress of a rebuild: the last channel whose replay it has requested from the shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RebuildProgress {
     /// The current slot. All lower slots are done.
@@ -63,8 +66,8 @@ pub struct Index {
     /// The state of a new, empty index for the current store and incarnation.
     empty_state: IndexState,
     writer: Mutex<Option<Connection>>,
-    /// The idle read connections. A running query holds the outer read lock, so that the files cannot be deleted during
-    /// the query.
+    /// The idle read connections. A running query holds the `RwLock` in read mode, so that the files cannot be deleted
+    /// during the query.
     readers: RwLock<Mutex<Vec<Connection>>>,
     /// The last committed state, or `None` while the index is not open.
     state: Mutex<Option<IndexState>>,
@@ -73,9 +76,12 @@ pub struct Index {
 impl Index {
     /// Opens or creates the index in the data directory.
     ///
-    /// The current incarnation is recorded immediately. Otherwise, a server start that fails later would look like a
-    /// run without search and cause a rebuild. If the index cannot be opened, the error is logged and the server still
-    /// starts; the maintenance task retries.
+    /// An index that has missed a run of the server is rebuilt. The current incarnation is therefore recorded
+    /// immediately. Otherwise, a server start that fails at a later step would look like a run with search disabled,
+    /// and would cause a rebuild.
+    ///
+    /// If the index cannot be opened, the error is logged and the server still starts. The maintenance task tries again
+    /// later.
     #[must_use]
     pub fn new(dir: &DataDir) -> Self {
         let (store, incarnation) = (format!("{:x}", dir.identity().store.0), dir.incarnation().0);
@@ -100,6 +106,7 @@ impl Index {
 
     fn connect(&self, flags: OpenFlags) -> Result<Connection, Error> {
         let db = Connection::open_with_flags(self.dir.join(FILES[0]), flags | OpenFlags::SQLITE_OPEN_NO_MUTEX)?;
+        // SQLite interprets a negative cache size as KiB instead of pages.
         db.pragma_update(None, "cache_size", -limits::CACHE_KIB)?;
         // Temporary files would put user content outside the data directory.
         db.pragma_update(None, "temp_store", "memory")?;
@@ -129,6 +136,7 @@ impl Index {
             Ok((Some(stored), _)) if stored.store != expected.store => {
                 "the index belongs to a different data directory"
             }
+            // The difference is 1 if the previous server run opened the index, and 0 if the current run did.
             Ok((Some(stored), db)) if matches!(expected.incarnation.checked_sub(stored.incarnation), Some(0 | 1)) => {
                 return self.activate(db, IndexState { incarnation: expected.incarnation, ..stored });
             }
@@ -198,8 +206,8 @@ impl Index {
         })
     }
 
-    /// Adds messages and syncs them to disk. A message that is already indexed is only updated if more of its lanes
-    /// have ended.
+    /// Adds messages and syncs them to disk. A message that is already indexed is updated only if it now has more
+    /// stream texts, that is, if more of its lanes have ended.
     pub(super) fn add(&self, mut documents: Vec<Document>) -> Result<(), Error> {
         documents.sort_unstable_by_key(|document| order::base_rowid(&document.record));
         self.commit(|db, state| {
@@ -255,8 +263,8 @@ impl Index {
         })
     }
 
-    /// Merges the FTS5 segments and truncates the write-ahead log. Until then, both still contain the words of removed
-    /// messages.
+    /// Merges the FTS5 segments and truncates the write-ahead log. Until this runs, the segments and the log can still
+    /// contain the words of removed messages.
     pub(super) fn compact(&self) -> Result<(), Error> {
         self.commit(|db, _| db.execute("INSERT INTO terms (terms) VALUES ('optimize')", []))?;
         let _no_readers = self.readers.write().unwrap_or_else(PoisonError::into_inner);

@@ -6,26 +6,29 @@ pub use wukong_client::search::{MATCH_COUNT_MAX, PAGE_SIZE_DEFAULT};
 
 const MIB: usize = 1024 * 1024;
 
-/// Maximum number of messages in one feed call, and therefore in one commit.
+/// Maximum number of messages in one hook call that delivers messages to the index (a *feed call*), and therefore in
+/// one commit.
 pub const BATCH_SIZE: u32 = 4_096;
-/// Maximum number of ended lanes in one feed call. Each lane needs two reads.
+/// Maximum number of ended lanes (finished streams of updates to a message) in one feed call. Each lane needs two reads
+/// from the shards: one for the message and one for its lanes.
 pub const STREAM_BATCH_SIZE: u32 = 64;
-/// Maximum number of in-flight calls per shard and feed. With two, one batch is read while the other is written.
+/// Maximum number of in-flight calls per shard and feed. With two calls, a shard can read the next batch while the
+/// index writes the previous one.
 pub const FEED_CONCURRENCY: u32 = 2;
 /// Timeout for one feed call.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// The max retry age of the index feeds. It is effectively infinite, because the index needs every message, however
-/// late.
+/// Time after which the shards stop retrying a feed call. It is effectively infinite, because the index needs every
+/// message, no matter how late it arrives.
 pub const RETRY_AGE_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
-/// Size in bytes of messages and their stream texts at which a feed call is split into several commits.
+/// A feed call is split into several commits when its messages and their stream texts reach this size in bytes.
 pub const WRITE_BATCH_BYTES: usize = 4 * MIB;
-/// Minimum interval between two batches for the index of one remote node. Each batch opens a connection, and its local
-/// port cannot be reused for a minute.
+/// Minimum interval between two batches for the index of one remote node. Each batch opens a new TCP connection, whose
+/// local port cannot be reused for a minute. Sending faster could exhaust the local ports.
 pub const SEND_INTERVAL_MIN: Duration = Duration::from_millis(20);
 /// Maximum retry backoff of an index feed in a cluster. A node that reconnects waits up to this long for the messages
 /// that it missed.
 pub const CLUSTER_BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// Interval at which an index that has caught up checks whether a peer link has changed.
+/// Interval at which a node whose index has caught up checks whether a link to another node has changed.
 pub const LINK_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of jobs in the queue of the writer thread.
 pub const WRITE_QUEUE_MAX: usize = 128;
@@ -36,7 +39,8 @@ pub const CACHE_KIB: i64 = 32 * 1024;
 pub const WAL_BYTES: usize = 16 * MIB;
 /// File descriptors that the index uses: two per connection, one for the shared memory and one for the directory.
 pub const FILE_DESCRIPTORS: u64 = 2 * (1 + QUERY_THREADS as u64) + 2;
-/// Number of rowids reserved for each millisecond. This is far more messages than a node can store in that time.
+/// Number of rowids reserved for the messages that arrive in one millisecond. This is far more messages than a node can
+/// store in that time.
 pub const ROWS_PER_MS: i64 = 1 << 20;
 /// Length of a period in seconds. The index stores the lowest and highest rowid of each period, to convert a time range
 /// to a rowid range.
@@ -66,18 +70,19 @@ pub const PAGE_SIZE_MAX: usize = 1_000;
 pub const PAGE_BYTES_MAX: usize = wukong_api::limits::SYNC_BYTES_MAX as usize;
 /// Number of newest matches that pagination can reach.
 pub const PAGINATION_DEPTH_MAX: usize = 10_000;
-/// Maximum number of scopes (channel or participant terms) in one SQL statement. Each scope costs memory, and time for
-/// every match.
+/// Maximum number of scopes in one SQL statement. A *scope* is an FTS5 term that selects one channel, or all two-party
+/// channels of a user. Each scope uses memory and adds time for every match.
 pub const SCOPES_PER_STATEMENT_MAX: usize = 64;
-/// Approximate cost of one scope in a statement, expressed as a number of scanned matches.
+/// Approximate cost of one scope in a statement, expressed as the number of matches that can be scanned in the same
+/// time.
 pub const MATCHES_PER_SCOPE: usize = 32;
 
 /// Maximum number of in-flight requests to the shards for one query or for the rebuild.
 pub const CONCURRENT_CORE_CALLS_MAX: usize = 32;
-/// Interval between checks whether the node is ready and whether the index has caught up.
+/// Interval at which a node checks whether it is ready and whether its index has caught up.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Number of consecutive polls with a backlog below one batch after which the index counts as caught up. On a busy
-/// server, the backlog may never reach zero.
+/// The index counts as caught up when its backlog has been smaller than [`BATCH_SIZE`] in this many consecutive polls.
+/// Waiting for an empty backlog is not enough, because on a busy server it may never be empty.
 pub const CAUGHT_UP_POLLS: u32 = 50;
 /// Backoff after a maintenance step has failed.
 pub const MAINTENANCE_BACKOFF: Duration = Duration::from_secs(1);

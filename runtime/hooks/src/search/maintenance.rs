@@ -1,8 +1,9 @@
 //! Background maintenance of the search index: opens it, replaces it if it is corrupt, removes expired messages and
 //! runs rebuilds.
 //!
-//! A rebuild starts with an empty index and has the shards replay every channel to it as hook tasks. Both the hook
-//! tasks and the rebuild progress are durable, so a rebuild resumes after a crash.
+//! A rebuild starts with an empty index. It lists all channels and asks the shards to replay each one, which creates
+//! hook tasks that deliver the channel's messages to the index. Both the hook tasks and the rebuild progress are
+//! durable, so a rebuild resumes after a crash.
 
 use super::cluster::ClusterIndexes;
 use super::index::{Index, RebuildProgress};
@@ -38,13 +39,13 @@ impl Backlog {
         }
     }
 
-    /// Returns `true` if the backlog is empty, or has been small for `CAUGHT_UP_POLLS` polls in a row. Updates
-    /// `idle_polls`, the number of consecutive polls with a small backlog.
-    pub(super) fn has_caught_up(&self, idle_polls: &mut u32) -> bool {
+    /// Returns `true` if the backlog is empty, or has been smaller than one batch in `CAUGHT_UP_POLLS` consecutive
+    /// polls. `small_backlog_polls` counts these polls, and this function updates it.
+    pub(super) fn has_caught_up(&self, small_backlog_polls: &mut u32) -> bool {
         let is_small =
             !self.more && self.waiting < u64::from(limits::BATCH_SIZE) && (self.waiting == 0 || self.error.is_empty());
-        *idle_polls = if is_small { *idle_polls + 1 } else { 0 };
-        is_small && (self.waiting == 0 || *idle_polls >= limits::CAUGHT_UP_POLLS)
+        *small_backlog_polls = if is_small { *small_backlog_polls + 1 } else { 0 };
+        is_small && (self.waiting == 0 || *small_backlog_polls >= limits::CAUGHT_UP_POLLS)
     }
 }
 
@@ -57,13 +58,14 @@ impl Search {
             || self.cluster_indexes.as_ref().is_some_and(ClusterIndexes::is_lagging)
     }
 
-    /// Returns the backlog for the index `to` in the slots that this node leads.
+    /// Returns the backlog that the slots led by the local node have for the index `to`. That index may be on another
+    /// node.
     ///
     /// # Errors
     /// Returns an error if a shard rejects the request or does not respond.
     pub async fn local_backlog(&self, to: Receiver) -> Result<Backlog, Error> {
-        // In a cluster, a rebuild on this node replays channels to all indexes, so it can add to the backlog of any of
-        // them.
+        // In a cluster, a rebuild on the local node replays channels to the indexes of all nodes. While it is still
+        // listing channels, the backlog of any index can grow.
         let is_listing_channels =
             self.index.state().and_then(|state| state.rebuild).is_some_and(|progress| progress.slot < self.core.slots);
         let mut backlog = Backlog { more: is_listing_channels && self.cluster_indexes.is_some(), ..Backlog::default() };
@@ -72,8 +74,8 @@ impl Search {
             let ApiResponse::Hooks(report) = response else { return Err(Error::UnexpectedResponse) };
             let HookReport::State { feeds, .. } = *report else { return Err(Error::UnexpectedResponse) };
             for feed in feeds.iter().filter(|state| state.feed.to == to) {
-                // Ignore the error of a shard without pending tasks. After its slots move away, it keeps the stale
-                // error until it has new tasks.
+                // Ignore the error of a shard that has no pending tasks. After its slots move to another node, a shard
+                // keeps reporting its last error until it gets new tasks.
                 let error = if feed.pending > 0 || feed.more { feed.error.to_string() } else { String::new() };
                 backlog.add(Backlog { waiting: feed.pending, more: feed.more, error });
             }
@@ -81,6 +83,7 @@ impl Search {
         Ok(backlog)
     }
 
+    /// Returns the backlog of the local index, summed over all connected nodes.
     async fn backlog(&self) -> Result<Backlog, Error> {
         let mut backlog = Backlog { error: lock(&self.maintenance_error).clone(), ..Backlog::default() };
         backlog.add(match &self.cluster_indexes {
@@ -143,9 +146,9 @@ impl Search {
 
     /// Runs the maintenance loop until shutdown.
     pub(super) async fn run_maintenance(self: Arc<Self>) {
-        let mut idle_polls = 0;
+        let mut small_backlog_polls = 0;
         loop {
-            let (delay, error_text) = match self.maintenance_step(&mut idle_polls).await {
+            let (delay, error_text) = match self.maintenance_step(&mut small_backlog_polls).await {
                 Ok(delay) => (delay, String::new()),
                 Err(error) => (limits::MAINTENANCE_BACKOFF, error.to_string()),
             };
@@ -160,7 +163,7 @@ impl Search {
     }
 
     /// Performs one maintenance step and returns the delay until the next one.
-    async fn maintenance_step(&self, idle_polls: &mut u32) -> Result<Duration, Error> {
+    async fn maintenance_step(&self, small_backlog_polls: &mut u32) -> Result<Duration, Error> {
         if !self.is_serving() {
             return Ok(limits::POLL_INTERVAL);
         }
@@ -171,14 +174,17 @@ impl Search {
             self.corrupt.store(false, Ordering::Relaxed);
         }
         match self.index.state().map(|state| state.rebuild) {
+            // The index is not open.
             None => self.run_on(&self.writer, Index::open).await?,
             Some(Some(progress)) if progress.slot < self.core.slots => {
-                *idle_polls = 0;
-                let progress = self.replay_page(progress).await?;
+                // A rebuild is still listing channels.
+                *small_backlog_polls = 0;
+                let progress = self.replay_next_channels(progress).await?;
                 self.run_on(&self.writer, |index| index.set_rebuild_progress(Some(progress))).await?;
             }
             Some(Some(_)) => {
-                if !self.backlog().await?.has_caught_up(idle_polls) {
+                // A rebuild has requested all replays, and waits for the messages to arrive.
+                if !self.backlog().await?.has_caught_up(small_backlog_polls) {
                     return Ok(limits::POLL_INTERVAL);
                 }
                 self.run_on(&self.writer, |index| index.set_rebuild_progress(None)).await?;
@@ -186,6 +192,7 @@ impl Search {
                 tracing::info!(messages, "search index rebuild completed");
             }
             Some(None) => {
+                // No rebuild is running.
                 let more = self.run_on(&self.writer, |index| index.remove_expired(super::now_ms())).await?;
                 return Ok(if more { Duration::ZERO } else { limits::EXPIRY_INTERVAL });
             }
@@ -193,8 +200,9 @@ impl Search {
         Ok(Duration::ZERO)
     }
 
-    /// Requests a replay of the next page of channels, if any remain, and returns the new progress.
-    async fn replay_page(&self, mut progress: RebuildProgress) -> Result<RebuildProgress, Error> {
+    /// Lists the next page of channels, if any remain, and asks the shards to replay their messages. Returns the new
+    /// progress.
+    async fn replay_next_channels(&self, mut progress: RebuildProgress) -> Result<RebuildProgress, Error> {
         while progress.slot < self.core.slots {
             let after = progress.after.take().map(|(id, kind)| ChannelKey { id: id.into(), kind });
             let request = ApiRequest::Hooks(HookRequest::Channels { slot: SlotId(progress.slot), after });
@@ -203,8 +211,8 @@ impl Search {
             };
             if let Some(last) = channels.last() {
                 progress.after = Some((last.id.to_string(), last.kind));
-                // Replay to all indexes. A node that was down while the others ran without search cannot detect that
-                // its index is incomplete.
+                // Replay to the indexes of all nodes, not only to the local index. If a node was down while the others
+                // ran with search disabled, that node cannot detect that its own index is incomplete.
                 for (to, _) in self.receivers() {
                     let replay = |channel| ApiRequest::Hooks(HookRequest::Replay { to, channel });
                     self.call_core_batch(channels.iter().cloned().map(replay).collect()).await?;

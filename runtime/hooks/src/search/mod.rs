@@ -1,7 +1,7 @@
 //! Built-in full-text search of messages (docs/guide/search.md).
 //!
-//! The index is an ordinary hook receiver, so the shards guarantee that it receives every message. If search is
-//! disabled, this module creates no threads or files.
+//! The index is an ordinary hook receiver, like a webhook, so the shards retry each message until the index has
+//! accepted it. If search is disabled, this module creates no threads or files.
 
 mod cluster;
 mod error;
@@ -42,7 +42,7 @@ use wukong_net::cluster::Cluster;
 use wukong_net::shards::{ShardApi, Shards};
 use wukong_storage::Storage;
 
-/// The search service of a node. It feeds and maintains the local index, and executes queries.
+/// The search service of a node. It adds messages to the local index, maintains that index and executes queries.
 pub struct Search {
     core: Arc<Shards>,
     storage: Weak<Storage>,
@@ -57,15 +57,15 @@ pub struct Search {
     maintenance_lock: Arc<tokio::sync::Mutex<()>>,
     /// Wakes the maintenance task before its delay has expired.
     maintenance_wakeup: Arc<Notify>,
-    /// Set when a job detects corruption. The maintenance task then clears the index and resets the flag.
+    /// Set when an index operation detects corruption. The maintenance task then clears the index and resets the flag.
     corrupt: AtomicBool,
     /// The error of the last maintenance step, or empty if it succeeded.
     maintenance_error: Mutex<String>,
 }
 
 impl Search {
-    /// Starts the worker threads and background tasks, and registers the index with the hub. Call this before the
-    /// shards are created.
+    /// Starts the worker threads and background tasks, and registers the index of each node with `hub` as a hook
+    /// receiver. Call this before the shards are created.
     ///
     /// # Errors
     /// Returns an error if a worker thread cannot be spawned.
@@ -107,7 +107,8 @@ impl Search {
         self.core.not_ready_reason().is_none()
     }
 
-    /// Fails if disk space is low. The disk reserve is kept for messages that the server has already accepted.
+    /// Returns an error if disk space is low. The index must not use the disk reserve, which is kept for messages that
+    /// the server has already accepted.
     fn check_space(&self) -> Result<(), Error> {
         if self.storage.upgrade().is_some_and(|storage| storage.space_status().0) {
             Err(Error::LowSpace)

@@ -1,8 +1,9 @@
-//! Defines the "newest first" order of search results. Message ids cannot provide it, because an idle shard assigns ids
-//! from a block that it reserved long ago.
+//! Defines the "newest first" order of search results. Message ids cannot provide this order, because an idle shard
+//! assigns ids from a block that it reserved long ago.
 //!
-//! A rowid consists of the message's arrival time in milliseconds and a counter. The counter depends on the order in
-//! which the index received the messages. Queries therefore fetch all matches of a millisecond and sort them in memory.
+//! Results are ordered by their SQLite rowid instead, which consists of the message's arrival time in milliseconds and
+//! a counter. The counter reflects the order in which the index received the messages, which can differ from their real
+//! order. Queries therefore fetch all matches of a millisecond and sort them in memory.
 
 use super::limits::ROWS_PER_MS;
 use super::query::Match;
@@ -13,13 +14,13 @@ use wukong_api::store::Record;
 /// Returns the lowest rowid of the millisecond in which the message arrived.
 pub fn base_rowid(record: &Record) -> i64 {
     let (arrival_ms, steady_ms) = (record.order_key().0, record.steady_ms());
-    // Ignore a time in the message id that is ahead only by clock rounding. It could order the message after the next
-    // one in its channel.
+    // `arrival_ms` is the later of `steady_ms` and the time embedded in the message id. If it is later only because of
+    // clock rounding, use `steady_ms`. Otherwise, the message could be ordered after the next message of its channel.
     let ms = if arrival_ms - steady_ms > CLOCK_ROUNDING_MS { arrival_ms } else { steady_ms };
     ms.min((i64::MAX / ROWS_PER_MS - 1) as u64) as i64 * ROWS_PER_MS
 }
 
-/// Returns the [`base_rowid`] of the message that has this rowid.
+/// Rounds `rowid` down to the lowest rowid of its millisecond, which is the [`base_rowid`] of its message.
 pub const fn base_rowid_of(rowid: i64) -> i64 {
     rowid - rowid % ROWS_PER_MS
 }
@@ -31,6 +32,8 @@ pub fn sort_newest_first(mut matches: Vec<Match>) -> Vec<Match> {
     let mut ranked: Vec<(i64, Match)> = Vec::with_capacity(matches.len());
     for hit in matches {
         let previous = ranked.last().filter(|(_, m)| m.base_rowid == hit.base_rowid && m.channel == hit.channel);
+        // Rank a message by the highest id so far in its channel and millisecond, so that the rank never decreases as
+        // the seq increases.
         ranked.push((previous.map_or(hit.message_id, |(id, _)| hit.message_id.max(*id)), hit));
     }
     ranked.sort_unstable_by_key(|(id, hit)| Reverse((hit.base_rowid, *id, hit.seq)));

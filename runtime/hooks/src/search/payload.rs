@@ -1,8 +1,8 @@
 //! Scans the strings of a JSON payload, for both indexing and highlighting.
 //!
-//! The scanner does not build a `serde_json::Value`. That would fail on JSON that other parsers accept, such as
-//! `1e999`, an unpaired surrogate or deep nesting. The strings of such a payload would then reach a web page without
-//! HTML escaping.
+//! The scanner does not build a `serde_json::Value`, because that fails on some JSON that other parsers accept, such as
+//! `1e999`, an unpaired surrogate or deep nesting. Highlighting also HTML-escapes the strings. If it could not parse a
+//! payload, the strings of that payload could reach a web page unescaped.
 
 use bytes::Bytes;
 use std::ops::Range;
@@ -24,8 +24,9 @@ pub struct StringLiteral {
 
 /// Calls `visit` with the path and the literal of every string in `json`, which must be valid JSON.
 ///
-/// `child_path` computes the path of a field from the path of its object and the field name. A key has the path of its
-/// object, and an array element has the path of its array.
+/// A *path* identifies a field, such as `about.title`, in a representation `P` that the caller chooses. `root` is the
+/// path of the whole document. `child_path` computes the path of a field from the path of its object and the field
+/// name. An object key is reported with the path of its object, and an array element with the path of its array.
 pub fn visit_strings<P: Copy>(
     json: &str,
     root: P,
@@ -46,6 +47,7 @@ pub fn visit_strings<P: Copy>(
                         None => return,
                     }
                 };
+                // Decode to bytes, because decoding to a `String` fails on an unpaired surrogate.
                 let text: Bytes = serde_json::from_str(&json[start..end]).unwrap_or_default();
                 let text = String::from_utf8_lossy(&text).into_owned();
                 let (is_key, mut literal_path) = (json[end..].trim_start().starts_with(':'), path);

@@ -1,5 +1,5 @@
-//! Translates a search query to FTS5, runs it against the index and highlights the results. Only messages that the user
-//! may read are returned or counted.
+//! Translates a search query into expressions for FTS5 (SQLite's full-text search), runs them against the index and
+//! highlights the results. Only messages that the user may read are returned or counted.
 
 use super::terms::{self, Field};
 use super::words::{Phrase, highlight};
@@ -13,8 +13,8 @@ use std::time::Instant;
 use wukong_api::ids::{ChannelKey, kind};
 use wukong_proto::Text;
 
-/// Selects the matches in a rowid range. `CROSS JOIN` keeps FTS5 as the outer loop, which yields the newest rows first
-/// without sorting.
+/// Selects the matches in a rowid range. `CROSS JOIN` forces SQLite to use the FTS5 table as the outer loop, so the
+/// rows are returned newest first without a sort.
 const MATCHES_SQL: &str = "SELECT m.id, m.channel, m.seq, m.second, m.bytes, m.expires_ms, m.audience, m.message_id
     FROM terms CROSS JOIN messages m ON m.id = terms.rowid
     WHERE terms MATCH ? AND terms.rowid >= ? AND terms.rowid <= ? ORDER BY terms.rowid DESC";
@@ -31,7 +31,7 @@ pub struct Query {
     pub payload_types: Vec<i64>,
     /// The required sender. Empty accepts any sender.
     pub from_uid: String,
-    /// The stored key of the channel to search. `None` searches all channels that the user may read.
+    /// The key under which the channel to search is stored. `None` searches all channels that the user may read.
     pub channel: Option<ChannelKey>,
     /// The required topic. Empty accepts any topic.
     pub topic: String,
@@ -51,7 +51,7 @@ pub(super) struct Match {
     pub base_rowid: i64,
     pub channel: ChannelKey,
     pub seq: u64,
-    /// The approximate size of the message and its stream texts.
+    /// The approximate size in bytes of the message and its streamed text.
     pub bytes: usize,
 }
 
@@ -64,8 +64,8 @@ impl Query {
     /// Returns the payload with every string in the fields `paths` converted to HTML: escaped, and with `<mark>` around
     /// the matches.
     ///
-    /// A payload that is not a JSON object counts as the field `content`. Returns `None` if the selected fields contain
-    /// no string.
+    /// A payload that is not a JSON object is treated as the text of the field `content`. Returns `None` if the
+    /// selected fields contain no string.
     #[must_use]
     pub fn highlight(&self, payload: &[u8], paths: &BTreeSet<String>) -> Option<String> {
         paths.first()?;
@@ -97,8 +97,8 @@ impl Query {
         (copied_to > 0).then(|| output + &json[copied_to..])
     }
 
-    /// Returns the FTS5 expressions that must all match. Returns `None` if the search text contains no word, so that
-    /// nothing can match.
+    /// Returns the FTS5 expressions that must all match. Returns `None` if the query has search text but the text
+    /// contains no word. In that case, nothing can match.
     fn conditions(&self) -> Option<Vec<String>> {
         let mut conditions = Vec::new();
         if !self.field_texts.is_empty() {
@@ -113,17 +113,17 @@ impl Query {
         Some(conditions)
     }
 
-    /// Returns the scope of a channel: a term that all of its messages have.
+    /// Returns the *scope* of a channel: an FTS5 term under which all messages of the channel are indexed.
     ///
-    /// Unless the query names a channel, all of the user's two-party channels share one scope. A message never has two
-    /// different scopes of the same query, so it cannot be found twice.
+    /// Unless the query names a channel, all of the user's two-party channels share one scope. Within one query, a
+    /// message belongs to at most one scope, so it cannot be found twice.
     fn scope_term(&self, channel: &ChannelKey) -> String {
         let is_participant = kind::pair(channel).is_some_and(|(a, b)| a == &*self.uid || b == &*self.uid);
         if is_participant && self.channel.is_none() { terms::participant(&self.uid) } else { terms::channel(channel) }
     }
 
-    /// Returns the newest matches, up to the count limit. `readable` lists the channels to search, each with the seq
-    /// above which the user may read.
+    /// Returns the newest matches: at most `MATCH_COUNT_MAX`, or more if the requested page needs them. `readable`
+    /// lists the channels to search, each with the seq above which the user may read.
     pub(super) fn run(
         &self,
         db: &Connection,
@@ -148,8 +148,9 @@ impl Query {
         };
         let scopes: BTreeSet<String> = readable.iter().map(|(channel, _)| self.scope_term(channel)).collect();
         let scopes = Vec::from_iter(scopes);
-        // First try a bounded scan of the matches in all channels. This is cheaper for a rare word, or for a user who
-        // can read a large share of all messages.
+        // If the scopes need several statements, first scan a bounded number of matches without any scope, and skip the
+        // unreadable ones in memory. This is cheaper for a rare word, or for a user who can read a large part of all
+        // messages.
         if scopes.len() > limits::SCOPES_PER_STATEMENT_MAX
             && !conditions.is_empty()
             && scan.collect(db, &conditions.join(" AND "), scopes.len() * limits::MATCHES_PER_SCOPE)?
@@ -168,7 +169,7 @@ impl Query {
 /// The state of a query that runs as one or more SQL statements.
 struct Scan<'a> {
     query: &'a Query,
-    /// The readable channels with their floor seq, by channel hash.
+    /// The channels that the user may read, by channel hash. Each has the seq above which the user may read.
     readable: HashMap<i64, &'a (ChannelKey, u64)>,
     user_hash: [u8; 8],
     now_ms: u64,
@@ -177,13 +178,14 @@ struct Scan<'a> {
     limit: usize,
     /// The lowest and highest rowid that still need to be scanned.
     rowid_range: (i64, i64),
-    /// The matches so far. All matches of the oldest millisecond are kept, so there can be more than `limit`.
+    /// The matches so far. Matches of the same millisecond are sorted only at the end, so all matches of the oldest
+    /// millisecond are kept. There can therefore be more than `limit` matches.
     matches: Vec<Match>,
 }
 
 impl Scan<'_> {
-    /// Adds the newest matches of an FTS5 expression. Returns `false` if it stopped after `row_limit` rows; subsequent
-    /// calls then scan only the older rows.
+    /// Adds the newest visible matches of an FTS5 expression to `self.matches`. Returns `false` if the scan stopped
+    /// early, after `row_limit` rows. In that case, later calls scan only the rows that this call did not reach.
     fn collect(&mut self, db: &Connection, expression: &str, row_limit: usize) -> Result<bool, Error> {
         if Instant::now() >= self.deadline {
             return Err(Error::Timeout);

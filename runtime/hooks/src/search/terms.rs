@@ -1,7 +1,10 @@
-//! Builds the FTS5 terms under which a message is indexed.
+//! Builds the terms under which FTS5 (SQLite's full-text search) indexes a message.
 //!
 //! The channel, sender, topic and payload type are indexed as terms, like words, so that FTS5 can filter by them
-//! without reading any row. If you change the terms, increment `FORMAT` in `index.rs`.
+//! without reading any row. Each of these terms starts with a letter that is not a hex digit. The term of a word starts
+//! with the hex checksum of its field, so the two kinds cannot collide.
+//!
+//! If you change the terms, increment `FORMAT` in `index.rs`.
 
 use super::payload;
 use super::words::{Phrase, tokenize};
@@ -14,8 +17,8 @@ use wukong_proto::Text;
 /// The payload field that holds the text of a message. Plain-text payloads and stream texts are indexed under this
 /// field too.
 pub const CONTENT_FIELD: &str = "content";
-/// A separator term between unigrams that are not adjacent in the text. It prevents a phrase from matching across the
-/// gap.
+/// A separator term between two unigrams that are not adjacent in the text. It prevents a phrase from matching across
+/// the gap. A *unigram* is a single character of a script without spaces, such as Chinese, that is indexed as a word.
 const GAP_TERM: &str = " x";
 
 /// A message to be indexed.
@@ -23,7 +26,7 @@ const GAP_TERM: &str = " x";
 pub struct Document {
     pub channel: ChannelKey,
     pub record: Record,
-    /// The texts of the message's ended lanes.
+    /// The texts of the message's ended lanes. A lane is one stream of updates to the message, such as an AI reply.
     pub stream_texts: Vec<Text>,
 }
 
@@ -63,8 +66,8 @@ pub fn payload_type(number: i64) -> String {
     format!("y{number:x}")
 }
 
-/// A payload field, identified by the CRC-32 of its path. The checksum is the prefix of the term of each word in the
-/// field.
+/// A payload field, identified by the CRC-32 of its path. Each word in the field is indexed with this checksum as a
+/// prefix.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Field(u32);
 
@@ -79,15 +82,15 @@ impl Field {
         Self(hasher.finalize())
     }
 
-    fn tag(self) -> String {
+    fn term_prefix(self) -> String {
         format!(" {:08x}", self.0)
     }
 }
 
 /// Returns the FTS5 expression that matches `phrase` in the payload field `path`.
 pub fn phrase(path: &str, phrase: &Phrase) -> String {
-    let tag = Field::PAYLOAD.child(path).tag();
-    let terms: String = phrase.words.iter().flat_map(|word| [tag.as_str(), word]).collect();
+    let prefix = Field::PAYLOAD.child(path).term_prefix();
+    let terms: String = phrase.words.iter().flat_map(|word| [prefix.as_str(), word]).collect();
     format!("\"{terms}\"{}", if phrase.is_prefix { "*" } else { "" })
 }
 
@@ -103,10 +106,10 @@ impl TermsBuilder {
     }
 
     fn add_text(&mut self, field: Field, text: &str) {
-        let tag = field.tag();
+        let prefix = field.term_prefix();
         for word in tokenize(text) {
             let needs_gap = self.after_unigram && word.is_unigram && !word.is_adjacent;
-            self.text.extend([if needs_gap { GAP_TERM } else { "" }, &tag, &word.folded]);
+            self.text.extend([if needs_gap { GAP_TERM } else { "" }, &prefix, &word.folded]);
             self.after_unigram = word.is_unigram;
         }
     }
@@ -155,6 +158,7 @@ impl Document {
         if !record.topic.is_empty() {
             terms.add(&topic(&record.topic));
         }
+        // A payload with the `signal` setting is end-to-end encrypted, so it has no words to index.
         if !record.setting.signal()
             && let Ok(payload) = std::str::from_utf8(&record.payload)
         {

@@ -1,7 +1,8 @@
-//! The tokenizer that is shared by indexing, queries and highlighting.
+//! The tokenizer of message search. Indexing, queries and highlighting all use it.
 //!
-//! In scripts that do not separate words with spaces, each character is a word (a unigram). Unigrams that are adjacent
-//! in a query must also be adjacent in the message. Any part of a sentence can therefore be found without a dictionary.
+//! In scripts that do not separate words with spaces, such as Chinese, each character is a word (a unigram). Unigrams
+//! that are adjacent in a query must also be adjacent in the message. Any part of a sentence can therefore be found
+//! without a dictionary.
 //!
 //! For example, "Meet在北京" has the words `meet`, `在`, `北` and `京`.
 
@@ -10,8 +11,8 @@ use std::ops::Range;
 
 /// One token of a text.
 pub struct Word {
-    /// The word in lowercase. It contains no ASCII punctuation or whitespace, so FTS5 reads it as one token and never
-    /// as query syntax.
+    /// The word in lowercase, truncated to `WORD_CHARS_MAX` characters. It contains no ASCII punctuation or whitespace,
+    /// so SQLite's full-text index (FTS5) reads it as one token and never as query syntax.
     pub folded: String,
     /// The byte range in the original text.
     pub range: Range<usize>,
@@ -33,10 +34,13 @@ fn is_unigram_char(c: char) -> bool {
     }
 }
 
+/// Normalizes a character so that comparisons ignore case and character width.
 fn fold(c: char) -> impl Iterator<Item = char> {
     let normalized = match c {
-        // Chinese and Japanese input methods produce full-width forms of ASCII characters.
+        // Chinese and Japanese input methods produce full-width forms of ASCII characters. Subtracting the offset gives
+        // the ASCII character.
         '！'..='～' => char::from_u32(u32::from(c) - 0xFEE0).unwrap_or(c),
+        // The Greek final sigma and the Turkish forms of `i` would not match their other case after `to_lowercase`.
         'ς' => 'σ',
         'İ' | 'ı' => 'i',
         _ => c,
@@ -65,12 +69,13 @@ pub fn tokenize(text: &str) -> impl Iterator<Item = Word> {
 pub struct Phrase {
     /// The lowercase words. Never empty.
     pub words: Vec<String>,
-    /// `true` if the word also matches as a prefix, because the user may still be typing it.
+    /// `true` if the phrase also matches the start of a longer word. Only the last word of a query can be a prefix,
+    /// because the user may still be typing it.
     pub is_prefix: bool,
 }
 
 impl Phrase {
-    /// Splits a search text into phrases. A text matches the query if it contains all of them.
+    /// Splits a query into phrases. A message matches the query if it contains all of the phrases.
     pub fn parse_query(query: &str) -> Vec<Self> {
         let mut phrases: Vec<Self> = Vec::new();
         for word in tokenize(query) {
@@ -110,6 +115,7 @@ pub fn highlight(text: &str, phrases: &[Phrase]) -> String {
     for mark in marks {
         escape_html(&text[copied_to..mark.start], &mut html);
         copied_to = mark.end;
+        // A marked range consists only of words, so it needs no escaping.
         html.extend(["<mark>", &text[mark], "</mark>"]);
     }
     escape_html(&text[copied_to..], &mut html);

@@ -1,4 +1,4 @@
-//! A thread pool for blocking index operations, so that they never block the hub or the HTTP API.
+//! A thread pool for blocking operations on the search index, so that they never delay hook calls or the HTTP API.
 
 use super::Error;
 use std::io;
@@ -11,8 +11,8 @@ type Job = Box<dyn FnOnce() + Send>;
 
 /// A fixed set of threads with a bounded job queue. The threads exit after the pool is dropped.
 ///
-/// Shutdown does not wait for the threads, because messages that the index has not committed remain pending as hook
-/// tasks.
+/// Shutdown does not wait for the threads. This loses nothing: a message that the index has not committed is still
+/// covered by a hook task, so it is indexed after the restart.
 pub struct WorkerPool(SyncSender<Job>);
 
 impl WorkerPool {

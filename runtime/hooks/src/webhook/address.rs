@@ -14,7 +14,7 @@ pub enum Protocol {
     Grpc,
 }
 
-/// The address of a backend. `Display` and `Debug` mask the user, password and query.
+/// The address of a backend. `Display` and `Debug` mask the user name, password and query string.
 #[derive(Clone)]
 pub struct Address {
     pub(super) protocol: Protocol,
@@ -36,7 +36,7 @@ impl Address {
         Self::parse(text.trim(), Protocol::Http, mask_url(text)).ok_or(error)
     }
 
-    /// Parses a gRPC address: `host:port`, or `https://host:port` for TLS.
+    /// Parses a gRPC address: `host:port`, or `https://host:port` for TLS. An empty host means `localhost`.
     ///
     /// # Errors
     /// Returns a usage hint if `text` has another form.
@@ -72,8 +72,8 @@ impl Address {
         !self.has_tls() && !self.host.is_loopback()
     }
 
-    /// Returns the URL for a call. Over HTTP, `event` is set as the `event` query parameter and replaces any configured
-    /// one.
+    /// Returns the URL for a call. For an HTTP address, `event` becomes the `event` query parameter, and replaces a
+    /// parameter of that name in the configured URL.
     pub(super) fn url_for_event(&self, event: Option<&str>) -> String {
         let url = self.uri.to_string();
         let Some(event) = event.filter(|_| self.protocol == Protocol::Http) else { return url };

@@ -26,7 +26,8 @@ pub struct BodyOptions {
     pub source_id: u16,
     /// Recipient lists with more entries than this are compressed with gzip. 0 disables compression.
     pub compress_above: usize,
-    /// If `true`, `msg.offline` lists the online devices of its recipients.
+    /// If `true`, `msg.offline` lists the online devices of its recipients. A recipient can count as offline and still
+    /// have a connection, for example if only master devices count as online.
     pub online_devices: bool,
 }
 
@@ -76,6 +77,7 @@ struct StreamEnd<'a> {
     snapshot: Option<&'a RawValue>,
 }
 
+/// Appends a stored message as one item of a `msg.notify` body.
 fn write_stored(out: &mut Vec<u8>, channel: &ChannelKey, record: &Record) -> io::Result<()> {
     Message::write_unclosed(out, record, &channel.id, channel.kind)?;
     if !record.audience().is_empty() {
@@ -87,13 +89,15 @@ fn write_stored(out: &mut Vec<u8>, channel: &ChannelKey, record: &Record) -> io:
 }
 
 impl BodyOptions {
-    /// Encodes the body of one call as a JSON array. A single offline or stream item is encoded as an object instead.
+    /// Encodes the body of one call as a JSON array. If the only item is an offline message or the end of a stream, the
+    /// body is that item's object, without the array.
     ///
     /// # Errors
     /// Not expected to fail, because it only writes to memory.
     pub fn encode_body(&self, items: &[HookItem]) -> io::Result<Vec<u8>> {
         let size = |item: &HookItem| match item {
             HookItem::Stored { record, .. } | HookItem::Offline { record, .. } => {
+                // Base64 makes the payload one third larger.
                 ITEM_OVERHEAD_BYTES + record.size() * 4 / 3
             }
             HookItem::Status { .. } | HookItem::Stream(_) => ITEM_OVERHEAD_BYTES,
@@ -116,6 +120,7 @@ impl BodyOptions {
             HookItem::Stored { channel, record } => return write_stored(out, channel, record),
             HookItem::Offline { channel, record, to: recipients } => {
                 let mut message = Message::new(record, &channel.id, channel.kind);
+                // `Message::new` hides the uid of the system account, but `msg.offline` includes it.
                 message.from_uid = &record.from_uid;
                 message.channel_id = addressed_channel_id(channel, &record.from_uid);
                 let subscribers = record.audience().iter().map(Text::as_str).collect();
@@ -140,6 +145,7 @@ impl BodyOptions {
     fn offline_fields<'a>(&self, recipients: &'a [OfflineRecipient]) -> io::Result<OfflineFields<'a>> {
         let mut to_uids: Vec<&str> = recipients.iter().map(|recipient| recipient.uid.as_str()).collect();
         let mut compress_to_uids = None;
+        // The range starts at 1, because a threshold of 0 disables compression.
         if (1..recipients.len()).contains(&self.compress_above) {
             let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
             gzip.write_all(&serde_json::to_vec(&std::mem::take(&mut to_uids))?)?;
@@ -175,8 +181,8 @@ fn stream_end(ended: &EndedStream) -> StreamEnd<'_> {
     }
 }
 
-/// Returns the channel id as the sender specified it. A temporary channel is addressed by a list of recipients, so its
-/// stored id is returned.
+/// Returns the channel id as the sender specified it. For a person channel, this is the other user's uid. For a
+/// temporary channel, the sender specified a list of recipients instead of an id, so the stored id is returned.
 fn addressed_channel_id<'a>(key: &'a ChannelKey, from_uid: &str) -> &'a str {
     let id = channel::base_id(&key.id);
     match key.kind {

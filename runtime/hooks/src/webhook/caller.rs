@@ -15,7 +15,7 @@ use wukong_api::api::hooks::{HookCall, HookItem, HookPayload, HookResult};
 use wukong_api::ids::FeedKind;
 use wukong_proto::ReasonCode;
 
-/// The caller for one backend address.
+/// Makes the hook calls to one backend address.
 pub struct Backend {
     pub endpoint: Endpoint,
     body_options: BodyOptions,
@@ -31,7 +31,8 @@ impl Backend {
         Ok(Self { endpoint, body_options, salt, call_counter: AtomicU64::new(0) })
     }
 
-    /// Returns a new unique call id. It is used for calls that are never retried, such as checks and test events.
+    /// Returns a new unique value for the `x-call-id` header. It is used for calls that the backend does not need to
+    /// deduplicate, such as checks and test events.
     fn next_call_id(&self) -> String {
         let number = self.call_counter.fetch_add(1, Ordering::Relaxed);
         call_id(Sha256::new_with_prefix(self.salt).chain_update(number.to_be_bytes()))
@@ -48,7 +49,8 @@ impl Backend {
         self.endpoint.call(Call { event, id, body: request.to_string().into_bytes(), needs_response_body: true }).await
     }
 
-    /// Delivers feed items. The call id is a hash of the content, so that the backend can detect a retried call.
+    /// Sends the events of a feed to the webhook. The call id is a hash of the content. A retry of the same events
+    /// therefore has the same id, and the backend can detect the duplicate.
     async fn notify(&self, kind: FeedKind, items: Vec<HookItem>) -> Result<HookResult, CallFailure> {
         let body = self
             .body_options
@@ -64,8 +66,8 @@ impl Backend {
                     }
                 }
             }
-            // Add the salt, because connection ids are reused after a restart and a new login must not look like a
-            // retry.
+            // Connection ids are reused after a restart, so a new login can have the same body as an old one. The salt
+            // keeps the new login from looking like a retry.
             FeedKind::Status => hash = hash.chain_update(self.salt).chain_update(&body),
             FeedKind::Offline | FeedKind::Stream => hash.update(&body),
         }
@@ -74,6 +76,7 @@ impl Backend {
     }
 }
 
+/// Formats the first 32 hex digits of `hash` as a call id.
 fn call_id(hash: Sha256) -> String {
     format!("{:.32x}", hash.finalize())
 }
@@ -85,8 +88,8 @@ impl HookCaller for Backend {
                 HookPayload::Notify { feed, items } => self.notify(feed.kind, items).await,
                 HookPayload::CheckSend(send) => {
                     match self.query(Some(BEFORE_SEND), checks::send_check_request(&send)).await {
-                        // Treat 413 as a denial. The sender controls the message size, and a failure could let the
-                        // message pass (fail open).
+                        // Treat 413 as a denial, not as a failed check. With fail-open, a failed check lets the message
+                        // pass, so a sender could bypass the check by sending a large message.
                         Err(CallFailure { status: Some(StatusCode::PAYLOAD_TOO_LARGE), .. }) => {
                             Ok(HookResult::Denied(ReasonCode::NOT_ALLOW_SEND))
                         }
@@ -100,7 +103,8 @@ impl HookCaller for Backend {
                         .query(Some(CHECK_TOKEN), checks::token_check_request(&login))
                         .await
                         .or_else(checks::denial_from_client_error);
-                    // Discard the response body, because it may contain the token.
+                    // Remove the response body from a failure. The body may contain the token, and failures are shown
+                    // to operators.
                     response
                         .and_then(checks::token_check_result)
                         .map_err(|f| CallFailure { response_body: Bytes::new(), ..f })

@@ -1,5 +1,8 @@
 //! Builds the requests and interprets the responses of the `msg.before_send` and `user.check_token` checks
 //! (docs/guide/hooks.md).
+//!
+//! A *denial* is a valid response that rejects the message or login. A *failure* means that there is no valid response.
+//! If fail-open is configured, a message whose check fails is accepted.
 
 use super::endpoint::CallFailure;
 use base64::Engine;
@@ -13,8 +16,8 @@ use wukong_api::limits::PAYLOAD_MAX;
 use wukong_net::shards::connection_id;
 use wukong_proto::ReasonCode;
 
-/// A backend's response to a check. `allow` is required, because backends often return success for unknown events, and
-/// that must not grant access.
+/// A backend's response to a check. `allow` is required, because backends often return a success status for events that
+/// they do not know. Such a response must not grant access.
 #[derive(Deserialize)]
 struct CheckResponse {
     allow: bool,
@@ -56,8 +59,8 @@ pub fn send_check_request(send: &SendCheck) -> Value {
     })
 }
 
-/// Returns the body of a 4xx response if it is a denial, because many backends deny with 401 or 403. Any other failure
-/// is returned unchanged: an approval requires a success status.
+/// Returns the body of a 4xx response if that body is a denial, because many backends deny with 401 or 403. Any other
+/// failure is returned unchanged, so a 4xx response can never grant access.
 pub fn denial_from_client_error(failure: CallFailure) -> Result<Bytes, CallFailure> {
     let is_denial = failure.status.is_some_and(|status| status.is_client_error())
         && parse_check_response(failure.response_body.clone()).is_ok_and(|response| !response.allow);
@@ -67,14 +70,16 @@ pub fn denial_from_client_error(failure: CallFailure) -> Result<Bytes, CallFailu
 pub fn send_check_result(body: Bytes) -> Result<HookResult, CallFailure> {
     let response = parse_check_response(body)?;
     if !response.allow {
-        // An invalid `reason` must not turn a denial into a failure, which could let the message pass (fail open).
+        // Ignore an invalid `reason` instead of failing the check. With fail-open, a failure would let the denied
+        // message pass.
         let reason = response.reason.and_then(|r| u8::try_from(r.as_u64()?).ok());
         return Ok(HookResult::Denied(reason.map_or(ReasonCode::NOT_ALLOW_SEND, ReasonCode)));
     }
     let Some(payload) = response.payload.filter(|payload| payload != "") else { return Ok(HookResult::Allowed(None)) };
     match payload.as_str().and_then(|text| STANDARD.decode(text).ok()) {
         Some(payload) if payload.len() <= PAYLOAD_MAX => Ok(HookResult::Allowed(Some(payload.into()))),
-        // The backend wants to replace the payload. Deny the message, because a failure could let the original pass.
+        // The backend wants to replace the payload, but the replacement is invalid. Deny the message: with fail-open, a
+        // failure would let the original payload pass.
         _ => {
             static WARN_ONCE: Once = Once::new();
             WARN_ONCE.call_once(|| {

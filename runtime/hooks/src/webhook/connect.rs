@@ -16,8 +16,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tonic::codegen::{BoxFuture, Service, StdError};
 
-/// An HTTP client with a connection pool. It resends a request only if the connection closed before any of the request
-/// was written.
+/// An HTTP client with a connection pool. It resends a request only if the connection closed before any part of the
+/// request was written.
 pub type Client = legacy::Client<Connector, Full<Bytes>>;
 
 /// Builds the TLS configuration. It trusts the certificates in `webhook.caFile` if that is set, and otherwise the
@@ -37,6 +37,7 @@ pub fn tls_config(settings: &Settings) -> Result<ClientConfig, String> {
                 format!("cannot call a backend over TLS: {e}. Install ca-certificates, or set webhook.caFile.")
             })?
         }
+        // No backend uses TLS, so the system does not need to have root certificates.
         None => builder.with_root_certificates(RootCertStore::empty()),
     };
     Ok(builder.with_no_client_auth())
@@ -50,8 +51,8 @@ fn load_root_certs(path: &Path) -> Result<RootCertStore, StdError> {
     if roots.is_empty() { Err("the file contains no certificate".into()) } else { Ok(roots) }
 }
 
-/// Builds a client for up to `concurrency` concurrent calls. `timeout` is the timeout of one call, and limits the
-/// connect timeout.
+/// Builds a client for up to `concurrency` concurrent calls. `timeout` is the timeout of one call. The client does not
+/// enforce it, but allows at most half of it for connecting.
 pub fn build_client(address: &Address, mut tls: ClientConfig, concurrency: usize, timeout: Duration) -> Client {
     let is_grpc = address.protocol == Protocol::Grpc;
     let connect_timeout = CONNECT_TIMEOUT.min(timeout / 2);

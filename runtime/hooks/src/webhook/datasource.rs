@@ -1,5 +1,5 @@
-//! Fetches the list of system accounts from the backend's data source, at startup and then periodically
-//! (webhooks-and-config 2).
+//! Fetches the list of system accounts from the data source, at startup and then periodically (webhooks-and-config 2).
+//! The data source is a backend URL that the server polls.
 
 use super::caller::Backend;
 use super::endpoint::CallFailure;
@@ -15,9 +15,11 @@ use wukong_api::ids::channel::check_uid;
 use wukong_api::limits::SYSTEM_UIDS_MAX;
 use wukong_proto::Text;
 
-/// Polls the data source and publishes the system uids to the hub. Runs until the hub stops.
+/// Polls the data source and passes the uids of the system accounts to the [`Hub`], which distributes them to the
+/// shards. Runs until the hub stops.
 pub async fn poll_system_uids(hub: Arc<Hub>, source: Backend, interval: Duration) {
-    // `backoff` is set while the data source is failing. `logged_count` is the number of accounts that was last logged.
+    // `backoff` is set while the data source is failing. `logged_count` is the number of accounts in the last log line.
+    // A failure clears it, so that the next success is logged.
     let (mut backoff, mut logged_count) = (None::<Duration>, None);
     loop {
         match fetch_system_uids(&source).await {
@@ -49,7 +51,7 @@ async fn fetch_system_uids(source: &Backend) -> Result<Vec<Text>, CallFailure> {
     let request = timeout(DATASOURCE_TIMEOUT, source.query(None, json!({"cmd": "getSystemUIDs", "data": {}})));
     let response =
         request.await.map_err(|_| CallFailure::new(format!("no response within {DATASOURCE_TIMEOUT:?}")))??;
-    // Go encodes a nil slice as `null`.
+    // A backend written in Go encodes an empty (nil) list as `null`.
     let uids = serde_json::from_slice::<Option<BTreeSet<String>>>(&response)
         .map_err(|_| CallFailure {
             response_body: response,
@@ -62,5 +64,6 @@ async fn fetch_system_uids(source: &Backend) -> Result<Vec<Text>, CallFailure> {
             uids.len()
         )));
     }
+    // Skip invalid uids, so that one bad entry does not invalidate the whole list.
     Ok(uids.into_iter().filter(|uid| check_uid(uid).is_ok()).map(Text::from).collect())
 }

@@ -32,9 +32,10 @@ pub struct Call {
 
 /// A failed call to a backend.
 pub struct CallFailure {
-    /// `true` if the backend was unreachable or overloaded, so the content of the call is not the cause.
+    /// `true` if the backend was unreachable or overloaded. In that case, the content of the call did not cause the
+    /// failure.
     pub unavailable: bool,
-    /// The HTTP status, if the call failed because of it.
+    /// The HTTP status, if the call failed because the status was not 2xx.
     pub status: Option<StatusCode>,
     /// A description for operators. It contains no text from the response body.
     pub reason: String,
@@ -81,7 +82,8 @@ impl Endpoint {
                     if status.is_redirection() { " (redirects are not followed: set the final URL)" } else { "" };
                 let response_body =
                     if needs_response_body && status.is_client_error() && status != StatusCode::PAYLOAD_TOO_LARGE {
-                        // The body may be a denial, so read it without the short drain timeout.
+                        // The body of a 4xx response to a check may say `"allow": false`. It then decides the result,
+                        // so `DRAIN_TIMEOUT` must not cut it short.
                         read_body(response.into_body()).await.map(Collected::to_bytes).unwrap_or_default()
                     } else {
                         drain_body(response).await
@@ -150,7 +152,8 @@ async fn read_body(body: Incoming) -> Result<Collected<Bytes>, CallFailure> {
         .map_err(|e| CallFailure::from_error("failed to read the response", &*e))
 }
 
-/// Reads a body that does not affect the result. Returns an empty body if it is slow, too large or truncated.
+/// Reads a response body that does not affect the result of the call, so that the connection can be reused. Returns an
+/// empty body if the response is slow, too large or truncated.
 async fn drain_body(response: Response<Incoming>) -> Bytes {
     let body = tokio::time::timeout(DRAIN_TIMEOUT, read_body(response.into_body())).await;
     body.ok().and_then(Result::ok).map(Collected::to_bytes).unwrap_or_default()

@@ -34,6 +34,7 @@ pub fn encode_request(event: &str, data: Vec<u8>) -> Vec<u8> {
     let message = EventReq { event: event.to_owned(), data };
     let length = message.encoded_len();
     let mut body = Vec::with_capacity(PREFIX_BYTES + length);
+    // The compression flag: 0 means uncompressed.
     body.push(0);
     body.extend_from_slice(&(length as u32).to_be_bytes());
     // Encoding into a `Vec` cannot fail.
@@ -41,8 +42,8 @@ pub fn encode_request(event: &str, data: Vec<u8>) -> Vec<u8> {
     body
 }
 
-/// Decodes a response body with exactly one message. Returns `None` if the message is malformed or compressed; the
-/// client does not offer compression.
+/// Decodes a response body with exactly one message. Returns `None` if the message is malformed or compressed. A
+/// backend should not compress it, because the request does not offer compression.
 pub fn decode_response(body: &Bytes) -> Option<EventResp> {
     let (&[compressed, length @ ..], message) = body.split_first_chunk::<PREFIX_BYTES>()?;
     let is_valid = compressed == 0 && u32::from_be_bytes(length) as usize == message.len();

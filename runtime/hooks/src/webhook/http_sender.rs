@@ -1,4 +1,5 @@
-//! An HTTP client for destinations that are not hook receivers. It uses the same connection and TLS setup as webhooks.
+//! An HTTP client for destinations that are not hook receivers, such as the OpenTelemetry collector. It uses the same
+//! connection and TLS setup as webhooks.
 
 use super::{Address, Role, Settings, connect};
 use base64::Engine;
@@ -23,7 +24,7 @@ impl HttpSender {
     /// # Errors
     /// Returns an error if the root certificates cannot be loaded. The message includes the remedy.
     pub fn new(address: Address, webhooks: &Settings, timeout: Duration) -> Result<Self, String> {
-        // `tls_config` only looks at the address, so the role is arbitrary.
+        // `tls_config` ignores the role of a receiver, so any role works here.
         let receivers = vec![(address.clone(), Role::TokenCheck { timeout })];
         let tls = connect::tls_config(&Settings { receivers, ..webhooks.clone() })?;
         Ok(Self { client: connect::build_client(&address, tls, 1, timeout), address, timeout })

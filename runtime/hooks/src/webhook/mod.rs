@@ -1,4 +1,6 @@
-//! Calls to backends over HTTP and gRPC: webhooks, the `beforeSend` interceptor, the token check and the data source.
+//! Calls to backends (the application's own servers) over HTTP and gRPC. A backend has one of four [`Role`]s: a
+//! webhook, the `beforeSend` interceptor, the token check for logins, or the data source that lists the system
+//! accounts.
 
 mod address;
 mod bodies;
@@ -27,10 +29,10 @@ use tokio::sync::Semaphore;
 use wukong_api::config::{FeedConfig, HookConfig};
 use wukong_api::ids::Receiver;
 
-/// Registers a caller for each configured receiver with the hub, and starts polling the data source if there is one.
+/// Registers a `HookCaller` with `hub` for each configured receiver. If a data source is configured, starts polling it.
 ///
-/// The receivers share a budget of `file_descriptors`, which limits their concurrency. `shards` is the number of shards
-/// on this node.
+/// `file_descriptors` is the number of file descriptors that all receivers together may use. It limits the number of
+/// concurrent calls. `shards` is the number of shards on this node.
 ///
 /// # Errors
 /// Returns an error if the root certificates cannot be loaded or the operating system provides no random numbers.
@@ -38,6 +40,8 @@ pub fn start(hub: &Arc<Hub>, settings: &Settings, file_descriptors: usize, shard
     let tls = connect::tls_config(settings)?;
     let mut config = HookConfig::default();
     for (address, role) in &settings.receivers {
+        // gRPC calls share one connection. Each HTTP call needs its own, so an HTTP receiver gets a share of the file
+        // descriptors that is proportional to its maximum need.
         let concurrency = match address.protocol {
             Protocol::Grpc => CONCURRENT_CALLS_MAX,
             Protocol::Http => (role.file_descriptors(address) * file_descriptors
@@ -53,8 +57,8 @@ pub fn start(hub: &Arc<Hub>, settings: &Settings, file_descriptors: usize, shard
         };
         let (receiver, timeout) = match role {
             Role::Webhook(receiver, feeds) => {
-                // Divide the concurrency among feeds and shards. A call that had to wait for a permit could time out
-                // even though the receiver is healthy.
+                // Divide the concurrency among feeds and shards, so that calls do not queue for `Endpoint::permits`. A
+                // queued call could time out even though the receiver is healthy.
                 let feed_concurrency = (concurrency / feeds.len().max(1) / usize::from(shards)).max(1) as u32;
                 config.feeds.extend(
                     feeds.iter().map(|f| FeedConfig { concurrency: f.concurrency.min(feed_concurrency), ..f.clone() }),

@@ -1,4 +1,5 @@
-//! The configuration of calls to backends, and the summary and warnings about it that are printed at startup.
+//! The configuration of calls to backends. Also builds the summary and the warnings that the server prints about this
+//! configuration at startup.
 
 use super::address::{Address, Protocol};
 use super::bodies::BodyOptions;
@@ -37,7 +38,8 @@ impl fmt::Debug for Secret {
 /// The purpose for which a backend is called.
 #[derive(Clone, Debug)]
 pub enum Role {
-    /// Receives the events of these feeds. All of the feeds must have this receiver id.
+    /// A webhook, with its receiver id and the feeds whose events it receives. Each feed must refer to that receiver
+    /// id.
     Webhook(Receiver, Vec<FeedConfig>),
     /// Checks each message before it is accepted (`msg.before_send`).
     BeforeSend(Interceptor),
@@ -80,7 +82,8 @@ pub struct Settings {
     pub secret: Option<Secret>,
     /// A PEM file with root certificates to trust instead of the system's (`webhook.caFile`).
     pub ca_file: Option<PathBuf>,
-    /// Time for which stored messages are collected into one batch before delivery. `None` uses the core's default.
+    /// How long a shard collects stored messages into one batch before it calls the webhook. `None` uses the core's
+    /// default.
     pub batch_delay: Option<Duration>,
     /// Settings for the content of webhook bodies.
     pub body_options: BodyOptions,

@@ -1,7 +1,8 @@
 //! Reads request bodies within a shared memory budget.
 //!
-//! A body is charged for the bytes received so far, not for its `Content-Length`. When the budget is exhausted, the
-//! slowest body is evicted, so that slow clients cannot block other requests for long.
+//! Each body is charged (counted against the budget) for the bytes received so far, not for its `Content-Length`. When
+//! the budget is exhausted, the slowest body is evicted: its request fails with 503. Slow clients therefore cannot
+//! block other requests for long.
 
 use super::response::HttpError;
 use axum::body::Body;
@@ -53,7 +54,8 @@ pub struct BodyBudget {
 struct State {
     /// The total number of charged bytes.
     used_bytes: usize,
-    /// Incomplete bodies that need memory from the budget, by id. Ids increase, so the first entry is the oldest.
+    /// The incomplete bodies that have exceeded `UNCHARGED_BYTES`, by id. Ids increase, so the first entry is the
+    /// oldest.
     pending_bodies: BTreeMap<u64, PendingBody>,
     last_id: u64,
 }
@@ -146,6 +148,7 @@ impl BodyBudget {
             }
             reservation.grow(length).await?;
             if length > bytes.capacity() {
+                // Double the capacity, but not beyond the declared length or the size limit.
                 let doubled = (2 * bytes.capacity()).min(content_length.unwrap_or(self.limits.body_bytes_max));
                 bytes.reserve_exact(doubled.max(length) - bytes.len());
             }
@@ -158,8 +161,8 @@ impl BodyBudget {
     /// Tries to charge `bytes` more bytes to the body `id`. If the budget is exhausted, evicts the slowest body,
     /// provided that its transfer time has reached `evict_after`.
     ///
-    /// The oldest body may use the whole budget, and the others must leave enough for one body of the maximum size.
-    /// This prevents deadlock, because one body can always make progress.
+    /// The oldest incomplete body may use the whole budget. The other bodies must leave enough memory free for one body
+    /// of the maximum size. This prevents deadlock, because the oldest body can always make progress.
     fn charge(&self, id: u64, bytes: usize) -> ChargeResult {
         let (mut state, now) = (self.state(), Instant::now());
         let State { used_bytes, pending_bodies, .. } = &mut *state;
@@ -297,7 +300,8 @@ mod tests {
         evict_after: Duration::from_secs(3_600),
     };
 
-    /// Returns a sender and a body. Each number sent adds a chunk of that length. Dropping the sender ends the body.
+    /// Returns a sender and a body. Sending a number `n` appends a chunk of `n` bytes to the body. Dropping the sender
+    /// ends the body.
     fn streamed_body() -> (mpsc::UnboundedSender<usize>, Body) {
         let (sender, mut receiver) = mpsc::unbounded_channel::<usize>();
         let chunks = futures_util::stream::poll_fn(move |cx| {
@@ -323,8 +327,8 @@ mod tests {
         budget.state().used_bytes
     }
 
-    /// Repeatedly moves the start time of the bodies up to `last_id` back by `evict_after`. Skips bodies that are
-    /// waiting for memory.
+    /// Makes the bodies with ids up to `last_id` look slow, by repeatedly moving their start time back by
+    /// `evict_after`. Skips bodies that are waiting for memory.
     async fn age_bodies(budget: &BodyBudget, last_id: u64) -> Infallible {
         loop {
             for (_, body) in

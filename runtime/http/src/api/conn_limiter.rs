@@ -1,8 +1,9 @@
-//! Limits the number of HTTP connections. At the limit, an idle connection is evicted to admit the new one, normally
-//! the one that has been idle the longest.
+//! Limits the number of HTTP connections. At the limit, an idle connection is evicted (closed) to admit the new one.
+//! Normally, the connection that has been idle the longest is chosen.
 //!
-//! Idle time counts from the last response, or from the accept if there was none. A partial request does not reset it.
-//! A connection is never evicted while its request is being handled.
+//! A connection is *busy* from the arrival of a complete request until its response is ready, and *idle* at all other
+//! times. A busy connection is never evicted. Idle time counts from the last response, or from the time of the accept
+//! if there has been no response. A partial request does not reset the idle time.
 
 use slab::Slab;
 use std::net::IpAddr;
@@ -13,8 +14,8 @@ use tokio::sync::Notify;
 /// The default maximum number of open HTTP connections.
 pub const CONNECTIONS_MAX: usize = 1_024;
 
-/// The key by which connections are grouped for eviction: an IPv4 address, or an IPv6 /64 prefix, since one host
-/// usually has a whole /64.
+/// The key by which connections are grouped for eviction: an IPv4 address, or an IPv6 /64 prefix. The prefix is used
+/// because one host usually controls a whole /64.
 type Network = u128;
 
 fn network(peer: IpAddr) -> Network {
@@ -28,7 +29,7 @@ fn network(peer: IpAddr) -> Network {
 pub struct ConnLimiter {
     capacity: usize,
     conns: Mutex<Slab<ConnEntry>>,
-    /// Notified when a connection closes, finishes a request or declines an eviction.
+    /// Notified when a connection closes, finishes a request, or ignores an eviction signal because it has become busy.
     changed: Notify,
 }
 
@@ -95,9 +96,12 @@ impl ConnLimiter {
 
     /// Selects the idle connection to evict, or returns `None` if all connections are busy.
     ///
-    /// The candidates are the unauthenticated connections. If those are fewer than a quarter of the capacity, the
-    /// candidates are the authenticated connections instead. The victim is the longest idle connection in the first of
-    /// these groups that has an idle one:
+    /// Normally, the candidates are the unauthenticated connections. If these use less than a quarter of the capacity,
+    /// the candidates are the authenticated connections instead, so that new clients can still connect and
+    /// authenticate.
+    ///
+    /// The victim is the connection that has been idle the longest. It is taken from the first of these groups that
+    /// contains an idle connection:
     ///
     /// 1. The candidates from a network that has more than half of the candidates.
     /// 2. All candidates.
@@ -175,8 +179,8 @@ impl ConnPermit {
         }
     }
 
-    /// Asks the connection to close, to free the memory held by its response. The signal is ignored if the connection
-    /// is already handling another request.
+    /// Asks the connection to close, to free the memory that its streamed response holds. The connection ignores the
+    /// signal if it is already handling another request.
     pub fn evict(&self) {
         self.evict_signal.notify_one();
     }
@@ -266,7 +270,7 @@ mod tests {
         assert_eq!(
             next_victim(&limiter, &permits),
             Some(0),
-            "a quarter of the capacity is left to unauthenticated connections"
+            "a quarter of the capacity should be reserved for unauthenticated connections"
         );
     }
 

@@ -31,8 +31,8 @@ pub(super) async fn detect_tls(
 
 /// Returns a router that rejects every request with 400.
 ///
-/// It does not redirect to HTTPS, because a backend would follow the redirect and keep sending its token in plaintext
-/// first.
+/// It does not redirect to HTTPS. A backend would follow the redirect, so the misconfiguration would go unnoticed, and
+/// every request would first send the token in plaintext.
 fn https_required_router() -> Router {
     Router::new().fallback(|| async {
         let body = json!({"msg": "this port requires TLS; use an https:// URL", "status": 400});

@@ -1,8 +1,10 @@
 //! Parses JSON bodies and query strings with the same rules as upstream WuKongIM (http-api 2.2).
 //!
-//! In JSON, field names are case-insensitive, and a missing or `null` field has the zero value. Integers must fit their
-//! type, and values are not converted between types. In a query string, the first value of a parameter is used, and an
-//! invalid number is read as 0.
+//! In JSON, field names are case-insensitive. A missing or `null` field has the *zero value* of its type, as in Go: 0,
+//! `false`, an empty string or an empty array. Integers must fit their type, and values are not converted between
+//! types.
+//!
+//! In a query string, the first value of a repeated parameter is used, and an invalid number is read as 0.
 
 use super::json::Json;
 use super::response::HttpError;
@@ -63,8 +65,9 @@ fn parse_texts(name: &str, list: Json<'_>, limit: usize) -> Result<Vec<Text>, Ht
 
 /// Parses each element of `list` with `parse_element`, which returns `None` for an invalid element.
 ///
-/// Elements beyond `limit` are only counted, for the error message. `name` and `expected` are also used in error
-/// messages.
+/// Fails if an element is invalid or there are more than `limit` elements. Elements beyond the limit are not parsed,
+/// only counted for the error message. In error messages, `name` identifies the array and `expected` describes its
+/// type.
 fn parse_array<'a, T>(
     name: &str,
     list: Json<'a>,
@@ -90,8 +93,8 @@ fn parse_array<'a, T>(
     }
 }
 
-/// An object in an array. Its fields are parsed on demand, so that the fields of all elements are never in memory at
-/// the same time.
+/// A JSON object that is an element of an array. Its fields are parsed on demand, so that the fields of all elements do
+/// not have to be in memory at the same time.
 #[derive(Clone, Copy, Debug)]
 pub struct LazyObject<'a>(Json<'a>);
 
@@ -170,6 +173,7 @@ impl<'a> Fields<'a> {
     pub fn texts(&self, name: &str, limit: usize) -> Result<Vec<Text>, HttpError> {
         match self.get(name) {
             Some(list) if list.is_array() => parse_texts(name, list, limit),
+            // The field is missing or is not an array. `array` returns the empty list or the type error.
             _ => self.array(name, limit, "", |_| None),
         }
     }
@@ -191,8 +195,8 @@ impl<'a> Fields<'a> {
 
     /// Returns the value of a field, or `None` if it is missing or `null`.
     ///
-    /// An exact match of the name takes precedence over a case-insensitive match. If a name is repeated, the last value
-    /// is used.
+    /// An exact match of the name takes precedence over a case-insensitive match. Among case-insensitive matches, the
+    /// name that sorts first wins. If that name is repeated, its last value is used.
     fn get(&self, name: &str) -> Option<Json<'a>> {
         let candidates = self.0.iter().filter(|(key, _)| key.eq_ignore_ascii_case(name));
         let (_, value) = candidates.max_by(|(a, _), (b, _)| (a == name).cmp(&(b == name)).then_with(|| b.cmp(a)))?;
@@ -345,7 +349,7 @@ mod tests {
         assert_eq!(parse_fields(r#"{"Uid":"u"}"#).text("uid").unwrap(), "u");
         assert_eq!(parse_fields(r#"{"uid":null,"UID":"x"}"#).text("uid").unwrap(), "");
         assert_eq!(parse_fields(r#"{"uid":"a","uid":"b","Uid":"c"}"#).text("uid").unwrap(), "b", "last value wins");
-        assert_eq!(parse_fields(r#"{"Uid":"a","UID":"b","UID":"c"}"#).text("uid").unwrap(), "c", "smallest name wins");
+        assert_eq!(parse_fields(r#"{"Uid":"a","UID":"b","UID":"c"}"#).text("uid").unwrap(), "c", "first in sort order");
         assert_eq!(parse_fields(r#"{"\u0075id":"\u0061\n"}"#).text("uid").unwrap(), "a\n");
     }
 

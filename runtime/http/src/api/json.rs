@@ -38,6 +38,7 @@ impl<'a> Json<'a> {
         self.0.parse().ok()
     }
 
+    /// Returns the value as an unescaped string, or `None` if it has another type.
     pub fn string(self) -> Option<Cow<'a, str>> {
         let unquoted = self.0.strip_prefix('"')?.strip_suffix('"')?;
         if unquoted.contains('\\') {
@@ -46,6 +47,7 @@ impl<'a> Json<'a> {
         Some(Cow::Borrowed(unquoted))
     }
 
+    /// Returns the value as a number, or `None` if it has another type.
     pub fn number(self) -> Option<Number> {
         self.0.starts_with(|c: char| c == '-' || c.is_ascii_digit()).then(|| serde_json::from_str(self.0).ok())?
     }

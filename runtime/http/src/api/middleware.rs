@@ -20,14 +20,16 @@ use subtle::ConstantTimeEq;
 use wukong_util::access::{CrossOriginError, INVALID_HEADER, OriginHeaders};
 use wukong_util::sync::lock;
 
-/// Paths that need no token: the health probes and the API documentation, which is the same on every server.
+/// Paths that need no token: the health probes and the API documentation. The documentation reveals nothing private,
+/// because it is the same on every server.
 const PUBLIC_PATHS: [&str; 5] = ["/health", "/healthz", "/readyz", "/docs", "/openapi.json"];
-/// The path at which clients look up the address to connect to. Clients may be web pages, so it is exempt from the
-/// cross-origin check.
+/// The path at which chat clients look up the address to connect to. A chat client may be a web page, so this path is
+/// exempt from the cross-origin check.
 const ROUTE_PATH: &str = "/route";
 /// The prefix of the routes for load generators, which can have their own token.
 const BENCH_PREFIX: &str = "/bench/v1/";
 
+/// The request headers that CORS allows. The list is the same as upstream's.
 const ALLOW_HEADERS: &str = "Content-Type, Authorization, Content-Length, Accept-Encoding, X-CSRF-Token, token, \
     accept, \
     origin, Cache-Control, X-Requested-With, appid, noncestr, sign, timestamp";
@@ -49,6 +51,8 @@ pub fn router(api: Arc<Api>) -> Router {
             move |request: Request| async move { redirect_or_not_found(&endpoints, &request) }
         })
         .method_not_allowed_fallback(move |request: Request| async move { method_not_allowed(&endpoints, &request) })
+        // `read_body` enforces the size limit. The layer that is added last runs first, so `check_access` runs before
+        // the body is read.
         .layer(DefaultBodyLimit::disable())
         .layer(middleware::from_fn_with_state(api.clone(), read_body))
         .layer(middleware::from_fn_with_state(api.clone(), check_access))
@@ -66,6 +70,7 @@ fn redirect_or_not_found(endpoints: &[(Method, &'static str)], request: &Request
         Some(query) => format!("{path}?{query}"),
         None => path.to_owned(),
     };
+    // Other methods get 307, because a client may change the method to GET when it follows a 301.
     let permanent = request.method() == Method::GET;
     let code = if permanent { StatusCode::MOVED_PERMANENTLY } else { StatusCode::TEMPORARY_REDIRECT };
     let mut response = response::empty(code);
@@ -108,14 +113,15 @@ async fn check_access(State(api): State<Arc<Api>>, request: Request, next: Next)
     response
 }
 
-/// Adds `Connection: close` to a rejection, because the client may have pipelined thousands of further requests.
+/// Adds `Connection: close` to a rejection. The client may have pipelined thousands of further requests, and closing
+/// the connection discards them.
 fn with_connection_close(mut response: Response) -> Response {
     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     response
 }
 
-/// Rejects cross-origin requests from web pages if no manager token is configured. The headers that browsers send
-/// distinguish these requests from those of backends (http-api 2.5).
+/// If no manager token is configured, rejects cross-origin requests from web pages. Headers that browsers add, such as
+/// `Origin`, distinguish these requests from the requests of backends (http-api 2.5).
 fn check_origin(api: &Api, request: &Request) -> Result<(), CrossOriginError> {
     let (uri, headers) = (request.uri(), request.headers());
     let path = uri.path();
@@ -180,7 +186,8 @@ fn authenticate(api: &Api, request: &Request) -> Result<(), Box<Response>> {
     }
 }
 
-/// Returns the permit of the connection on which the request arrived, if it came through the accept loop.
+/// Returns the permit of the connection on which the request arrived, or `None` if the router was called directly
+/// instead of through `serve`.
 fn conn_permit(request: &Request) -> Option<&Arc<ConnPermit>> {
     request.extensions().get()
 }

@@ -1,5 +1,5 @@
-//! The HTTP API. A handler parses the request, passes it to the shard that owns the key, and formats the response.
-//! Messaging logic belongs in the core, not in this module.
+//! The HTTP API. A typical handler parses the request, passes it to the shard that is responsible for the user or
+//! channel, and formats the response. Messaging logic belongs in the core, not in this module.
 //!
 //! Response envelopes and edge cases match upstream WuKongIM (http-api 2.1 to 2.4), because application backends rely
 //! on them.
@@ -55,7 +55,7 @@ pub struct Api {
     pub manager_token: Option<String>,
     /// The id of this node.
     pub node_id: u64,
-    /// The client addresses of this node, as returned by `/route`.
+    /// The addresses at which chat clients connect to this node, as returned by `/route`.
     pub addresses: Addresses,
     /// The configurable behavior of the routes.
     pub settings: Settings,
@@ -98,11 +98,13 @@ pub type HealthWarningsFn = Box<dyn Fn() -> Vec<(&'static str, String)> + Send +
 /// The configurable behavior of the HTTP API.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Whether `POST /message/sync` returns unacknowledged commands. If `false`, it always returns an empty list.
+    /// Whether `POST /message/sync` returns unacknowledged commands (messages for the client application). If `false`,
+    /// the route always returns an empty list.
     pub command_sync: bool,
     /// The settings of the `/bench/v1` routes. `None` disables these routes.
     pub bench: Option<BenchSettings>,
-    /// The uid with which the manager logs in. The HTTP API only reports it in `/varz`.
+    /// The name of the console account whose password is the manager token. The HTTP API uses it only to report it in
+    /// `/varz`.
     pub manager_uid: String,
     /// The maximum time for a client to send the request head (the request line and headers).
     pub head_timeout: Duration,
@@ -140,6 +142,7 @@ impl fmt::Debug for BenchSettings {
     }
 }
 
+/// The counters of all requests, of responses that were not 2xx, and of rejected cross-origin requests.
 #[derive(Default)]
 struct HttpCounters {
     requests: AtomicU64,
@@ -148,8 +151,8 @@ struct HttpCounters {
 }
 
 impl Api {
-    /// Creates the state of a standalone node with default settings. Use the `with_*` methods to add the other
-    /// components.
+    /// Creates the API state for a standalone node, with default settings. Use the `with_*` methods to add optional
+    /// components, such as the cluster or search.
     #[must_use]
     pub fn new(
         core: Arc<dyn ShardApi>,

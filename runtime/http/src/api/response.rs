@@ -1,4 +1,4 @@
-//! Builds HTTP responses, including the JSON envelopes defined in http-api 2.1.
+//! Builds HTTP responses, including the JSON envelopes (standard response shapes) that http-api 2.1 defines and names.
 
 use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, header};
@@ -42,7 +42,7 @@ impl HttpError {
         Self::with_code(StatusCode::BAD_REQUEST, msg)
     }
 
-    /// Creates an HTTP 400 error with a different `status` in the body.
+    /// Creates an HTTP 400 error whose body contains `status` instead of 400.
     pub fn with_status(status: u16, msg: impl Into<String>) -> Self {
         Self { status, ..Self::new(msg) }
     }
@@ -128,7 +128,8 @@ pub fn raw<T: Serialize>(value: &T) -> Response {
     json(StatusCode::OK, value)
 }
 
-/// Serializes one element of a large response. JSON text needs about a tenth of the memory of a `serde_json::Value`.
+/// Serializes one element of a large response in advance, to save memory. JSON text needs about a tenth of the memory
+/// of a `serde_json::Value`.
 ///
 /// # Errors
 /// Returns HTTP 500 if serialization fails, which is not expected for the server's own types.

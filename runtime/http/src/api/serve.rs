@@ -25,13 +25,13 @@ use wukong_net::tls::{Credentials, MaybeTlsStream};
 /// The timeouts of one connection.
 #[derive(Clone, Copy)]
 struct Timeouts {
-    /// The maximum time to receive a request head (the request line and headers). It starts when the connection is
-    /// accepted or, for later requests, at their first byte.
+    /// The maximum time to receive a request head (the request line and headers). For the first request, the timer
+    /// starts when the connection is accepted. For a later request, it starts at the first byte.
     head: Duration,
     /// The maximum idle time between requests. The default is longer than the idle timeout of most client connection
-    /// pools.
+    /// pools, so that the client normally closes the connection first.
     keep_alive: Duration,
-    /// The maximum time that writing a response may make no progress.
+    /// The maximum time that a write of the response may stay blocked because the client is not reading.
     write: Duration,
 }
 
@@ -39,6 +39,7 @@ struct Timeouts {
 pub const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 const DEFAULT_TIMEOUTS: Timeouts =
     Timeouts { head: HEAD_TIMEOUT, keep_alive: Duration::from_secs(75), write: Duration::from_secs(30) };
+/// The maximum size of hyper's connection buffer, which limits the size of a request head.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// How long in-flight requests may continue after shutdown starts.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -76,7 +77,7 @@ async fn serve_with_timeouts(
     shutdown: watch::Receiver<bool>,
     timeouts: Timeouts,
 ) {
-    // Subtract one for the newly accepted connection, which is already open while it waits for an eviction.
+    // Subtract one, because a newly accepted connection is already open while it waits for a permit.
     let limiter = ConnLimiter::new(connections_max.saturating_sub(1));
     tokio::select! {
         biased;
@@ -198,8 +199,8 @@ async fn wait_for_shutdown(mut shutdown: watch::Receiver<bool>) {
 
 /// A stream that enforces the head timeout on reads and the write timeout on writes.
 ///
-/// hyper has a single timeout for both waiting for the next request and reading its head. That timeout is used for
-/// keep-alive, so the shorter head timeout is enforced here.
+/// hyper has a single timeout that covers both waiting for the next request and reading its head. That timeout is set
+/// to `Timeouts::keep_alive`, so this stream has to enforce the shorter `Timeouts::head`.
 struct TimeoutStream {
     stream: MaybeTlsStream,
     /// Whether a request is being handled. The head timeout does not apply during that time.
@@ -397,6 +398,7 @@ mod tests {
                 stream.read(&mut [0; 1]).is_err_and(|e| e.kind() == io::ErrorKind::WouldBlock)
             })
             .collect();
+        // The limit is eight, and one of the eight is kept free for the next accept.
         assert_eq!(open.iter().position(|open| *open), Some(34), "only the newest seven should stay open: {open:?}");
         assert!(open[34..].iter().all(|open| *open), "{open:?}");
     }

@@ -1,8 +1,11 @@
 //! Streams large JSON responses within a shared memory budget.
 //!
-//! A handler reserves memory for the largest possible result before it calls a shard, and releases the surplus when the
-//! result arrives. Elements are serialized as the client reads them, so a slow client holds little more than the result
-//! itself. While other requests are waiting for memory, the connection of the slowest client is closed.
+//! Before a handler calls a shard, it reserves memory for the largest possible result. It releases the surplus when the
+//! result arrives. The elements of the result are serialized only as the client reads them, so a slow client occupies
+//! little more memory than the result itself.
+//!
+//! If a request has to wait for memory, the response that has been streaming the longest may be evicted: its connection
+//! is closed.
 
 use super::Api;
 use super::conn_limiter::ConnPermit;
@@ -25,7 +28,7 @@ use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::limits;
 
 const MIB: usize = 1024 * 1024;
-/// The memory budget for large responses, per CPU.
+/// The size of the large memory pool, per CPU.
 const BYTES_PER_CPU: usize = 256 * MIB;
 /// The maximum number of CPUs that count toward the budget.
 const CPUS_MAX: usize = 32;
@@ -34,8 +37,8 @@ const BYTES_PER_PERMIT: usize = 1024;
 /// The approximate size of a body chunk. A shorter response is sent without streaming.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// The largest reservation that uses the small pool. That pool has a quarter of the size of the large pool, and ensures
-/// that small responses do not wait for large ones.
+/// The largest reservation that is taken from the small pool. Larger ones are taken from the large pool. Separate pools
+/// ensure that small responses do not wait for large ones. The small pool is a quarter of the size of the large pool.
 const SMALL_RESPONSE_BYTES_MAX: usize = 2 * MIB;
 
 /// How often a request that is waiting for memory checks for a slow client to evict.
@@ -63,8 +66,8 @@ struct ActiveStream {
     evicted: bool,
 }
 
-/// Identifies the connection that a streamed response is written to, so that the connection can be evicted. The
-/// connection task finds this value in the response's extensions and sets it.
+/// Identifies the connection that a streamed response is written to, so that the connection can be evicted. It starts
+/// empty. The connection's task finds it in the response's extensions and calls [`Self::set`].
 #[derive(Clone, Default)]
 pub struct ResponseOwner(Arc<OnceLock<Weak<ConnPermit>>>);
 
@@ -130,8 +133,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl MemoryPool {
-    /// Closes the connection whose response has been streaming the longest, if that is at least `min_age`. Only one
-    /// connection is evicted at a time, because the memory that it releases may be enough.
+    /// Closes the connection whose response has been streaming the longest, provided that the response is at least
+    /// `min_age` old. Only one connection is evicted at a time, because the memory that it releases may be enough.
     fn evict_slowest(&self, min_age: Duration) {
         let mut streams = lock(&self.streams);
         if let Some(slowest) = streams.values_mut().min_by_key(|stream| stream.started_at)
@@ -314,7 +317,8 @@ mod tests {
             first.shrink_to(MIB);
             let second = budget.reserve(3 * MIB).await.unwrap();
             assert!(budget.reserve(SMALL_RESPONSE_BYTES_MAX + 1).await.is_err());
-            // A response that has not been read yet keeps its own reservation, but no other memory.
+            // An unread response keeps its own reservation (1 MiB), so the whole pool is not available until it is
+            // read.
             let text = "x".repeat(CHUNK_BYTES);
             let response = json_list("[", (0..9).map(move |_| encode(&text)), "]", first);
             drop(second);

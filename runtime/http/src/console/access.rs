@@ -1,5 +1,5 @@
-//! Checks that the console applies before it looks at an account: the origin of the request, whether the client is
-//! local, and the rate limit on failed logins.
+//! The checks that the web console makes before it authenticates an account: the origin of the request, whether the
+//! client is local, and the rate limit on failed logins.
 
 use super::limits::{FAILED_LOGIN_ADDRS_MAX, FAILED_LOGIN_WINDOW, FAILED_LOGINS_MAX};
 use axum::http::HeaderMap;
@@ -50,7 +50,8 @@ impl LoginLimiter {
         if self.window_start.is_some_and(|window_start| window_start.elapsed() >= FAILED_LOGIN_WINDOW) {
             *self = Self::default();
         }
-        // Remote clients that fill the table must not lock out a local user.
+        // When `failures` is full, new addresses are rejected. Localhost is exempt, so that remote clients cannot lock
+        // out a local user by filling the map.
         let has_capacity =
             peer == Ipv4Addr::LOCALHOST || peer == Ipv6Addr::LOCALHOST || self.failures.len() < FAILED_LOGIN_ADDRS_MAX;
         self.failures.get(&rate_limit_key(peer)).map_or(has_capacity, |count| *count < FAILED_LOGINS_MAX)

@@ -45,7 +45,8 @@ const READ_ROUTES: &[&str] = &[
 pub enum RouteAccess {
     /// Any signed-in account may call the route.
     Login,
-    /// The account needs write permission (`w`) on this resource.
+    /// The account needs write permission (`w`) on the named resource. A resource is a name for a group of routes, such
+    /// as `hooks`.
     Write(&'static str),
 }
 
@@ -72,7 +73,8 @@ pub struct Account {
     pub(super) name: String,
     /// The SHA-256 hash of the password. Comparing hashes takes the same time for passwords of any length.
     pub(super) password_hash: [u8; 32],
-    /// Comma-separated `resource:actions` pairs.
+    /// Comma-separated `resource:actions` pairs. The actions are `r` (read), `w` (write) or `*` (all), and the resource
+    /// `*` matches every resource.
     pub(super) permissions: String,
 }
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// The maximum number of console connections. The console also never takes more than a quarter of the HTTP API's
-/// connection limit.
+/// The maximum number of console connections. They are subtracted from the HTTP API's connection limit, and the console
+/// never takes more than a quarter of that limit.
 pub const CONNECTIONS_MAX: usize = 64;
 /// The maximum size of a login request body, in bytes.
 pub const LOGIN_BYTES_MAX: usize = 4_096;
@@ -11,11 +11,12 @@ pub const LOGIN_BYTES_MAX: usize = 4_096;
 pub const LOGIN_READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of failed logins from one address within [`FAILED_LOGIN_WINDOW`].
 pub const FAILED_LOGINS_MAX: u32 = 10;
-/// The maximum number of addresses with failed logins within [`FAILED_LOGIN_WINDOW`]. At this limit, logins from other
-/// addresses are rejected, except from localhost.
+/// The maximum number of addresses with failed logins within [`FAILED_LOGIN_WINDOW`]. At this limit, logins from all
+/// addresses that are not yet tracked are rejected, except from localhost.
 pub const FAILED_LOGIN_ADDRS_MAX: usize = 256;
 /// The time after which the counts of failed logins are reset.
 pub const FAILED_LOGIN_WINDOW: Duration = Duration::from_secs(60);
-/// The maximum number of revoked sessions stored per account. At this limit, all sessions that started before the
-/// oldest stored one also count as revoked.
+/// The maximum number of revoked (signed-out) sessions stored per account. Beyond this limit, the oldest entry is
+/// dropped. To keep dropped sessions revoked, a full list also revokes every session that started before its oldest
+/// entry.
 pub const REVOKED_SESSIONS_MAX: usize = 1_024;

@@ -2,7 +2,8 @@
 //! the HTTP API.
 //!
 //! The console is a client of the API. It has no access to the node except through the API's router, which it calls
-//! like a backend does.
+//! like a backend does. It authenticates these calls with the *manager token*, the secret that protects the HTTP API,
+//! if one is configured.
 
 mod access;
 mod accounts;
@@ -65,7 +66,8 @@ impl fmt::Debug for ConsoleOptions {
 
 /// The console of one node, with its accounts, sessions and login rate limiter.
 pub struct Console {
-    /// If empty, local clients need no login and all other clients are rejected.
+    /// The accounts that may sign in. If there are none, local clients need no login and all other clients are
+    /// rejected.
     accounts: Vec<Account>,
     manager_uid: String,
     manager_token: Option<HeaderValue>,
@@ -91,8 +93,9 @@ fn internal_error(message: impl fmt::Display) -> HttpError {
 impl Console {
     /// Creates the console and loads its session state from `data_dir`.
     ///
-    /// If `manager_token` is set, it becomes the password of an additional account named `manager_uid`. Otherwise an
-    /// API that is protected by the token would be open through the console's port.
+    /// If `manager_token` is set, it becomes the password of an additional account named `manager_uid`. This ensures
+    /// that the console requires a login. A console without accounts would let any local client use the API without
+    /// knowing the token.
     ///
     /// # Errors
     /// Fails if the signing secret cannot be generated or stored.
@@ -156,8 +159,8 @@ impl Console {
             .ok_or_else(|| unauthorized("the session is invalid or has expired; sign in again"))
     }
 
-    /// Returns the account that makes a request, identified by a session token or by the manager token. If no accounts
-    /// are configured, a local client gets full access.
+    /// Returns the account that makes a request. The request identifies it by a session token, or by the manager token
+    /// in the `token` header. If no accounts are configured, a local client gets full access.
     fn authenticate(&self, permit: &ConnPermit, headers: &HeaderMap) -> Result<Account, HttpError> {
         let account = match (self.accounts.is_empty(), headers.get("token")) {
             (true, _) if access::is_local(permit.peer.to_canonical(), headers) => Account::admin("", ""),

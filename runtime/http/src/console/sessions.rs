@@ -1,7 +1,7 @@
 //! Console sessions, implemented as JSON Web Tokens (http-api 15.1).
 //!
-//! The server accepts only tokens that it issued. The algorithm is therefore always HS256, and the token's header is
-//! never parsed.
+//! The server accepts only tokens that a console issued, and these always use the algorithm HS256. The token's header
+//! is therefore never parsed.
 
 use super::limits::REVOKED_SESSIONS_MAX;
 use super::{Account, ConsoleOptions};
@@ -37,8 +37,8 @@ pub struct Claims {
 struct StoredState {
     /// The generated signing secret, used unless `jwt.secret` is set.
     secret: String,
-    /// The `iat` and `jti` of revoked sessions, by account name. Each account has its own set, so that one account
-    /// cannot evict the entries of another.
+    /// The revoked sessions by account name, each as `(iat, jti)`: the token's issue time and unique id. The sets are
+    /// limited in size. Each account has its own set, so that one account cannot evict the entries of another.
     ended: BTreeMap<String, BTreeSet<(u64, String)>>,
 }
 
@@ -67,8 +67,9 @@ fn write_state(dir: &Path, stored: &StoredState) -> Result<(), String> {
 impl Sessions {
     /// Loads the session state from `dir`.
     ///
-    /// Generates a new secret if the file is missing or corrupt. A new secret is harmless: users only have to sign in
-    /// again.
+    /// If the file is missing or unreadable, starts with a new secret and no revoked sessions. Users then have to sign
+    /// in again. However, if `jwt.secret` is set, existing tokens stay valid, and revoked ones become valid again
+    /// (KI-13).
     pub fn open(dir: &Path, options: &ConsoleOptions) -> Result<Self, String> {
         let loaded =
             file::read_checksummed(&dir.join(FILE)).ok().flatten().and_then(|text| serde_json::from_str(&text).ok());
@@ -92,8 +93,9 @@ impl Sessions {
 
     /// Returns the HMAC of `signing_input` for an account.
     ///
-    /// The key includes the password hash. A password change therefore invalidates the account's sessions, and a
-    /// `jwt.secret` copied from a public example is not enough to forge a token.
+    /// The key consists of the secret and the account's password hash. A password change therefore invalidates the
+    /// account's sessions. Also, an attacker who knows only `jwt.secret` (for example, because it was copied from a
+    /// public example) cannot forge a token.
     fn mac(&self, account: &Account, signing_input: &str) -> Hmac<Sha256> {
         let key = [self.secret.as_bytes(), &account.password_hash].concat();
         Hmac::<Sha256>::new_from_slice(&key).expect("HMAC takes keys of any length").chain_update(signing_input)
@@ -120,6 +122,7 @@ impl Sessions {
         let account = candidates.find(|account| self.mac(account, signing_input).verify_slice(&signature).is_ok())?;
         let (id, stored) = ((claims.iat, claims.jti.clone()), lock(&self.stored));
         let revoked = stored.ended.get(&claims.username);
+        // A full set may have dropped older entries, so all sessions older than its first entry count as revoked.
         let is_revoked = revoked.is_some_and(|revoked| {
             revoked.contains(&id) || (revoked.len() >= REVOKED_SESSIONS_MAX && Some(&id) < revoked.first())
         });

@@ -1,7 +1,7 @@
 //! Connection limits of the chat page's port.
 
 /// The maximum number of open connections. A small limit is enough, because a browser needs its connection only
-/// briefly, and the longest idle connection is closed to accept a new one.
+/// briefly. At the limit, the connection that has been idle the longest is closed to accept a new one.
 pub const CONNECTIONS_MAX: usize = 32;
 /// The connection limit when few file descriptors are available: one open connection, and a new one that replaces it.
 pub const CONNECTIONS_MIN: usize = 2;

@@ -44,12 +44,13 @@ pub struct Endpoints {
     pub http: SocketAddr,
     /// Whether the HTTP API uses TLS.
     pub https: bool,
-    /// The bound address of the WebSocket port, or `None` if an external address is configured and used instead.
+    /// The bound address of the WebSocket port. `None` if an external address is configured; the page then uses the
+    /// address in `advertised`.
     pub websocket: Option<SocketAddr>,
     /// The bound address of the WebSocket port with TLS. `None` if there is no such port, or if an external address is
-    /// used instead.
+    /// configured.
     pub wss: Option<SocketAddr>,
-    /// The response of `GET /route`.
+    /// The client addresses that `GET /route` returns.
     pub advertised: Addresses,
     /// Whether clients need a token to log in.
     pub token_auth: bool,
@@ -70,8 +71,8 @@ pub struct DemoServer {
 impl DemoServer {
     /// Binds the port. `api_connections` is the HTTP API's connection limit, from which this port's limit is derived.
     ///
-    /// Returns `None` if no address is configured and the default address cannot be bound, so that a second server on
-    /// the same host can still start.
+    /// Returns `None` if no address is configured and the default address cannot be bound. This is not an error, so
+    /// that a second server on the same host can still start.
     ///
     /// # Errors
     /// Fails if the configured address cannot be bound.
@@ -95,7 +96,8 @@ impl DemoServer {
 
     /// Spawns a task that serves the page until `shutdown` is signaled.
     ///
-    /// The task runs on the caller's runtime, so that page requests take no CPU time from the HTTP API's runtime.
+    /// The task runs on the caller's tokio runtime. The HTTP API has a separate runtime, so page requests do not occupy
+    /// the API's threads.
     pub fn spawn(self, tls: &Tls, endpoints: &Endpoints, shutdown: watch::Receiver<bool>) {
         tokio::spawn(api::serve(
             self.listener,
@@ -108,7 +110,7 @@ impl DemoServer {
     }
 }
 
-/// The public response of `/settings.json`, which `web/chat/src/server.ts` reads.
+/// The response of `/settings.json`, which needs no authentication. `web/chat/src/server.ts` reads it.
 #[derive(Clone, Serialize)]
 struct PageSettings {
     ws_url: String,
@@ -125,11 +127,12 @@ struct PageSettings {
 
 fn router(api_url: Option<String>, endpoints: &Endpoints) -> Router {
     let https_api = (api_url.is_none() && endpoints.https).then_some(endpoints.http);
-    // All ports share one certificate, so it is valid for the host that the page was loaded from.
+    // The TLS ports use the same certificate as this port, so the certificate is valid for the host that the page was
+    // loaded from.
     let secure_url = |scheme, bound: SocketAddr| format!("{scheme}://{PAGE_HOST}:{}", bound.port());
     let settings = PageSettings {
-        // Without a configured external address, `/route` guesses one. The guess is wrong behind a tunnel or in a
-        // container, so use the page's own host instead.
+        // If no external address is configured, the address in `advertised` is a guess, which is wrong behind a tunnel
+        // or in a container. In that case, build the URL from the bound address instead.
         ws_url: endpoints
             .websocket
             .map_or_else(|| endpoints.advertised.ws_addr.clone(), |bound| browser_url("ws", bound)),
@@ -162,9 +165,10 @@ fn browser_url(scheme: &str, bound: SocketAddr) -> String {
 
 /// Returns the Content Security Policy source that allows connections to `url`, or `None` if the URL is invalid.
 ///
-/// A policy cannot express an IPv6 address or the page's host with another port, so the host becomes `*` in these
-/// cases.
+/// A policy can express neither an IPv6 address nor "the page's own host, but another port". In both cases, the source
+/// uses `*` as its host.
 fn csp_source(url: &str) -> Option<String> {
+    // Replace the placeholder with an IPv6 address, so that it parses and then becomes `*` below.
     let url = url.replace(PAGE_HOST, "[::]");
     let (scheme, rest) = url.split_once("://")?;
     let (host, port) = Host::parse_with_port(rest.split(['/', '?']).next()?)?;

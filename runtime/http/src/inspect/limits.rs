@@ -1,4 +1,4 @@
-//! Limits on the cost of inspection requests.
+//! Limits on the cost of the read-only queries for operators, such as `/channels` and `/message/locate`.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ pub const PAGE_SIZE_DEFAULT: usize = 100;
 pub const PAGE_SIZE_MAX: usize = 500;
 /// The maximum number of channels or users scanned for one page. At this limit, the page ends early.
 pub const SCANNED_KEYS_MAX: usize = 10_000;
-/// The maximum number of channels that one node searches for a message. The search must scan channels, because no index
-/// maps a `client_msg_no` to its channel.
+/// The maximum number of channels that one node searches for a message. The search must check the channels one by one,
+/// because no index maps a `client_msg_no` to its channel.
 pub const SEARCHED_CHANNELS_MAX: usize = 200_000;
 /// The maximum number of messages that one node returns for one `client_msg_no`.
 pub const MATCHES_MAX: usize = 50;
@@ -18,5 +18,5 @@ pub const MATCHES_MAX: usize = 50;
 pub const PARAM_BYTES_MAX: usize = 1_024;
 /// The maximum number of threads that read the store concurrently.
 pub const READER_THREADS: usize = 2;
-/// The timeout for getting a reader thread, and for a shard's slot report.
+/// The timeout for getting a reader thread, and for a shard's report on the slots that it leads.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(5);

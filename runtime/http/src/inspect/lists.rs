@@ -1,7 +1,7 @@
 //! Paginated lists of all channels and all users.
 //!
-//! Every slot stores its keys in the same order, so a page is built by merging the slots' tables. The cost of a page
-//! does not depend on the total number of keys.
+//! Channels and users are spread over the slots. Every slot stores its keys in the same order, so a page is built by
+//! merging the slots' sorted tables. The cost of a page does not depend on the total number of keys.
 
 use super::limits::SCANNED_KEYS_MAX;
 use super::{ReadResult, get_row, scan_rows, user};
@@ -22,7 +22,8 @@ pub struct EntityKey {
     length: usize,
     /// The channel ID or uid.
     pub id: String,
-    /// The channel type, or `u8::MAX` for a user. A user's key therefore sorts after all rows that start with the uid.
+    /// The channel type, or `u8::MAX` for a user. A user can have many rows, and `u8::MAX` makes the next seek skip all
+    /// of them.
     pub kind: u8,
 }
 
@@ -62,8 +63,8 @@ pub struct ListPage {
 impl ListPage {
     /// Merges the pages of several nodes into one page of at most `limit` entries.
     ///
-    /// The result ends at the smallest `next` key of the input pages. Continuing beyond it would skip keys that one
-    /// node has not scanned yet.
+    /// The result ends no later than the smallest `next` key of the input pages. The node that returned that key has
+    /// not scanned further, so a longer page could miss some of its keys.
     #[must_use]
     pub fn merge(pages: Vec<Self>, limit: usize) -> Self {
         let mut next = pages.iter().filter_map(|page| page.next.clone()).min();
@@ -78,7 +79,7 @@ impl ListPage {
     }
 }
 
-/// Lists the channels that have a record or a log.
+/// Lists the channels that have a `ChannelRecord` (flags and list sizes) or a message log.
 pub fn list_channels(store: &dyn Snapshot, slots: &[SlotId], query: &ListQuery) -> ReadResult<ListPage> {
     scan_page(store, slots, [table::ASSIGNMENT, table::RECORD], query, |slot, entity| {
         describe_channel(store, slot, &entity.channel_key())
@@ -101,9 +102,10 @@ fn scan_page(
     load_entry: impl Fn(SlotId, &EntityKey) -> ReadResult<Option<Value>>,
 ) -> ReadResult<ListPage> {
     let next_in_slot = |slot, after: Option<&EntityKey>| -> ReadResult<_> {
-        let [a, b] = tables.map(|table| first_after(store, slot, table, &query.prefix, after));
+        let [a, b] = tables.map(|table| first_key_after(store, slot, table, &query.prefix, after));
         Ok(a?.into_iter().chain(b?).min().map(|entity| (entity, slot)))
     };
+    // `frontier` holds the next key of each slot, in sorted order.
     let (mut frontier, mut page) = (BTreeSet::new(), ListPage::default());
     for &slot in slots {
         frontier.extend(next_in_slot(slot, query.after.as_ref())?);
@@ -117,10 +119,11 @@ fn scan_page(
     Ok(page)
 }
 
-/// Returns the first key in a table that is after `after` and whose ID starts with `prefix`.
+/// Returns the first key in a table that sorts after `after` and whose ID starts with `prefix`.
 ///
-/// Matching IDs of the same length are adjacent, so this needs at most two seeks per ID length.
-fn first_after(
+/// Keys are sorted by ID length first. Matching IDs of the same length are therefore adjacent, and the function needs
+/// at most two seeks per ID length.
+fn first_key_after(
     store: &dyn Snapshot,
     slot: SlotId,
     table_id: u8,
@@ -142,6 +145,7 @@ fn first_after(
             let is_user_table = matches!(table_id, table::DEVICE | table::MEMBERSHIP);
             return Ok(Some(EntityKey::new(id, if is_user_table { u8::MAX } else { kind })));
         }
+        // Seek to `prefix` among the IDs of this length. If the scan is already past it, continue with the next length.
         from = seek_key((id.len() + usize::from(id > prefix)).max(prefix.len()), prefix, &[]);
     }
     Ok(None)
@@ -149,6 +153,7 @@ fn first_after(
 
 /// Returns the ID at the start of a row key, and the byte that follows the ID.
 fn parse_key(key: &[u8]) -> Option<(&str, u8)> {
+    // Skip the slot (2 bytes) and the table (1 byte). The ID follows, preceded by its length as a `u16`.
     let (length, rest) = key.get(3..)?.split_first_chunk()?;
     let (id, rest) = rest.split_at_checked(u16::from_be_bytes(*length).into())?;
     Some((std::str::from_utf8(id).ok()?, *rest.first()?))
@@ -158,13 +163,14 @@ fn parse_key(key: &[u8]) -> Option<(&str, u8)> {
 fn describe_channel(store: &dyn Snapshot, slot: SlotId, key: &ChannelKey) -> ReadResult<Option<Value>> {
     let has_log = get_row::<Assignment>(store, Family::Meta, &keys::assignment(slot, key))?.is_some_and(|a| !a.deleted);
     let record = get_row::<ChannelRecord>(store, Family::Meta, &keys::record(slot, key))?;
-    // A record of type `PERSON` holds a user's lists and does not represent a channel.
+    // A `ChannelRecord` of type `PERSON` holds a user's own deny and allow lists, and does not represent a channel.
     if !has_log && (record.is_none() || key.kind == channel_type::PERSON) {
         return Ok(None);
     }
     let mut last_seq = 0;
     if has_log && let Some(head) = get_row::<ChannelHead>(store, Family::Raft, &keys::head(slot, key))? {
-        // The head row of an active channel lags behind its log, so look for a later entry in the log.
+        // The head row (the stored summary of the log) lags behind while the channel is active. A reverse scan finds
+        // the log's actual last entry.
         last_seq = head.end.index;
         let [from, to] = [last_seq, u64::MAX].map(|seq| keys::log(slot, head.channel_no, seq));
         store.scan(Family::Log, &from, &to, true, &mut |row_key, _| {

@@ -68,10 +68,11 @@ pub fn locate(store: &dyn Snapshot, slots: &[SlotId], query: &MessageQuery) -> R
 }
 
 impl MessageSearch<'_> {
-    /// Calls `find_in_channel` for each channel of a slot and adds the `(seq, message ID)` pairs that it returns to the
-    /// result.
+    /// Calls `find_in_channel` for each channel of a slot. That function returns `(seq, message ID)` pairs, which are
+    /// added to the result unless the message is deleted.
     ///
-    /// This scans the head rows, because only they map a channel number to its channel.
+    /// Index rows identify a channel only by its local number (`ChannelNo`). Only the head rows, which summarize each
+    /// channel's log, map that number to the channel's ID. This method therefore scans the slot's head rows.
     fn search_slot(
         &mut self,
         slot: SlotId,
@@ -86,7 +87,8 @@ impl MessageSearch<'_> {
             self.channels_left -= 1;
             let head: ChannelHead = decode(&head)?;
             for (seq, id) in find_in_channel(head.channel_no)? {
-                // The rows of a deleted message remain until it is pruned.
+                // A deleted message keeps its index rows until they are pruned in the background, so check the
+                // channel's deletions.
                 let deleted = get_row::<Deletions>(self.store, Family::Meta, &keys::deletions(slot, head.generation))?;
                 if deleted.is_some_and(|deleted| deleted.seqs.contains(seq)) {
                     continue;

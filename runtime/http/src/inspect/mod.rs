@@ -1,7 +1,9 @@
-//! Read-only queries for operators: lists channels and users, and locates messages.
+//! Read-only queries for operators. They list channels and users, locate messages, and read a user's devices and
+//! memberships.
 //!
 //! The queries read the database directly instead of going through the shards, so a long search does not delay
-//! messages. Results may be up to about a second old, because slots write their applied state lazily.
+//! messages. Results may be up to about a second old, because slots write their applied state to the database with a
+//! delay.
 
 pub mod limits;
 mod lists;
@@ -102,6 +104,7 @@ impl Inspector {
 type ReadResult<T> = Result<T, StoreFault>;
 
 fn execute(store: &dyn Snapshot, slots: &[SlotId], request: &InspectRequest) -> ReadResult<Value> {
+    // The requests about one user have exactly one slot.
     let Some(&slot) = slots.first() else { return Ok(Value::Null) };
     Ok(match request {
         InspectRequest::Channels(query) => json!(lists::list_channels(store, slots, query)?),

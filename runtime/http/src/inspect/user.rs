@@ -10,6 +10,7 @@ use wukong_api::store::{Family, Snapshot, keys};
 /// Returns the user's registered devices. The result shows whether a device has a token, but never any part of the
 /// token.
 pub fn read_devices(store: &dyn Snapshot, slot: SlotId, uid: &str) -> ReadResult<Value> {
+    // A user has at most one row for each value of the `u8` device flag.
     let device_rows = scan_rows(store, Family::Meta, keys::devices_range(slot, uid), 1 << u8::BITS)?;
     let entries = device_rows.iter().map(|(key, value)| {
         let device: Device = decode(value)?;
@@ -18,7 +19,8 @@ pub fn read_devices(store: &dyn Snapshot, slot: SlotId, uid: &str) -> ReadResult
     entries.collect()
 }
 
-/// Returns the user's membership state and read position in a channel, or `null` if the user was never in the channel.
+/// Returns the user's membership state and read position in a channel, or `null` if the user has no membership row for
+/// the channel.
 pub fn read_position(store: &dyn Snapshot, slot: SlotId, uid: &str, channel: &ChannelKey) -> ReadResult<Value> {
     let membership = get_row::<Membership>(store, Family::Meta, &keys::membership(slot, uid, channel))?;
     Ok(membership.map_or(Value::Null, |m| json!({"live": m.live, "read_seq": m.read_seq, "deleted_to": m.deleted_to})))

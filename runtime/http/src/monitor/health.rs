@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 use wukong_proto::ReasonCode;
 
 /// The kind of a health problem. Variants are ordered from most to least severe.
+///
+/// Some kinds come with a number, called "the count" below.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HealthCode {
@@ -17,7 +19,7 @@ pub enum HealthCode {
     NotServing,
     /// Free disk space is below `storage.reserve`, so the node rejects messages.
     DiskFull,
-    /// The node did not respond to the node that handles the request.
+    /// The node did not respond to a query from the node that handles the `/stats` request.
     NodeUnreachable,
     /// Some slots have no leader. The count is the number of these slots.
     SlotsLeaderless,
@@ -29,9 +31,11 @@ pub enum HealthCode {
     WritesStalled,
     /// Messages recently failed with `SystemError`. The count is the number of these messages.
     SendsFailing,
-    /// The circuit breaker of an interceptor is open. The count is the number of such interceptors.
+    /// The circuit breaker of an interceptor (a hook that checks messages before they are accepted) is open. The count
+    /// is the number of such interceptors.
     InterceptorFailing,
-    /// The last call to a hook receiver failed. The count is the number of events pending for all receivers.
+    /// The last call to a hook receiver, such as a webhook, failed. The count is the number of events pending for all
+    /// receivers.
     HookFailing,
     /// Free disk space is below twice `storage.reserve`. The count is the free space in MiB.
     DiskLow,
@@ -106,8 +110,10 @@ impl HealthProblem {
     }
 }
 
-/// Returns the problems that a node detects in its own metrics. `not_ready_reason` is `None` if the node is ready to
-/// serve requests.
+/// Returns the problems that a node detects in its own metrics.
+///
+/// `recent` is the node's recent activity, or `None` if a shard did not respond. `not_ready_reason` is `None` if the
+/// node is ready to serve requests.
 pub(super) fn detect_problems(
     node: u64,
     node_metrics: &NodeMetrics,
@@ -116,13 +122,16 @@ pub(super) fn detect_problems(
 ) -> Vec<HealthProblem> {
     let metric = |name: MetricName| node_metrics.sum_u64(name);
     let nonzero = |name| metric(name).filter(|count| *count > 0);
+    // For problems without a count: returns `Some(0)` if the metric is not zero.
     let flag = |name| nonzero(name).map(|_| 0);
     let disk_full = flag(MetricName::StorageSpaceLow);
     let reserve = metric(MetricName::StorageReserveBytes).unwrap_or(0);
     let p99 = recent.and_then(|sample| quantile(&sample.sendack, 0.99));
+    // Each check yields `Some(count)` if the problem is present.
     let checks = [
         (HealthCode::DiskFull, disk_full),
         (HealthCode::SlotsLeaderless, nonzero(MetricName::ClusterSlotsLeaderless)),
+        // The histograms are missing if a shard did not report its metrics.
         (HealthCode::ShardStuck, node_metrics.histograms.is_none().then_some(0)),
         (HealthCode::DataCorrupt, flag(MetricName::StorageCorruptionErrors)),
         (HealthCode::WritesStalled, flag(MetricName::StorageWritesStopped)),
@@ -131,8 +140,8 @@ pub(super) fn detect_problems(
             recent.and_then(|sample| sample.refusal_reasons.get(&ReasonCode::SYSTEM_ERROR.0).copied()),
         ),
         (HealthCode::InterceptorFailing, nonzero(MetricName::InterceptorBreakerOpen)),
-        // A failing feed without pending events is not reported, because it may never make another call that clears the
-        // failure.
+        // Report a failing hook receiver only while events are pending. Without events, there may never be another call
+        // that clears the failure. Both metrics are summed over all receivers.
         (HealthCode::HookFailing, nonzero(MetricName::FeedFailing).and(nonzero(MetricName::FeedWaiting))),
         (
             HealthCode::DiskLow,

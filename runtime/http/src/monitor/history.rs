@@ -1,7 +1,8 @@
-//! The node's metric history: a fixed-size ring file in which the start time of a sample determines its offset.
+//! The node's metric history: a fixed-size file that is used as a ring buffer. It holds one [`Sample`] of the metrics
+//! per sampling interval, and the start time of a sample determines its offset.
 //!
-//! Each record is `u32 crc32 | postcard(format, start, interval, sample) | zeros`. Records are never synced or cleared.
-//! A record that is torn, empty or left over from another time is read as a gap.
+//! Each record is `u32 crc32 | postcard(format, start, interval, sample) | zeros`. Records are never synced to disk or
+//! cleared. A record that is torn, empty or left over from an earlier pass through the ring is read as a gap.
 
 use super::limits::{HISTORY_SAMPLES, RANGE_STEPS_MAX, SAMPLE_BYTES, SAMPLE_REASONS_MAX};
 use super::sample::{Sample, sort_by_frequency};
@@ -12,6 +13,7 @@ use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+/// The version of the record format. Records with another version are read as gaps.
 const FORMAT: u8 = 1;
 const FILE_BYTES: u64 = HISTORY_SAMPLES * SAMPLE_BYTES as u64;
 
@@ -42,10 +44,11 @@ impl HistoryFile {
         self.interval.get()
     }
 
-    /// Returns a range that covers about the last `seconds` seconds in at most `steps` steps.
+    /// Returns a range that covers about the last `seconds` seconds before `now` (in Unix seconds), in at most `steps`
+    /// steps.
     ///
-    /// The last step contains the most recent completed interval. Steps start at multiples of their length, so that a
-    /// chart keeps its shape when it is refreshed.
+    /// The last step contains the most recent completed sampling interval. Steps start at multiples of their length, so
+    /// that a chart keeps its shape when it is refreshed.
     pub fn range(&self, now: u64, seconds: u64, steps: u64) -> TimeRange {
         let intervals = seconds.div_ceil(self.interval()).clamp(1, HISTORY_SAMPLES);
         let intervals_per_step = intervals.div_ceil(steps.clamp(1, RANGE_STEPS_MAX));
@@ -82,7 +85,7 @@ impl HistoryFile {
     }
 
     /// Returns one entry per step of `range`: the merged samples that began in the step, or `None` if there are none.
-    /// The range may come from a node that uses another interval.
+    /// The range may come from a node that uses another sampling interval.
     pub fn read(&self, range: TimeRange) -> io::Result<Vec<Option<Sample>>> {
         let mut steps: Vec<Option<Sample>> = vec![None; range.steps.min(RANGE_STEPS_MAX) as usize];
         let file = match File::open(&self.path) {
@@ -90,8 +93,8 @@ impl HistoryFile {
             result => result?,
         };
         let end = range.from.saturating_add(range.step.saturating_mul(steps.len() as u64)).div_ceil(self.interval());
-        // Bound the number of reads. The factor 2 allows for the last step, which may extend into the future by less
-        // than the time span of the file.
+        // Limit the number of reads, because the file holds only `HISTORY_SAMPLES` samples. The factor 2 is needed
+        // because `end` may lie in the future, by less than the time span of the file.
         let first = range.from.div_ceil(self.interval()).max(end.saturating_sub(2 * HISTORY_SAMPLES));
         for start in (first..end).map(|index| index * self.interval()) {
             let Some(sample) = self.read_sample(&file, start) else { continue };

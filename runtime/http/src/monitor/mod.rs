@@ -1,6 +1,11 @@
 //! Built-in monitoring (docs/operations/monitoring.md): current and historical rates and latencies, health checks,
 //! message timelines and traces.
 //!
+//! - A [`Sample`] describes the node's activity during one interval. A sample that covers the whole time since startup
+//!   is called the *totals*.
+//! - The *history* is a file that stores one sample per interval.
+//! - A *timeline* is a shard's in-memory log of the recent processing *steps* of messages and connections.
+//!
 //! None of this code runs on a shard's thread.
 
 mod health;
@@ -87,7 +92,8 @@ pub struct Monitor {
     reserve_bytes: u64,
     /// The last measured disk usage of the data directory, in bytes.
     data_bytes: Mutex<Option<u64>>,
-    /// The cumulative totals at each recent sampling time, oldest first. Never empty.
+    /// The totals at each recent sampling time, oldest first. Never empty. Current rates are calculated from the oldest
+    /// entry.
     totals: Mutex<VecDeque<Sample>>,
     /// Allows one history or timeline query at a time, so that queries use at most one CPU.
     query_permit: Arc<Semaphore>,
@@ -146,7 +152,8 @@ impl Monitor {
         StatsReport { recent, since_start, problems }
     }
 
-    /// Stores the current cumulative totals and returns the difference from the previous totals.
+    /// Appends `current` to the stored totals, and drops the entries that are no longer needed to cover
+    /// [`limits::RATE_WINDOW`]. Returns the activity since the previous entry.
     fn record_totals(&self, current: Sample) -> Option<Sample> {
         let mut totals = lock(&self.totals);
         let sample = current.since(totals.back()?);
@@ -165,7 +172,7 @@ impl Monitor {
     ///
     /// Intervals are aligned to wall-clock time, so that they match on all nodes.
     pub async fn record_history<F: Future<Output = NodeMetrics>>(self: Arc<Self>, measure: impl Fn() -> F) {
-        let (interval, mut failed) = (self.history.interval(), false);
+        let (interval, mut last_write_failed) = (self.history.interval(), false);
         loop {
             let dir = self.data_dir.clone();
             let bytes = spawn_blocking(move || disk_usage(&dir, limits::DISK_USAGE_DEPTH_MAX)).await;
@@ -177,13 +184,15 @@ impl Monitor {
                 // The wall clock was set back during the sleep.
                 continue;
             }
+            // Skip this interval if a shard did not respond. The next sample will include the skipped activity.
             let Some(sample) = self.sample_totals(&measure().await).and_then(|current| self.record_totals(current))
             else {
                 continue;
             };
             let monitor = self.clone();
             let Ok(written) = spawn_blocking(move || monitor.history.write(start, sample)).await else { return };
-            if let (false, Err(e)) = (std::mem::replace(&mut failed, written.is_err()), written) {
+            // Only the first of consecutive failures is logged.
+            if let (false, Err(e)) = (std::mem::replace(&mut last_write_failed, written.is_err()), written) {
                 tracing::warn!(
                     error = %e,
                     "failed to write the file `history` in the data directory; charts will have a gap"
@@ -192,17 +201,14 @@ impl Monitor {
         }
     }
 
-    /// Returns a range that covers about the last `seconds` seconds in at most `steps` steps, limited by the length and
-    /// resolution of the history.
+    /// Returns a time range that covers about the last `seconds` seconds and is divided into at most `steps` equal
+    /// parts. The length and the resolution of the history limit the range.
     #[must_use]
     pub fn history_range(&self, seconds: u64, steps: u64) -> TimeRange {
         self.history.range(unix_time().as_secs(), seconds, steps)
     }
 
-    /// Returns one sample per step of `range`, or `None` for a step without measurements.
-    ///
-    /// # Errors
-    /// Fails if the history file cannot be read, or if too many queries are waiting.
+    /// Returns one sample for each part of `range`, or `None` for a part without measurements.
     pub async fn read_history(self: &Arc<Self>, range: TimeRange) -> Result<Vec<Option<Sample>>, String> {
         let samples = self.run_query(move |monitor| monitor.history.read(range)).await?;
         samples.map_err(|e| format!("failed to read the file `history` in the data directory: {e}"))
@@ -243,11 +249,12 @@ pub fn unix_time() -> Duration {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
-/// Returns the bytes allocated to the files under `dir`, like `du`. The result is approximate, because files are
-/// created and deleted during the scan.
+/// Returns the bytes allocated to the files under `dir`, like `du`. Descends at most `depth` levels of subdirectories.
+/// The result is approximate, because files are created and deleted during the scan.
 fn disk_usage(dir: &Path, depth: u8) -> Option<u64> {
     let entry_size = |entry: std::fs::DirEntry| match entry.metadata().ok()? {
         metadata if metadata.is_dir() => disk_usage(&entry.path(), depth.checked_sub(1)?),
+        // `blocks` always counts in units of 512 bytes.
         metadata => Some(metadata.blocks() * 512),
     };
     Some(std::fs::read_dir(dir).ok()?.flatten().filter_map(entry_size).sum())

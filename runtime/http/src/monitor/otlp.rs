@@ -1,4 +1,5 @@
-//! Exports timeline steps as spans to an OpenTelemetry collector, using OTLP over HTTP.
+//! Exports timeline steps (the recorded processing steps of a message) as spans to an OpenTelemetry collector, using
+//! OTLP over HTTP.
 //!
 //! The spans are built directly instead of through a `tracing` layer. A `tracing` span starts when it is created, but
 //! these spans describe past events.
@@ -41,7 +42,8 @@ impl Collector {
             .with_http()
             .with_endpoint(sender.url())
             .with_http_client(ExportClient(sender))
-            // The exporter sleeps between retries, which would block the HTTP API's thread.
+            // Retries are disabled, because the exporter would block the HTTP API's thread while it sleeps between
+            // them.
             .with_retry_policy(RetryPolicy::disabled())
             .build()
             .map_err(|e| {
@@ -62,8 +64,9 @@ impl Collector {
 
 /// Converts a timeline step to a span.
 ///
-/// The `sent` step is the root span and uses the message ID as its span ID, so every node can derive the parent of its
-/// spans. The other spans start at the time of the SEND, if that is known.
+/// The `sent` step becomes the root span, and its span ID is the message ID. Every node can therefore derive the parent
+/// ID of the other spans from the message ID. A span starts at the time of the SEND and ends at the time of its step.
+/// If the time of the SEND is unknown, the span has no duration.
 fn to_span(row: &TimelineRow) -> SpanData {
     let root = SpanId::from_bytes(row.message_idstr.parse::<i64>().unwrap_or(0).to_be_bytes());
     let is_root = row.step == "sent" && root != SpanId::INVALID;
@@ -90,8 +93,8 @@ fn to_span(row: &TimelineRow) -> SpanData {
     }
 }
 
-/// Converts a JSON field of a step to a span attribute. Skips empty fields and those that become the span's name or
-/// times.
+/// Converts a JSON field of a step to a span attribute. Returns `None` for the fields that become the span's name or
+/// times, and for values other than booleans, integers and non-empty strings.
 fn to_attribute((name, value): (&String, &Value)) -> Option<KeyValue> {
     let value: opentelemetry::Value = match value {
         _ if ["step", "at_ms", "at_us", "since_send_us"].contains(&name.as_str()) => return None,

@@ -1,7 +1,8 @@
 //! Samples of a node's activity during a time interval.
 //!
-//! A sample holds counts and histograms. Rates and percentiles are calculated only after samples are merged, because an
-//! average of percentiles across intervals or nodes is meaningless.
+//! A sample holds counts and histograms. A sample that covers the whole time since startup is called the *totals*.
+//! Rates and percentiles are calculated only after samples are merged, because an average of percentiles across
+//! intervals or nodes is meaningless.
 
 use crate::metrics::{MetricName, NodeMetrics, ProcessStats, reason_name};
 use serde::{Deserialize, Serialize};
@@ -24,7 +25,9 @@ pub struct Sample {
     cpu_ms: Option<u64>,
     /// The number of rejected messages, by reason code.
     pub(super) refusal_reasons: BTreeMap<u8, u64>,
+    /// The latency from a SEND to its SENDACK.
     pub(super) sendack: Histogram,
+    /// The latency from a SEND or API call to each RECV that delivers the message.
     recv: Histogram,
     gauges: Gauges,
 }
@@ -41,12 +44,13 @@ struct Gauges {
 }
 
 impl Sample {
-    /// Returns the initial totals, before the shards start. Only the CPU time is not zero.
+    /// Returns the totals at the time before the shards start. All counts are zero, except for the CPU time.
     pub(super) fn at_start() -> Self {
         Self { cpu_ms: ProcessStats::read().cpu_time.map(|cpu_time| cpu_time.as_millis() as u64), ..Self::default() }
     }
 
-    /// Returns the totals since the node started, `uptime_ms` ago. Returns `None` if a shard did not respond.
+    /// Returns the totals of a node that started `uptime_ms` milliseconds ago. Returns `None` if a shard did not
+    /// respond.
     pub(super) fn from_metrics(node_metrics: &NodeMetrics, uptime_ms: u64) -> Option<Self> {
         let histograms = node_metrics.histograms.clone()?;
         Some(Self {
@@ -70,7 +74,7 @@ impl Sample {
         })
     }
 
-    /// Returns the difference between these totals and `earlier`. Both samples must have the same start time.
+    /// Returns the activity between the totals `earlier` and these totals. Both must come from the same process.
     pub(super) fn since(&self, earlier: &Self) -> Self {
         let earlier_count = |code| earlier.refusal_reasons.get(code).copied().unwrap_or(0);
         let reasons =
@@ -89,7 +93,8 @@ impl Sample {
         }
     }
 
-    /// Merges a later sample into this one: adds its counts and takes its gauges.
+    /// Merges a later sample into this one. Durations, counts and histograms are added. The gauges are replaced by
+    /// those of `later`.
     pub(super) fn extend(&mut self, later: &Self) {
         self.duration_ms += later.duration_ms;
         self.sends += later.sends;
@@ -110,6 +115,7 @@ pub(super) fn quantile(histogram: &Histogram, fraction: f64) -> Option<f64> {
     let mut rank = fraction * histogram.buckets.iter().sum::<u64>() as f64;
     let mut lower = 0.0;
     for (index, count) in histogram.buckets.iter().map(|count| *count as f64).enumerate() {
+        // The last bucket has no upper bound, so its lower bound is reported.
         let upper = BOUNDS_US.get(index).map_or(lower, |us| *us as f64 / 1e3);
         if count > 0.0 && rank <= count {
             return Some(lower + (upper - lower) * rank / count);
@@ -119,8 +125,9 @@ pub(super) fn quantile(histogram: &Histogram, fraction: f64) -> Option<f64> {
     None
 }
 
-/// Combines one sample per node into the rates, percentiles and gauges that `/stats` reports. A value that was not
-/// measured is `null`.
+/// Combines one sample per node into the rates, percentiles and gauges that `/stats` reports. Rates and gauges are
+/// summed over the nodes, except for the free disk space, which is the minimum. A sum is `null` if any node did not
+/// measure the value.
 #[must_use]
 pub fn summarize(node_samples: &[&Sample]) -> BTreeMap<&'static str, Value> {
     let rounded = |value: Option<f64>| json!(value.map(|value| (value * 1e3).round() / 1e3));
@@ -132,8 +139,9 @@ pub fn summarize(node_samples: &[&Sample]) -> BTreeMap<&'static str, Value> {
             })
             .sum()
     };
-    let sum =
-        |gauge: fn(&Gauges) -> Option<u64>| json!(node_samples.iter().map(|p| gauge(&p.gauges)).sum::<Option<u64>>());
+    let sum = |gauge: fn(&Gauges) -> Option<u64>| {
+        json!(node_samples.iter().map(|sample| gauge(&sample.gauges)).sum::<Option<u64>>())
+    };
     let mut total = Sample::default();
     node_samples.iter().for_each(|sample| total.extend(sample));
     let fields = [
@@ -141,6 +149,7 @@ pub fn summarize(node_samples: &[&Sample]) -> BTreeMap<&'static str, Value> {
         ("stored_per_second", rounded(rate(|sample| Some(sample.stored)))),
         ("recvs_per_second", rounded(rate(|sample| Some(sample.recvs)))),
         ("refused_per_second", rounded(rate(|sample| Some(sample.refused)))),
+        // 1,000 ms of CPU time per second is 100%.
         ("cpu_percent", rounded(rate(|sample| sample.cpu_ms).map(|ms| ms / 10.0))),
         ("sendack_p50_ms", rounded(quantile(&total.sendack, 0.5))),
         ("sendack_p99_ms", rounded(quantile(&total.sendack, 0.99))),

@@ -1,4 +1,7 @@
-//! Queries the timelines that a node's shards record (`wukong_api::timeline`) and converts their steps to API JSON.
+//! Queries the timelines of a node's shards and converts the results to API JSON.
+//!
+//! A timeline is a shard's in-memory log of the recent processing *steps* of messages and connections
+//! (`wukong_api::timeline`).
 
 use super::limits::{MESSAGE_CACHE_MAX, QUERY_TIMEOUT, TIMELINE_STEPS_MAX};
 use super::unix_time;
@@ -24,7 +27,8 @@ pub struct TimelineQuery {
     pub message_id: Option<i64>,
     /// The `client_msg_no` that the sender chose.
     pub client_msg_no: String,
-    /// The user. If the query also selects a message, this only excludes the steps of other recipients.
+    /// The user whose steps are selected. If the query also selects a message, the result contains all steps of that
+    /// message except those of other recipients.
     pub uid: String,
     /// The maximum number of steps to return. The newest steps are kept.
     pub limit: usize,
@@ -101,10 +105,10 @@ impl TimelineResult {
     }
 }
 
-/// The `client_msg_no` and sender uid of the messages that matched so far, by message ID.
+/// The `client_msg_no` and sender uid of the messages that have matched a query so far, by message ID.
 ///
-/// A shard has only the message ID when it sends a SENDACK or receives a RECVACK that it was not waiting for. The cache
-/// completes those steps from an earlier step in the same timeline.
+/// A SENDACK step identifies its message only by ID. So does a RECVACK step, if the shard was not waiting for that
+/// RECVACK. The cache supplies the missing fields from an earlier step in the same timeline.
 #[derive(Debug, Default)]
 pub(super) struct MessageCache(BTreeMap<i64, (Vec<u8>, Vec<u8>)>);
 

@@ -1,7 +1,8 @@
-//! Message tracing: converts the timeline steps of selected messages to spans.
+//! Message tracing: converts the processing steps of selected messages to spans.
 //!
-//! The steps are read from the timelines afterwards, so tracing adds no work to the shards. Nodes do not need to
-//! propagate a trace context, because the `client_msg_no` determines both whether a message is traced and its trace ID.
+//! The shards record these steps in their timelines anyway, and the tracer reads them later, so tracing adds no work
+//! per message to the shards. Nodes do not need to propagate a trace context, because a message's `client_msg_no`
+//! determines both its trace ID and whether it is traced.
 
 use super::limits::{TIMELINE_STEPS_MAX, TRACE_POLL_INTERVAL};
 use super::otlp::Collector;
@@ -21,7 +22,7 @@ use wukong_hooks::webhook;
 pub struct TraceFilter {
     /// A message is traced if its `client_msg_no` starts with one of these prefixes.
     pub prefixes: Vec<String>,
-    /// Additionally traces one in this many messages. 0 disables sampling.
+    /// Also traces one in every `sample_one_in` messages, chosen by a hash of the `client_msg_no`. 0 disables sampling.
     pub sample_one_in: u32,
 }
 
@@ -77,7 +78,7 @@ impl Tracer {
             ("wukongim_trace_spans", "Spans that were logged or exported.", &self.spans),
             (
                 "wukongim_trace_spans_dropped",
-                "Spans that were dropped because the batch limit was exceeded or the export failed.",
+                "Spans dropped because one poll of a timeline found too many steps, or the export failed.",
                 &self.dropped,
             ),
             (
@@ -125,13 +126,15 @@ impl Monitor {
         let mut cursors: Vec<(u64, MessageCache)> = self.timelines.inboxes.iter().map(|_| Default::default()).collect();
         while !self.tracer.filter.is_empty() {
             tokio::time::sleep(TRACE_POLL_INTERVAL).await;
-            for (shard, (cursor, cache_slot)) in cursors.iter_mut().enumerate() {
+            for (shard, (cursor, shard_cache)) in cursors.iter_mut().enumerate() {
+                // If the shard does not respond, the next poll tries again from the same position.
                 let Ok(snapshot) = self.timelines.request_snapshot(shard, *cursor).await else { continue };
+                // Skip the shard if it has recorded no new steps.
                 if std::mem::replace(cursor, snapshot.end) == snapshot.end {
                     continue;
                 }
                 self.tracer.gaps.fetch_add(snapshot.truncated.into(), Relaxed);
-                let (monitor, mut cache) = (self.clone(), std::mem::take(cache_slot));
+                let (monitor, mut cache) = (self.clone(), std::mem::take(shard_cache));
                 let task = spawn_blocking(move || {
                     let Self { timelines, tracer, .. } = &*monitor;
                     let result = timelines.read(shard, &snapshot, &mut cache, TIMELINE_STEPS_MAX, |step| {
@@ -140,7 +143,7 @@ impl Monitor {
                     (result, cache)
                 });
                 let Ok((result, cache)) = task.await else { return };
-                *cache_slot = cache;
+                *shard_cache = cache;
                 self.tracer.dropped.fetch_add(result.omitted as u64, Relaxed);
                 // `emit` already counts and logs failures.
                 let _ = self.tracer.emit(result.rows).await;

@@ -1,6 +1,7 @@
 //! Erases a channel or a user with all related data.
 //!
-//! A dry run takes the same steps but only counts. Running it after an erasure therefore verifies that nothing is left.
+//! A dry run takes the same steps, but counts the data instead of deleting it. A dry run after an erasure therefore
+//! shows whether any of the counted data is left.
 
 use super::{Retention, UNEXPECTED_RESPONSE};
 use serde::Serialize;
@@ -20,13 +21,15 @@ pub struct EraseStats {
     pub messages: u64,
     /// The number of entries in member, deny and allow lists.
     pub list_entries: u64,
-    /// The number of the user's conversations. Always 0 when erasing a channel.
+    /// The number of the user's conversations, excluding those that the erasure keeps, such as person channels. Always
+    /// 0 when erasing a channel.
     pub conversations: u64,
     /// The number of the user's devices. Always 0 when erasing a channel.
     pub devices: u64,
 }
 
 impl Retention {
+    /// Executes a request that changes data. Does nothing in a dry run.
     async fn apply_change(&self, request: ApiRequest, dry_run: bool) -> Result<(), Refusal> {
         if dry_run { Ok(()) } else { self.call_with_retries(request).await.map(drop) }
     }
@@ -46,9 +49,10 @@ impl Retention {
         Ok(record.lists.iter().map(|list| list.count).sum())
     }
 
-    /// Erases a channel's lists, messages and retention rule. Members are removed first, so that they cannot send new
-    /// messages during the erasure.
+    /// Erases a channel's member, deny and allow lists, its messages and its retention rule. Members are removed first,
+    /// so that they cannot send new messages during the erasure.
     pub(crate) async fn erase_channel(&self, key: &ChannelKey, dry_run: bool) -> Result<EraseStats, Refusal> {
+        // The two participants of a person or agent channel need no member list, so its lists are not cleared.
         let list_entries = if kind::pair(key).is_some() { 0 } else { self.clear_lists(key, dry_run).await? };
         let command_channel = ChannelKey { id: channel::command_id(&key.id), kind: key.kind };
         let messages = self.delete(key.clone(), ALL_MESSAGES, dry_run).await?
@@ -58,8 +62,9 @@ impl Retention {
         Ok(EraseStats { messages, list_entries, ..EraseStats::default() })
     }
 
-    /// Erases a user's devices, list entries, messages and conversations. Scans every channel, because a user may have
-    /// sent messages to a channel without ever being a member.
+    /// Erases a user's devices, messages and conversations, clears the user's own deny and allow lists, and removes the
+    /// user from the lists of all channels. Scans every channel, because a user may have sent messages to a channel
+    /// without ever being a member.
     pub(crate) async fn erase_user(&self, uid: &Text, dry_run: bool) -> Result<EraseStats, Refusal> {
         channel::check_uid(uid).map_err(Refusal::invalid)?;
         self.apply_change(ApiRequest::QuitDevices { uid: uid.clone(), flags: (0..=u8::MAX).collect() }, dry_run)
@@ -72,7 +77,8 @@ impl Retention {
             stats.list_entries += self.remove_from_lists(slot, uid, dry_run).await?;
             stats.messages += self.delete_user_messages(slot, uid, dry_run).await?;
         }
-        // The user's own rows are erased last, because removing the user from a list writes one of these rows.
+        // The user's device and conversation rows are erased last, because removing the user from a member list writes
+        // a conversation row.
         let mut after = None;
         loop {
             let response =
@@ -88,7 +94,8 @@ impl Retention {
         }
     }
 
-    /// Removes a user from all lists in a slot. Returns the number of removed entries.
+    /// Removes a user from the member, deny and allow lists of all channels in a slot. Returns the number of removed
+    /// entries.
     async fn remove_from_lists(&self, slot: SlotId, uid: &Text, dry_run: bool) -> Result<u64, Refusal> {
         let (mut count, mut after) = (0, None);
         loop {
@@ -108,8 +115,8 @@ impl Retention {
 
     /// Deletes a user's messages in a slot and returns their number.
     ///
-    /// A channel whose ID contains the uid, such as a person channel, loses all its messages. Other channels lose only
-    /// the messages that the user sent.
+    /// If the channel ID names the user as a participant or visitor, as in a person channel, all messages of the
+    /// channel are deleted. In other channels, only the messages that the user sent are deleted.
     async fn delete_user_messages(&self, slot: SlotId, uid: &Text, dry_run: bool) -> Result<u64, Refusal> {
         let (mut count, mut after) = (0, None);
         while let Some(channels) = self.next_channel_page(slot, &mut after).await? {

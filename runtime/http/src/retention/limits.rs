@@ -1,4 +1,5 @@
-//! Limits and delays of retention and erasure.
+//! Limits and delays of retention and erasure. A *pass* is one periodic run that enforces the retention rules of the
+//! channels.
 
 use std::time::Duration;
 
@@ -8,9 +9,11 @@ pub const ATTEMPTS_MAX: u32 = 20;
 pub const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// After each deletion step, a pass sleeps for this multiple of the step's duration, but at most [`RETRY_DELAY`].
 pub const THROTTLE_FACTOR: u32 = 3;
-/// The minimum throttle delay. Shorter delays are accumulated, because they are below the timer resolution.
+/// The minimum sleep after a deletion step. Shorter delays are below the timer resolution, so they are added up until
+/// they reach this value.
 pub const THROTTLE_DELAY_MIN: Duration = Duration::from_millis(2);
 /// The maximum delay between startup and the first pass.
 pub const FIRST_PASS_DELAY_MAX: Duration = Duration::from_secs(60);
-/// The maximum number of concurrent deletions and erasures. Additional requests wait.
+/// The maximum number of concurrent jobs that API requests have started: deletions, erasures, passes and compactions.
+/// Additional requests wait.
 pub const CONCURRENT_JOBS_MAX: usize = 32;

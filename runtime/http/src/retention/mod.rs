@@ -1,8 +1,8 @@
 //! Runs deletions step by step, and periodically enforces the retention rules of all channels
-//! (docs/operations/retention.md).
+//! (docs/operations/retention.md). One such run over the channels is called a *pass*.
 //!
-//! The core decides which messages to delete. This module persists no state: work that a crash interrupts starts again
-//! from the beginning and finds less to delete.
+//! Each step is an API request to a shard, which decides which messages to delete. This module persists no state. If a
+//! crash interrupts a deletion, it must be repeated from the beginning, and then finds less to delete.
 
 mod erase;
 mod limits;
@@ -53,7 +53,7 @@ pub struct PassStats {
     pub error: String,
     /// The duration of the pass in milliseconds.
     pub took_ms: u64,
-    /// The accumulated throttle delay that the pass has not slept yet.
+    /// The throttle delay that has accumulated since the pass last slept.
     #[serde(skip)]
     pending_delay: Duration,
 }
@@ -95,12 +95,14 @@ impl Retention {
         Arc::new(Self { core, slots, shards, storage, search, job_permits, pass_lock, last_pass })
     }
 
-    /// Runs `work` in a separate task, so that it completes even if the HTTP client disconnects.
+    /// Runs `work` in a separate task, so that it completes even if the HTTP client disconnects. Waits first if
+    /// [`limits::CONCURRENT_JOBS_MAX`] jobs are already running.
     pub(crate) async fn run_to_completion<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, Refusal>> + Send + 'static,
     ) -> Result<T, Refusal> {
         let permit = self.job_permits.clone().acquire_owned().await;
+        // The task holds the permit until `work` has completed.
         tokio::spawn(async move { (work.await, permit).0 }).await.map_err(|_| Refusal::Timeout)?
     }
 
@@ -158,8 +160,8 @@ impl Retention {
         if let RetentionResponse::Rules(rules) = response { Ok(rules) } else { Err(UNEXPECTED_RESPONSE) }
     }
 
-    /// Returns the next page of a slot's channels that have a log, and advances `after`. Returns `None` after the last
-    /// page.
+    /// Returns the next page of the channels in `slot` that have a message log, and advances `after`. Returns `None`
+    /// after the last page.
     async fn next_channel_page(
         &self,
         slot: SlotId,
@@ -173,7 +175,7 @@ impl Retention {
         Ok(after.is_some().then_some(page))
     }
 
-    /// Returns whether this node leads `slot`, and how many logs the slot's shard still has to prune.
+    /// Returns whether this node leads `slot`, and how many channel logs the slot's shard still has to prune.
     async fn local_status(&self, slot: SlotId) -> Result<(bool, u64), Refusal> {
         let response = self.call_retention(RetentionRequest::LocalStatus { slot }).await?;
         if let RetentionResponse::LocalStatus { is_leader, unpruned } = response {
@@ -183,7 +185,7 @@ impl Retention {
         }
     }
 
-    /// Returns the number of logs on this node that may still contain rows of deleted messages.
+    /// Returns the number of channel logs on this node that may still contain rows of deleted messages.
     pub(crate) async fn count_unpruned(&self) -> Result<u64, Refusal> {
         let mut total = 0;
         // The first `shards` slots are all on different shards, so this queries each shard once.
@@ -260,6 +262,8 @@ impl Retention {
         stats: &mut PassStats,
     ) -> Result<(), Refusal> {
         let default_selection = |rules: &[(u8, RetentionRule)]| {
+            // The default for the channel's type takes precedence over the global default (type 0), which is listed
+            // first.
             let rule = rules.iter().rfind(|(kind, _)| [0, channel.kind].contains(kind));
             Selection::Rule(rule.map(|(_, rule)| *rule).unwrap_or_default())
         };
@@ -284,7 +288,7 @@ impl Retention {
     }
 
     /// Removes deleted messages from this node's search index. If `compact` is `true`, also rewrites the index file, so
-    /// that it no longer contains their words.
+    /// that the file no longer contains the words of those messages.
     async fn prune_index(&self, compact: bool) -> Result<(), Refusal> {
         let Some(search) = &self.search else { return Ok(()) };
         let to_refusal = |error: wukong_hooks::search::Error| Refusal::Invalid(error.to_string().into());

@@ -32,7 +32,8 @@ pub(super) async fn dial_loop(manager: Arc<LinkManager>, node: NodeId, addr: Str
     }
 }
 
-/// Opens and serves the four streams of a link concurrently. When one stream ends, the others are dropped.
+/// Opens and serves the four streams of a link (one per [`LinkClass`]) concurrently. When one stream ends, the others
+/// are dropped.
 async fn dial_link(manager: &Arc<LinkManager>, node: NodeId, addr: &str) -> StreamEnd {
     let link_id = manager.next_link_id();
     let [control, data, bulk, shard_msg] = LinkClass::ALL.map(|class| dial(manager, node, addr, class, link_id));

@@ -1,7 +1,12 @@
 //! The handshake on a new stream between two nodes.
 //!
-//! Both sides identify themselves with a `Hello` and prove that they know the cluster secret. The dialer sends its
-//! proof first. The acceptor then responds with `Welcome`. Either side can reject the stream with a reason.
+//! The *dialer* opens the stream, and the *acceptor* accepts it. The handshake has three steps:
+//!
+//! 1. Both sides identify themselves with a `Hello`.
+//! 2. Both sides prove that they know the cluster secret. The dialer sends its proof first.
+//! 3. The acceptor sends `Welcome`.
+//!
+//! Either side can reject the stream with a reason.
 
 use super::LocalProcess;
 use super::link_manager::LinkManager;
@@ -158,7 +163,8 @@ impl PeerStream {
         self.out.push([message.encode()]);
     }
 
-    /// Sends the dialer's proof of the secret, then verifies the acceptor's proof.
+    /// Sends the dialer's proof of the secret, then verifies the acceptor's proof. The proofs cover `dialer_bytes` and
+    /// `acceptor_bytes`, which are the encoded `Hello` of each side, or its nonce in a node RPC.
     pub(super) async fn authenticate_as_dialer(
         &mut self,
         secret: &[u8],
@@ -234,7 +240,8 @@ pub(super) async fn dial(
     if info.class != class || info.link_id != link_id {
         return Err(unexpected("the response has a different link class or link id"));
     }
-    // Check before sending the proof, so that the peer never treats a stream as open that this node then rejects.
+    // Check the peer's store id and incarnation before sending the proof. After the proof, the peer would consider the
+    // stream open even if this node rejected it.
     manager.check_store(&info.process, false).map_err(HandshakeError::RefusedLocally)?;
     stream.authenticate_as_dialer(&manager.secret, &our_hello, &their_hello).await?;
     match stream.recv_handshake().await? {
@@ -254,13 +261,15 @@ pub(super) async fn accept(
     let Handshake::Hello { hello: their_hello } = first_message else { return Err(unexpected("expected Hello")) };
     let theirs = Hello::decode(&their_hello).map_err(unexpected)?;
     let class = LinkClass::from_u8(theirs.class).ok_or_else(|| unexpected("unknown link class"))?;
+    // Do not send the settings fingerprint. It is keyed with the cluster secret, and the dialer is not authenticated
+    // yet.
     let ours = Hello { settings: 0, ..local.hello(class, theirs.link, manager) };
     let info = local.check_hello(&ours, &theirs).map_err(HandshakeError::RefusedLocally)?;
     let our_hello = ours.encode();
     stream.send_handshake(&Handshake::Hello { hello: our_hello.clone() });
     stream.authenticate_as_acceptor(&manager.secret, &their_hello, &our_hello).await?;
-    // Check after authentication: a different secret also changes the fingerprint, and must be reported as a secret
-    // mismatch.
+    // Compare the settings only after authentication. The fingerprint depends on the secret, so an earlier check would
+    // report a wrong secret as a settings mismatch.
     if theirs.settings != manager.admission.settings_fingerprint {
         let reason = format!(
             "nodes {} and {} differ in a setting that must be equal on all nodes. Restart one of them to see which \

@@ -1,7 +1,10 @@
 //! Tracks the link to each peer.
 //!
-//! The link manager groups streams into links and notifies the shards when a link goes up or down. It also routes
-//! frames between the streams and the shards.
+//! A *link* consists of one *stream* per [`LinkClass`]. The link manager attaches new streams to their link and
+//! notifies the shards when a link goes up or down. It also routes frames between the streams and the shards.
+//!
+//! A *reset* closes a link by agreement of both sides, so that their shards do not treat the closed link as a node
+//! failure. A *store* is a node's data directory, identified by a [`StoreId`].
 
 use super::handshake::{StreamInfo, refusal, store_hex};
 use super::queue::SendQueue;
@@ -86,8 +89,8 @@ pub(super) struct LinkManager {
     pub stats: Arc<PeerCounters>,
     pub peers: BTreeMap<NodeId, Peer>,
     inboxes: Vec<Arc<Inbox>>,
-    /// The node id and highest incarnation seen for each authenticated store. The map is bounded because only
-    /// configured nodes are recorded.
+    /// The node id and the highest incarnation seen so far, for each store whose process has authenticated. The map is
+    /// bounded because only configured nodes are recorded.
     known_stores: Mutex<BTreeMap<StoreId, (NodeId, Incarnation)>>,
     nonce_rng: Mutex<RngStream>,
     last_link_id: AtomicU64,
@@ -104,7 +107,8 @@ struct PeerState {
     current: Option<CurrentLink>,
     /// The reason why the last link ended or could not be opened.
     last_error: Option<String>,
-    /// The error that was last logged as a warning since the link was last up. Used to suppress repeated warnings.
+    /// The last error that was logged as a warning. Used to suppress repeated warnings. Cleared when a link that was up
+    /// goes down.
     last_logged_error: Option<String>,
 }
 
@@ -205,14 +209,14 @@ impl LinkManager {
         self.last_link_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Returns the peers that this node dials, which are those with a higher node id. Two nodes therefore never dial
-    /// each other, and each pair has one connection per link class.
+    /// Returns the peers that this node dials, which are those with a higher node id. Only one node of each pair dials,
+    /// so the pair has one connection per link class.
     pub fn peers_to_dial(&self) -> impl Iterator<Item = (NodeId, &str)> {
         self.peers.range(NodeId(self.local.node.0 + 1)..).map(|(node, peer)| (*node, peer.addr.as_str()))
     }
 
-    /// Attaches an authenticated stream to its link, and marks the link as up if all streams are now attached.
-    /// `first_message` is sent before any frame.
+    /// Attaches an authenticated stream to its link, and marks the link as up if all streams are now attached. If
+    /// `first_message` is given, it is sent before any frame.
     pub fn attach_stream(
         self: &Arc<Self>,
         info: &StreamInfo,
@@ -253,10 +257,10 @@ impl LinkManager {
         Ok(LinkStream { manager: self.clone(), link, class, out: out.clone() })
     }
 
-    /// Checks that the store of `process` is the one expected for its node, that no other node uses the store, and that
+    /// Checks that `process` uses the store that is expected for its node, that no other node uses that store, and that
     /// the incarnation has not decreased.
     ///
-    /// The store and incarnation are recorded only if `authenticated` is `true`.
+    /// If `authenticated` is `true`, also records the store and the incarnation for later checks.
     pub fn check_store(&self, process: &PeerProcess, authenticated: bool) -> Result<(), Refusal> {
         if let Some(store) = self.admission.stores.get(&process.node).filter(|store| **store != process.store) {
             let reason = format!(
@@ -312,14 +316,14 @@ impl LinkManager {
             );
             return Err(refusal(RefusalCode::StoreMismatch, reason));
         }
-        let (theirs, ours) = ((process.incarnation, link_id), (old.incarnation, current.link.id));
-        if old.store == process.store && theirs == ours {
+        let (new_link_order, current_link_order) = ((process.incarnation, link_id), (old.incarnation, current.link.id));
+        if old.store == process.store && new_link_order == current_link_order {
             return match &current.streams[class as usize] {
                 None => Ok(()),
                 Some(_) => Err(refusal(RefusalCode::OldLink, "the link already has a stream of this class")),
             };
         }
-        if old.store == process.store && theirs < ours {
+        if old.store == process.store && new_link_order < current_link_order {
             return Err(refusal(RefusalCode::OldLink, "a newer link exists"));
         }
         let old = current.link.clone();
@@ -327,7 +331,7 @@ impl LinkManager {
         Ok(())
     }
 
-    /// Marks the link as up once all its streams are attached, and notifies every shard before any frame is delivered.
+    /// Marks the link as up, and notifies every shard before any frame is delivered. All streams must be attached.
     fn mark_link_up(&self, link: &Link) {
         link.set_phase(LinkPhase::Up);
         add(&self.stats.peer_links_up, 1);
@@ -465,10 +469,11 @@ impl LinkManager {
             let counter =
                 if pushed.closed { &self.stats.peer_frames_without_link } else { &self.stats.peer_frames_dropped };
             add(counter, pushed.refused);
-            // The receiver accepts no shard messages after a gap, so the link must be reset.
+            // The peer accepts no further shard messages after one is lost, so the link must be reset.
             current.request_reset("the shard message queue is full or its stream failed");
         } else if pushed.closed {
-            // The transport has already seen the failure. The stream's reader is about to see it too.
+            // The transport closed the queue because the stream failed. Close the link without waiting for the stream's
+            // reader to notice the failure.
             add(&self.stats.peer_frames_without_link, pushed.refused);
             self.close_link_locked(&mut state, &link, "a stream failed");
         } else if pushed.refused > 0 && class == LinkClass::Control {
@@ -480,8 +485,8 @@ impl LinkManager {
         }
     }
 
-    /// Records why `node` has no link. Also logs a warning if the error is `persistent` and differs from the one logged
-    /// last.
+    /// Records why `node` has no link. Also logs a warning if `persistent` is `true` and `reason` differs from the last
+    /// logged error.
     pub fn record_error(&self, node: NodeId, reason: &str, persistent: bool) {
         let Some(peer) = self.peers.get(&node) else { return };
         let mut state = lock(&peer.state);

@@ -2,8 +2,8 @@
 //!
 //! This module only transports frames. The core interprets them.
 //!
-//! - **Streams.** A link has four streams, one per [`LinkClass`]. Each stream has its own connection, so bulk transfers
-//!   never delay votes. The node with the lower id dials, so two nodes never dial each other.
+//! - **Streams.** A link has four streams, one per [`LinkClass`]: control, data, bulk and shard messages. Each stream
+//!   has its own connection, so bulk transfers never delay votes. Only the node with the lower id dials.
 //! - **Lifecycle.** A link is *up* once all four streams have completed the handshake, and *down* as soon as one of
 //!   them ends. Every shard receives `PeerUp`, then the frames, then `PeerDown`. A lost link is redialed with a backoff
 //!   of 50 ms to 2 s.
@@ -12,10 +12,11 @@
 //! - **Sending.** Each stream has a send queue with a byte limit. A full control queue closes the link. If a data or
 //!   bulk queue is full, frames are dropped and counted. The core's credits make this rare.
 //! - **Receiving.** Frames are queued in the shards' inboxes. While an inbox is over its limit, only the control
-//!   streams are read, so the senders run out of credits and flow control window.
-//! - **Reset.** If a shard requests a new link, or if only the shard message stream fails or overflows, both sides
-//!   agree on the control stream to close the link. Their shards then see a reset instead of a loss, and do not start
-//!   elections.
+//!   streams are read. The other nodes then stop sending, because they use up their credits and their flow control
+//!   windows.
+//! - **Reset.** A shard can request a new link. A new link is also needed if the shard message stream alone fails or
+//!   overflows. In these cases, both sides use the control stream to agree on closing the link. Their shards are then
+//!   told that the link was reset rather than lost, so they do not start elections.
 //! - **Unauthenticated connections.** Any host that can reach the peer port can connect. Until a connection has proved
 //!   that it knows the cluster secret, strict limits keep it from taking resources away from the nodes (see the
 //!   `unauthenticated` module).
@@ -59,15 +60,16 @@ use wukong_proto::hello::HANDSHAKE_MAX;
 
 /// Maximum size in bytes of one message on a stream. A larger message closes the link.
 pub const FRAME_MAX: usize = 16 << 20;
-/// Byte limit of the shard message stream's send queue. It holds the send windows of all shards, with spare capacity
-/// for acknowledgments.
+/// Byte limit of the shard message stream's send queue. It must hold all unacknowledged shard messages to one peer
+/// (`SHARD_LINK_WINDOW`), with spare capacity for acknowledgments.
 const SHARD_MSG_QUEUE_BYTES: usize = 64 << 20;
 const _: () = assert!(2 * wukong_api::limits::SHARD_LINK_WINDOW <= SHARD_MSG_QUEUE_BYTES);
 /// Timeout for opening a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for the handshake, and separately for the wait until the link's other streams are attached.
+/// Timeout for the handshake. The same timeout applies again to the wait for the link's other streams.
 const LINK_SETUP_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a connection stays open after its last message, so that the peer can read it, for example a refusal.
+/// How long a connection stays open after this node has sent its last message, such as a refusal, so that the peer can
+/// read that message.
 const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval between pings on the control stream (cluster-and-raft 4.20).
 const PING_INTERVAL: Duration = Duration::from_millis(500);
@@ -105,7 +107,8 @@ pub struct LocalProcess {
 pub struct PeerLimits {
     /// Byte limit of each stream's send queue, indexed by [`LinkClass`].
     ///
-    /// A full control or shard message queue closes the link. A full data or bulk queue drops frames.
+    /// A full control queue closes the link, and a full shard message queue resets it. A full data or bulk queue drops
+    /// frames.
     pub queue_bytes: [usize; LinkClass::ALL.len()],
     /// Byte limit for the received frames that are queued for one shard.
     ///
@@ -150,7 +153,8 @@ pub struct PeersConfig {
 /// Controls which connections the peer port accepts, in addition to the check of the cluster secret.
 #[derive(Clone, Default)]
 pub struct Admission {
-    /// The expected store id of each node. A listed node is rejected if it has a different store id.
+    /// The expected store id (the id of the data directory) of each node. A listed node is rejected if it has a
+    /// different store id.
     pub stores: BTreeMap<NodeId, StoreId>,
     /// Fingerprint of the settings that must be equal on all nodes. A peer with a different fingerprint is rejected.
     pub settings_fingerprint: u64,
@@ -211,7 +215,8 @@ impl Peers {
         }
     }
 
-    /// Resets the link to this incarnation of node `to`. The link is closed and then redialed, like a lost link.
+    /// Resets the link to this incarnation of node `to`. Both nodes agree to close the link, and the link is then
+    /// redialed.
     pub fn reset(&self, to: NodeId, incarnation: Incarnation) {
         self.manager.reset(to, incarnation);
     }

@@ -1,8 +1,8 @@
 //! The transport for node RPC: one request and one response on a separate connection to the peer port.
 //!
-//! Both sides authenticate with the cluster secret. Node RPC needs neither a link nor a shard, so nodes use it to
-//! bootstrap a cluster. After that it carries operator requests to other nodes, and the traffic of plugins and search
-//! indexes.
+//! Both sides authenticate with the cluster secret. Node RPC needs neither a link (the long-lived connection between
+//! two nodes) nor a running shard, so nodes use it to bootstrap a cluster. After bootstrap, it carries operator
+//! requests to other nodes, and the traffic of plugins and search indexes.
 
 use super::handshake::{HandshakeError, refusal, unexpected};
 use super::queue::{AbortOnDrop, SendQueue};
@@ -138,7 +138,8 @@ impl RpcTransport {
         stream.out.set_bytes_max(FRAME_MAX);
         stream.send_handshake(&Handshake::Welcome);
         let (reply_to, response_rx) = oneshot::channel();
-        // If the queue is full, `reply_to` is dropped together with the request, and the next statement fails.
+        // If the queue is full, `reply_to` is dropped together with the request, so the wait for the response fails
+        // immediately.
         let _ = self.requests.try_send((recv_message(stream).await?, reply_to));
         let response = response_rx
             .await
@@ -147,7 +148,8 @@ impl RpcTransport {
         Ok(())
     }
 
-    /// Serves node RPCs and rejects links until the returned future is dropped. Used while the node is starting.
+    /// Serves node RPCs, and rejects attempts to open a link, until the returned future is dropped. Used while the node
+    /// is starting.
     ///
     /// `unauthenticated_max` is the maximum number of unauthenticated connections.
     ///

@@ -24,9 +24,11 @@ struct QueueState {
     waker: Option<Waker>,
 }
 
-/// Aborts the send queue of a dialed stream when dropped, including when the task that uses the stream is canceled.
+/// A guard that aborts the send queue of a dialed stream when the guard is dropped, for example because the task that
+/// uses the stream is canceled.
 ///
-/// The transport holds its own reference to the queue and keeps the connection open until the queue is closed.
+/// Without the guard, the connection would stay open: the transport holds its own reference to the queue, and ends the
+/// stream only when the queue is closed.
 pub(super) struct AbortOnDrop(pub Arc<SendQueue>);
 
 impl Drop for AbortOnDrop {
@@ -61,7 +63,7 @@ impl SendQueue {
     /// Queues messages in order while they fit, and wakes the transport once.
     ///
     /// An empty queue accepts one message of any size. Once a message does not fit, the remaining messages of this call
-    /// are dropped too. A stream may lose messages, but this keeps the number of gaps small.
+    /// are dropped too, even if they would fit. The peer then sees one gap in the stream instead of several.
     pub fn push(&self, messages: impl IntoIterator<Item = Bytes>) -> PushResult {
         let mut result = PushResult::default();
         let mut state = lock(&self.state);

@@ -36,7 +36,7 @@ stats! {
     peer_dials_failed,
     /// Streams that this node rejected during the handshake.
     peer_streams_refused,
-    /// Unauthenticated connections closed because they timed out, sent too much data, or were evicted.
+    /// Unauthenticated connections closed because they timed out, sent too much data, or were evicted by a newer one.
     peer_unauthenticated_closed,
     /// Frames queued for sending to other nodes.
     peer_frames_out,

@@ -1,4 +1,4 @@
-//! Drives one stream of a link from start to end.
+//! Drives one stream of a link from start to end. A link between two nodes has one stream per [`LinkClass`].
 //!
 //! A stream runs the handshake, waits for the link's other streams, and then delivers received frames to the shards.
 //! The control stream also sends pings and detects an unresponsive peer.
@@ -23,7 +23,8 @@ use wukong_proto::hello::{Handshake, is_transport};
 
 /// Maximum number of received messages that are delivered as one batch.
 const BATCH_MESSAGES: usize = 256;
-/// A batch is complete once it has this many bytes, so that a slow shard's inbox exceeds its limit only slightly.
+/// A batch ends once it has this many bytes. The inbox limit is checked only between batches, so this bounds how far a
+/// slow shard's inbox can exceed the limit.
 const BATCH_BYTES: usize = 256 * 1024;
 /// Interval at which a paused stream checks whether the inboxes are below their limit again.
 const BACKPRESSURE_POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -154,7 +155,8 @@ async fn serve(manager: &Arc<LinkManager>, link_stream: LinkStream, mut incoming
         reason = read_loop(manager, &link_stream, &mut incoming) => reason,
     };
     if link_stream.class == LinkClass::ShardMsg {
-        // Request a reset instead of closing the link. If the remote process is gone, the control stream detects it.
+        // Request a reset instead of closing the link, so that the shards do not assume a node failure and start
+        // elections. If the remote process is really gone, the control stream detects that.
         link_stream.request_reset(&reason);
         link_stream.link.wait_until_not(LinkPhase::Up).await;
     }
@@ -197,6 +199,7 @@ async fn read_loop(manager: &Arc<LinkManager>, link_stream: &LinkStream, incomin
         if is_control {
             messages.iter().for_each(|message| link_stream.on_control_message(message));
         }
+        // Pings and reset messages are meant for this module, not for the shards.
         messages.retain(|message| !is_transport(message));
         if !messages.is_empty()
             && let Err(reason) = manager.deliver(&link_stream.link, messages)
@@ -206,6 +209,7 @@ async fn read_loop(manager: &Arc<LinkManager>, link_stream: &LinkStream, incomin
         if let Some(reason) = end_reason {
             return reason;
         }
+        // The control stream is never paused, so closing the link is the only way to bound the inbox.
         if is_control && manager.max_inbox_bytes() > 2 * manager.limits.inbox_bytes {
             return "a shard of this node is overloaded: its inbox is full".to_owned();
         }

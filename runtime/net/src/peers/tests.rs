@@ -15,7 +15,7 @@ use wukong_proto::hello::{Handshake, Hello, RefusalCode, WIRE_VERSION_MAX, WIRE_
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SECRET: &str = "a secret for tests";
 
-/// The links of one node, their thread, and the inputs that the node's only shard has received.
+/// One node under test: its links, the thread that runs them, and the inputs that its only shard has received.
 struct TestNode {
     peers: Peers,
     inbox: Arc<Inbox>,
@@ -346,7 +346,7 @@ fn stalled_shard_blocks_neither_control_stream_nor_sender() {
     let dropped = one.peers.stats().peer_frames_dropped;
     assert!(dropped > 0, "the sender's queue should have overflowed");
     let frames_in_before = two.peers.stats().peer_frames_in;
-    // More than twice the limit would close the link.
+    // The inbox must stay close to its limit. At more than twice the limit, the link would be closed.
     assert!(
         two.inbox.peer_bytes_waiting() < (1 << 20) + 5 * size,
         "{} bytes are queued",
@@ -445,7 +445,8 @@ fn single_stream_throughput() {
     }
 }
 
-/// Tonic's own gRPC client panics on this response, and a panic would terminate the node.
+/// The fake node responds with an invalid `grpc-status-details-bin` header. Tonic's own gRPC client panics on such a
+/// response, and a panic would terminate the node.
 #[test]
 fn malformed_grpc_response_is_reported_without_panic() {
     let ((one, one_addr), (fake_listener, fake_addr)) = (bind_listener(), bind_listener());

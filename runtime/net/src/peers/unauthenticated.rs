@@ -1,8 +1,8 @@
 //! Limits connections to the peer port that have not yet proved that they know the cluster secret.
 //!
-//! Any host that can reach the port can open such a connection. Their number is therefore limited, in total and per
-//! address, and so are their lifetime and the bytes that they may send. At the connection limit, the oldest connection
-//! is evicted instead of rejecting the new one. A real node authenticates within a few round trips. After that, its
+//! Any host that can reach the port can open such a connection. This module therefore limits their number (in total and
+//! per address), their lifetime, and the bytes that they may send. At the connection limit, the oldest connection is
+//! evicted so that the new one can be accepted. A real node authenticates within a few round trips. After that, its
 //! connection does not count against the limits and is never evicted.
 
 use super::stats::{PeerCounters, add};
@@ -14,11 +14,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 use wukong_util::sync::lock;
 
-/// The default time that an accepted connection has to prove that it knows the cluster secret.
+/// The default time within which an accepted connection must prove that it knows the cluster secret.
 pub const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of bytes that a connection may send before it authenticates. A real node sends less than 1 KiB.
 const PRE_AUTH_BYTES_MAX: usize = 16 * 1024;
-/// One address may use at most the total capacity divided by this number.
+/// The connection limit per address is the total limit divided by this number, rounded up.
 const PER_ADDRESS_DIVISOR: usize = 4;
 /// Failures are logged at most once per address in this interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -75,7 +75,8 @@ impl Default for AuthPhase {
     }
 }
 
-/// Closes all unauthenticated connections when dropped, because no task enforces their timeout afterwards.
+/// A guard that closes all unauthenticated connections when it is dropped. It is dropped together with the task that
+/// enforces their timeout, so they would otherwise stay open.
 pub(super) struct CloseAllOnDrop<'a>(pub &'a UnauthenticatedConns);
 
 impl Drop for CloseAllOnDrop<'_> {
@@ -182,7 +183,8 @@ impl InboundConn {
         }
     }
 
-    /// Returns `Ready` if the connection must be closed. Otherwise registers the task to be woken at that point.
+    /// Returns `Ready` if the connection must be closed. Otherwise registers the task, so that [`Self::close`] wakes
+    /// it.
     pub fn poll_closed(&self, cx: &Context<'_>) -> Poll<()> {
         let mut state = lock(&self.state);
         if matches!(state.phase, AuthPhase::Closed) {

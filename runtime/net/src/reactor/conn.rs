@@ -1,4 +1,6 @@
 //! The reactor's state for one client socket: its output queue, its protocol layer and its close phase.
+//!
+//! The reactor is a shard's event loop. It does the socket I/O for the shard's sans-IO state machine.
 
 use super::proxy_header::ProxyHeaderParser;
 use super::ws;
@@ -22,7 +24,7 @@ const IDLE_QUEUE_CAPACITY_MAX: usize = 8;
 
 /// The protocol that is currently being read from a socket.
 pub(super) enum Layer {
-    /// The connection has sent nothing yet, or only part of a PROXY protocol header.
+    /// The initial layer of every connection. The peer has sent nothing yet, or only part of a PROXY protocol header.
     ProxyHeader(Box<ProxyHeaderParser>),
     /// A TCP client. Bytes pass to and from the state machine unchanged.
     Raw,
@@ -41,8 +43,8 @@ pub(super) enum ConnPhase {
     Flushing,
     /// The write side is shut down. Input is discarded until the peer closes too.
     ///
-    /// Closing the socket immediately would make the kernel send a TCP reset, which can cause the peer to lose the data
-    /// that was written last.
+    /// Closing the socket while input is unread or still arriving would make the kernel send a TCP reset. The peer
+    /// could then lose the data that was written last.
     Lingering,
 }
 
@@ -51,8 +53,9 @@ struct WriteChunk {
     /// The WebSocket frame header to write before `body`. Empty for TCP and for the reactor's own output.
     header: ws::EncodedHeader,
     body: Bytes,
-    /// Whether `body` is a frame from the state machine. If so, the written bytes are returned to it as credit.
-    returns_credit: bool,
+    /// Whether `body` is a frame from the state machine. If so, its written bytes are reported to the state machine as
+    /// `ConnDrained`.
+    is_from_state_machine: bool,
 }
 
 impl WriteChunk {
@@ -69,18 +72,19 @@ pub(super) struct Conn {
     pub peer: SocketAddr,
     pub layer: Layer,
     pub phase: ConnPhase,
-    /// Whether the state machine has received `ConnOpened` but not yet `ConnClosed`.
+    /// Whether the state machine knows the connection: it has received `ConnOpened` but not yet `ConnClosed`.
     pub registered: bool,
     /// Whether the connection is on the reactor's `dirty` list, waiting to be flushed.
     pub dirty: bool,
-    /// Whether the connection is on the reactor's `paused` or `stalled` list, waiting until the state machine accepts
-    /// its input again.
+    /// Whether reading is suspended because the state machine applies backpressure. The connection is then on the
+    /// reactor's `paused` or `stalled` list.
     pub paused: bool,
     stream: MaybeTlsStream,
     key_waker: Arc<KeyWaker>,
     waker: Waker,
     /// The time of the last write to the socket.
     pub last_write: Instant,
+    /// The output queue.
     out: VecDeque<WriteChunk>,
     /// Number of bytes of the first chunk in `out` that have been written.
     write_offset: usize,
@@ -90,8 +94,8 @@ pub(super) struct Conn {
 
 /// The result of [`Conn::flush`].
 pub(super) struct FlushResult {
-    /// Number of written bytes that belong to frames from the state machine.
-    pub credit: usize,
+    /// Number of written bytes that belong to frames from the state machine. The caller reports them as `ConnDrained`.
+    pub drained_bytes: usize,
     /// Total number of bytes written, including WebSocket headers and control frames.
     pub bytes: usize,
     /// Number of successful write calls.
@@ -134,13 +138,14 @@ impl Conn {
         !self.registered && self.phase == ConnPhase::Open
     }
 
-    /// Allows the next wake to put the connection on the ready list again. Called before the socket is polled.
+    /// Allows the connection's waker to put it on the reactor's ready list again. Must be called before the socket is
+    /// polled.
     #[inline]
     pub fn rearm(&self) {
         self.key_waker.rearm();
     }
 
-    /// Puts the connection on the ready list, as if its socket had become ready.
+    /// Puts the connection on the reactor's ready list, as if its socket had become ready.
     #[inline]
     pub fn mark_ready(&self) {
         self.key_waker.mark_ready();
@@ -165,7 +170,7 @@ impl Conn {
             Layer::ProxyHeader(_) | Layer::Raw => ws::EncodedHeader::default(),
             _ => ws::data_header(&body),
         };
-        let chunk = WriteChunk { header, body, returns_credit: true };
+        let chunk = WriteChunk { header, body, is_from_state_machine: true };
         if chunk.len() > 0 {
             self.out.push_back(chunk);
         }
@@ -177,7 +182,7 @@ impl Conn {
         self.out.push_back(WriteChunk {
             header: ws::EncodedHeader::default(),
             body: body.into(),
-            returns_credit: false,
+            is_from_state_machine: false,
         });
     }
 
@@ -228,7 +233,7 @@ impl Conn {
     /// Writes until the output queue is empty or the socket would block. In the second case, the connection's waker is
     /// registered.
     pub fn flush(&mut self) -> FlushResult {
-        let mut result = FlushResult { credit: 0, bytes: 0, writes: 0, outcome: Ok(true) };
+        let mut result = FlushResult { drained_bytes: 0, bytes: 0, writes: 0, outcome: Ok(true) };
         while !self.out.is_empty() {
             match self.poll_write() {
                 Poll::Ready(Ok(0)) => {
@@ -238,7 +243,7 @@ impl Conn {
                 Poll::Ready(Ok(n)) => {
                     result.writes += 1;
                     result.bytes += n;
-                    result.credit += self.advance(n);
+                    result.drained_bytes += self.advance(n);
                 }
                 Poll::Ready(Err(e)) => {
                     result.outcome = Err(e);
@@ -260,7 +265,7 @@ impl Conn {
         result
     }
 
-    /// Flushes the stream, because TLS and the simulated socket send data only on a flush. Returns `false` if the
+    /// Flushes the stream, because TLS and the simulated socket send data only on a flush. Returns `Ok(false)` if the
     /// socket would block.
     #[inline]
     fn flush_stream(&mut self) -> io::Result<bool> {
@@ -271,7 +276,9 @@ impl Conn {
         }
     }
 
+    /// Writes the start of the output queue with one write call. Does not remove the written bytes from the queue.
     fn poll_write(&mut self) -> Poll<io::Result<usize>> {
+        // Each chunk needs up to two slices: its header and its body.
         let mut slices = [IoSlice::new(&[]); 2 * CHUNKS_PER_WRITE];
         let mut used = 0;
         let mut skip = self.write_offset;
@@ -298,13 +305,13 @@ impl Conn {
     /// machine.
     fn advance(&mut self, n: usize) -> usize {
         let mut remaining = n;
-        let mut credit = 0;
+        let mut drained_bytes = 0;
         while let Some(chunk) = self.out.front() {
             let header_len = chunk.header.as_bytes().len();
             let consumed = remaining.min(chunk.len() - self.write_offset);
-            if chunk.returns_credit {
+            if chunk.is_from_state_machine {
                 let body_bytes = |offset: usize| offset.saturating_sub(header_len);
-                credit += body_bytes(self.write_offset + consumed) - body_bytes(self.write_offset);
+                drained_bytes += body_bytes(self.write_offset + consumed) - body_bytes(self.write_offset);
             }
             self.write_offset += consumed;
             remaining -= consumed;
@@ -314,7 +321,7 @@ impl Conn {
             self.write_offset = 0;
             self.out.pop_front();
         }
-        credit
+        drained_bytes
     }
 
     /// Shuts down the write side of the socket.

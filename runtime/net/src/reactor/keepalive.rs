@@ -1,7 +1,8 @@
 //! Schedules keepalive pings for idle WebSockets.
 //!
-//! Many proxies close a connection that is idle for a minute, and some apps send data only once a minute. The reactor
-//! therefore sends a WebSocket ping when it has written nothing to a connection for [`KEEPALIVE_INTERVAL`].
+//! Many proxies close a connection after 30 to 60 seconds without traffic, and some client apps send data only once a
+//! minute. The reactor therefore sends a WebSocket ping when it has written nothing to a connection for
+//! [`KEEPALIVE_INTERVAL`].
 
 use std::time::Duration;
 use wukong_api::ids::ConnId;
@@ -44,10 +45,12 @@ impl KeepaliveTimer {
         self.buckets[bucket].push(conn);
     }
 
-    /// Removes and returns the connections whose check is due. The caller must schedule each open connection again.
+    /// Removes and returns the connections whose check is due. The caller must call [`Self::schedule`] again for each
+    /// one that is still open.
     pub fn take_due(&mut self, now: Instant) -> Vec<ConnId> {
         let (from, end) = (self.next_second, whole_seconds(now) + 1);
         self.next_second = end.max(from);
+        // After a long jump of the clock, visit each bucket only once.
         let bucket_count = end.saturating_sub(from).min(self.buckets.len() as u64);
         let mut due = Vec::new();
         for second in from..from + bucket_count {

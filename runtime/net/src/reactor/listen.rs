@@ -29,7 +29,7 @@ impl Port<std::net::TcpListener> {
     }
 }
 
-/// A listening socket that one reactor polls for new connections.
+/// A listening socket that one reactor (a shard's event loop) polls for new connections.
 pub struct Acceptor {
     #[cfg(not(madsim))]
     listener: TcpListener,
@@ -103,7 +103,8 @@ pub mod bind {
             socket.set_reuse_port(true)?;
         }
         if addr.is_ipv6() {
-            // Let an unspecified IPv6 address accept IPv4 too. If that is not supported, only IPv6 is served.
+            // Let the wildcard address `::` accept IPv4 clients too. If that is not supported, only IPv6 clients are
+            // served.
             let _ = socket.set_only_v6(false);
         }
         socket.bind(&addr.into())?;
@@ -116,12 +117,13 @@ pub mod bind {
     /// that is assigned to the first one.
     ///
     /// # Errors
-    /// Fails if the address may not be bound or is in use, including by another instance of this server.
+    /// Fails if the process cannot bind to the address, or if the address is in use, even by another instance of this
+    /// server.
     pub fn listeners(addr: SocketAddr, count: usize) -> io::Result<(Vec<TcpListener>, SocketAddr)> {
         let reuse_port = count > 1;
         if reuse_port && addr.port() != 0 {
-            // Bind once without SO_REUSEPORT. With that option, a second server of the same user would silently share
-            // the port.
+            // Check that the port is free by binding once without SO_REUSEPORT. With that option, the bind would
+            // succeed even if another server of the same OS user had the port, and the two would silently share it.
             drop(bind_socket(addr, false)?);
         }
         let mut bound_addr = addr;

@@ -1,11 +1,14 @@
 //! The event loop of one shard: a single task that owns the shard's client sockets and drives its state machine.
 //!
 //! Each iteration of the loop is called a *turn*. A turn passes the new inputs to the state machine: shard messages,
-//! storage completions, frames from other nodes, client bytes and API calls. It then drains the outputs, writes to each
-//! connection in one batch, and sleeps until the next timeout or event.
+//! storage completions, frames from other nodes, client bytes and API calls. The turn then drains the outputs, writes
+//! to each connection in one batch, and sleeps until the next timeout or event.
 //!
-//! There is no task per connection. Each socket has a waker that adds its key to a list (see [`crate::ready`]). An idle
-//! connection owns no buffer.
+//! There is no task per connection. Each socket has a waker that adds the socket's key to the *ready list* (see
+//! [`crate::ready`]). A connection's key is its index in the connection table. An idle connection owns no buffer.
+//!
+//! The state machine can apply backpressure in two ways. If it accepts no new work at all, sockets and listeners are
+//! *paused*. If it accepts no bytes from one particular connection, that connection is *stalled*.
 
 mod conn;
 pub mod keepalive;
@@ -57,24 +60,25 @@ use wukong_util::log_limiter::LogLimiter;
 const READY_PER_TURN: usize = 512;
 /// Maximum number of API calls that are passed to the state machine per turn.
 const CALLS_PER_TURN: usize = 256;
-/// Maximum number of times that outputs are drained per turn. Writes and loads can produce new inputs, and thus more
-/// outputs.
+/// Maximum number of times that outputs are drained per turn. One pass may not be enough, because socket writes and
+/// synchronous storage reads produce new inputs, and thus more outputs.
 const DRAIN_PASSES_MAX: usize = 4;
 /// Size of the read buffer that all connections of a reactor share. Received bytes are copied into an allocation of
 /// their exact size.
 const READ_BUFFER_BYTES: usize = 64 * 1024;
 /// The ready list key of the first listener. All connection keys are lower.
 const FIRST_LISTENER_KEY: u32 = 1 << 31;
-/// Interval between turns while there are more stalled connections than one turn can check.
+/// Maximum time between turns while there are more stalled connections than one turn can check.
 const STALLED_RECHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum time between turns. The loop must read its clock regularly because tokio's timers do not advance while the
-/// host is suspended.
+/// host is suspended. Keepalive pings and the refusal log have no wake-up of their own, so they also rely on this
+/// limit.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
 /// The value of [`ReactorParts::handshake_timeout`] that the server uses.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Called once when a shard's state machine halts after a storage fault. In the server, the callback must not return.
+/// Called once when a shard's state machine halts after a storage fault. The server's callback exits the process.
 pub type HaltCallback = Arc<dyn Fn(ShardId, StoreFault) + Send + Sync>;
 
 /// The dependencies and settings of a [`Reactor`], except for its state machine.
@@ -104,7 +108,8 @@ pub struct ReactorParts<S> {
     pub refusal_log: Arc<RefusalLog>,
     /// The time without a write after which a WebSocket is pinged.
     pub keepalive_interval: Duration,
-    /// Time limit for the PROXY header, the TLS handshake and the WebSocket upgrade request together.
+    /// Time limit for a new connection to be registered with the state machine. It covers the PROXY header and, for a
+    /// WebSocket, the TLS handshake and the upgrade request.
     pub handshake_timeout: Duration,
     /// The links to other nodes. If `None`, frames for other nodes are dropped.
     pub peers: Option<Peers>,
@@ -139,6 +144,7 @@ pub struct Reactor<M, S> {
     /// Whether the state machine has received an input since its outputs were last drained.
     needs_drain: bool,
     shutting_down: bool,
+    /// Whether [`Control::Exit`] has been received. The loop then ends after the current turn.
     exit: bool,
     state: watch::Sender<LifecycleState>,
     on_halt: HaltCallback,
@@ -151,6 +157,7 @@ pub struct Reactor<M, S> {
     accept_retry_at: Option<Instant>,
     /// The time at which an accept error was last logged.
     accept_error_logged_at: Option<Instant>,
+    /// The connection table.
     conns: Slab<Conn>,
     sockets_max: usize,
     origins: Arc<Origins>,
@@ -163,28 +170,33 @@ pub struct Reactor<M, S> {
     ready_scratch: Vec<u32>,
     /// The keys of the ready sockets and listeners that have not been polled yet.
     ready_queue: VecDeque<u32>,
-    /// The keys of the sockets and listeners that wait until the state machine accepts any input again.
+    /// The keys of the sockets and listeners that are not polled because the state machine currently accepts no new
+    /// work.
     paused: Vec<u32>,
-    /// The connections that are not read because the state machine applies backpressure to them individually.
+    /// The keys of the connections that are not read because the state machine applies backpressure to them
+    /// individually.
     stalled: VecDeque<u32>,
-    /// The connections that need a flush.
+    /// The keys of the connections that need a flush.
     dirty: Vec<u32>,
-    /// Bytes written per connection that have not been reported to the state machine as `ConnDrained` yet.
-    credits: Vec<(ConnId, u32)>,
+    /// The number of bytes that each flush wrote to its connection. Not yet reported to the state machine as
+    /// `ConnDrained`.
+    drained_bytes: Vec<(ConnId, u32)>,
     read_buffer: Vec<u8>,
     /// An idle decoder, kept for the next WebSocket that needs one.
     spare_decoder: Option<Box<ws::Decoder>>,
-    /// The handshake deadline of each new connection. The queue is sorted because all entries have the same timeout.
+    /// The deadlines of the connections that were not registered with the state machine when they were accepted. An
+    /// entry is not removed when its handshake completes. The queue is sorted because all entries have the same
+    /// timeout.
     handshake_deadlines: VecDeque<(Instant, ConnId)>,
     keepalive: KeepaliveTimer,
     handshake_timeout: Duration,
     /// The deadline of each closing connection. The queue is sorted because all entries have the same timeout.
     close_deadlines: VecDeque<(Instant, ConnId)>,
 
-    /// The response channels of the API calls that the state machine is executing, by call id.
+    /// The response senders of the API calls that the state machine is executing, by call id.
     pending_calls: HashMap<u64, oneshot::Sender<ApiResponse>>,
     last_call_id: u64,
-    /// The results of loads that the store completed synchronously.
+    /// The results of the loads (storage reads) that the store completed synchronously.
     inline_completions: Vec<(OpId, Completion)>,
     /// The shard messages produced in this turn, indexed by destination shard.
     outgoing_msgs: Vec<Vec<ShardMsg>>,
@@ -192,7 +204,7 @@ pub struct Reactor<M, S> {
     /// The time at which `timer` fires.
     timer_deadline: Instant,
     stats: ReactorStats,
-    /// Rate-limits the log line about a stopped channel, per channel.
+    /// Rate-limits the log line for [`Observation::ChannelStopped`], per channel.
     channel_log_limiter: LogLimiter<ChannelKey>,
 }
 
@@ -207,10 +219,11 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
             key_waker.mark_ready();
             Listener { port, waker: Waker::from(key_waker.clone()), key_waker }
         };
-        let plain = [(parts.tcp, Transport::Tcp), (parts.websocket, Transport::WebSocket)];
-        let plain = plain.into_iter().map(|(listener, transport)| Port { listener, transport, tls: None });
+        let plaintext_ports = [(parts.tcp, Transport::Tcp), (parts.websocket, Transport::WebSocket)];
+        let plaintext_ports =
+            plaintext_ports.into_iter().map(|(listener, transport)| Port { listener, transport, tls: None });
         Self {
-            listeners: (FIRST_LISTENER_KEY..).zip(plain.chain(parts.tls_ports)).map(new_listener).collect(),
+            listeners: (FIRST_LISTENER_KEY..).zip(plaintext_ports.chain(parts.tls_ports)).map(new_listener).collect(),
             shard: parts.shard,
             state_machine,
             store: parts.store,
@@ -242,7 +255,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
             paused: Vec::new(),
             stalled: VecDeque::new(),
             dirty: Vec::new(),
-            credits: Vec::new(),
+            drained_bytes: Vec::new(),
             read_buffer: vec![0; READ_BUFFER_BYTES],
             spare_decoder: None,
             handshake_deadlines: VecDeque::new(),
@@ -297,8 +310,8 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
             self.flush_dirty();
             self.process_results();
         }
-        // A shard that had reported `stopped` may have new data to write. Publish that before other shards can act on
-        // its shard messages.
+        // A shard that has published `stopped` may since have received new data to write, so that it is no longer
+        // stopped. Publish that change before other shards can act on this turn's shard messages.
         if self.state.borrow().stopped {
             self.publish_state();
         }
@@ -384,6 +397,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
             let Some(call) = self.inbox_batch.calls.pop_front() else { return };
             self.inbox.on_call_dequeued();
             if call.reply_to.is_closed() {
+                // The caller has stopped waiting, so do not execute the call.
                 continue;
             }
             self.last_call_id += 1;
@@ -432,13 +446,14 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         }
     }
 
-    /// Passes the write credits and synchronous completions of the last drain pass to the state machine.
+    /// Passes the results of the last drain pass to the state machine: the numbers of bytes written to sockets, and the
+    /// loads that completed synchronously.
     fn process_results(&mut self) {
-        let mut credits = std::mem::take(&mut self.credits);
-        for (conn, bytes) in credits.drain(..) {
+        let mut drained_bytes = std::mem::take(&mut self.drained_bytes);
+        for (conn, bytes) in drained_bytes.drain(..) {
             self.handle(Input::ConnDrained { conn, bytes });
         }
-        self.credits = credits;
+        self.drained_bytes = drained_bytes;
         let mut inline_completions = std::mem::take(&mut self.inline_completions);
         for (op, completion) in inline_completions.drain(..) {
             self.handle(Input::Completed { op, completion });
@@ -529,7 +544,8 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         metrics
     }
 
-    /// Returns one page of authenticated connections. Pages are small so that building one does not delay the loop.
+    /// Returns one page of authenticated connections, starting at index `from` of the connection table. Pages are small
+    /// so that building one does not delay the loop.
     fn connections(&self, from: usize) -> ConnPage {
         let end = from.saturating_add(CONNS_PER_PAGE);
         let now = self.now.mono;
@@ -592,6 +608,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
             self.timer_deadline = deadline;
         }
         if timer.as_mut().poll(cx).is_ready() {
+            // Record that the timer has fired, so that the next call resets it.
             self.timer_deadline = Instant(0);
             cx.waker().wake_by_ref();
         }

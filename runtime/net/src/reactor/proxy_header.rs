@@ -9,10 +9,10 @@ use wukong_api::Transport;
 
 const V1_SIGNATURE: &[u8] = b"PROXY ";
 const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
-/// Maximum length of a version 1 header, including the final CRLF.
+/// Maximum length in bytes of a version 1 header, including the final CRLF.
 const V1_LINE_BYTES_MAX: usize = 107;
-/// Maximum length of a version 2 header, including the extensions (TLVs) after the addresses. The header does not count
-/// against the byte limit for unauthenticated connections.
+/// Maximum length in bytes of a version 2 header, including the extensions (TLVs) after the addresses. The header needs
+/// its own limit because it does not count against the byte limit for unauthenticated connections.
 const V2_HEADER_BYTES_MAX: usize = 1_024;
 
 /// The result of parsing the first bytes of a connection.
@@ -26,8 +26,8 @@ enum Header {
     Complete {
         /// The length of the header in bytes.
         length: usize,
-        /// The client's address. `None` if the proxy does not know it, or opened the connection for itself, for example
-        /// for a health check.
+        /// The client's address. `None` if the proxy does not know the address, or if the proxy opened the connection
+        /// for itself, as in a health check.
         client: Option<SocketAddr>,
     },
     /// A malformed header, with the reason for the log.
@@ -101,7 +101,8 @@ fn parse_v1(bytes: &[u8]) -> Header {
     }
 }
 
-/// Returns the source address. The destination address must be valid too.
+/// Parses the addresses of a version 1 header and returns the source address, which is the client's. Fails if either
+/// address is invalid.
 fn parse_client_addr<I: FromStr + Into<IpAddr>>(
     src_ip: &str,
     dst_ip: &str,
@@ -117,6 +118,7 @@ fn canonical_addr(ip: IpAddr, port: u16) -> SocketAddr {
 }
 
 fn parse_v2(bytes: &[u8]) -> Header {
+    // The fixed part has 16 bytes: the signature, version and command, address family, and a big-endian payload length.
     let Some(([.., version_command, family, high, low], rest)) = bytes.split_first_chunk::<16>() else {
         return Header::Partial;
     };
@@ -129,7 +131,8 @@ fn parse_v2(bytes: &[u8]) -> Header {
         return Header::Invalid("the header is longer than 1 KiB");
     }
     let Some(payload) = rest.get(..payload_len) else { return Header::Partial };
-    // The address block holds the source IP, the destination IP, the source port and the destination port.
+    // The address block holds the source IP, the destination IP, the source port and the destination port. The commands
+    // are 0 (LOCAL) and 1 (PROXY). The address families are 0 (unspecified), 1 (IPv4), 2 (IPv6) and 3 (Unix socket).
     let client = match (version_command & 0xF, family >> 4) {
         (0, _) | (_, 0 | 3) => Ok(None),
         (_, 1) => payload
@@ -237,7 +240,7 @@ mod tests {
             v2_header(0x21, 0x11, &ipv4[..11]),
             v2_header(0x21, 0x21, &ipv6[..35]),
             v2_header(0x21, 0x41, &ipv6),
-            // Too long. The fixed 16-byte prefix is enough to reject it.
+            // This header is too long. Its first 16 bytes contain the length, so they are enough to reject it.
             v2_header(0x21, 0x11, &[0; 2_000])[..16].to_vec(),
         ] {
             assert!(matches!(parse_chunks(&[&header]), ParseProgress::Invalid(_)), "{header:?}");

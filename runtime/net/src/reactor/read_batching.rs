@@ -1,8 +1,11 @@
 //! Batches socket reads under load.
 //!
-//! A busy reactor polls its sockets only at a fixed interval. The messages that arrive in between then share one poll,
-//! one turn, one write batch and one disk sync. Storage completions and shard messages are still processed immediately,
-//! unless the thread is saturated. Under light load nothing is delayed.
+//! A reactor (a shard's event loop) is *busy* when its rate of socket reads is high. It then polls its sockets only at
+//! a fixed interval. The messages that arrive between two polls share one turn of the loop, one write batch and one
+//! disk sync. Under light load nothing is delayed.
+//!
+//! A busy reactor still processes storage completions and shard messages from its inbox immediately. The exception is a
+//! *saturated* thread, which has little idle time left. It batches these inputs too.
 
 use std::pin::pin;
 use std::task::Context;
@@ -14,8 +17,8 @@ use wukong_api::time::Instant;
 const BUSY_POLL_INTERVAL: Duration = Duration::from_micros(1_800);
 /// Length of the window over which the load is measured.
 const LOAD_WINDOW: Duration = Duration::from_millis(20);
-/// A reactor becomes busy at this many socket reads per window. A message to one user causes two reads: the SEND and
-/// the RECVACK.
+/// A reactor becomes busy at this many socket reads per [`LOAD_WINDOW`]. A message to one user causes two reads: the
+/// SEND and the RECVACK.
 const BUSY_ENTER_READS: u64 = 100;
 /// A busy reactor stays busy until the socket reads per window fall below this number.
 const BUSY_EXIT_READS: u64 = 70;
@@ -86,8 +89,9 @@ impl ReadBatcher {
     pub fn end_turn(&mut self, now: Instant, total_reads: u64) -> Option<BatchWait> {
         self.idle_since = now;
         let elapsed = now.since(self.window_start);
-        // Leave the busy state only in a turn that polled the sockets. A ready socket wakes the task only once, so a
-        // loop that skipped the poll must not sleep until the next wake-up.
+        // Update `busy` only in a turn that polled the sockets. A reactor that is not busy sleeps until it is woken,
+        // and a ready socket wakes it only once. If this turn skipped the poll, that wake-up may already be used up,
+        // and the socket would stay unread.
         if elapsed >= LOAD_WINDOW && self.polled_this_turn {
             let reads_per_window = (total_reads - self.reads_at_window_start) * LOAD_WINDOW.as_micros() as u64
                 / elapsed.as_micros() as u64;
@@ -107,6 +111,7 @@ pub fn wait_for_batch(cx: &mut Context<'_>, wait: BatchWait, max_wait: Duration)
     match wait {
         BatchWait::Park(duration) if duration.min(max_wait) >= WAIT_MIN => thread::park_timeout(duration.min(max_wait)),
         BatchWait::Sleep(duration) if duration.min(max_wait) >= WAIT_MIN => thread::sleep(duration.min(max_wait)),
+        // The wait is shorter than `WAIT_MIN`, so skip it.
         _ => {}
     }
     // The first poll of `yield_now` returns `Pending` and schedules the wake-up.
@@ -133,7 +138,8 @@ mod tests {
                 polls += u32::from(polled);
                 self.total_reads += reads_per_turn;
                 wait = self.batcher.end_turn(self.now + Duration::from_micros(100), self.total_reads);
-                // A turn that skipped the poll must return a wait, because a ready socket wakes the task only once.
+                // A turn that skipped the poll must return a timed wait, because a socket that is already ready will
+                // not wake the task again.
                 assert!(polled || wait.is_some());
                 self.now = self.now + Duration::from_micros(interval_micros);
             }

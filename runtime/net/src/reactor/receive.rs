@@ -1,5 +1,5 @@
-//! Handles the bytes read from a client socket: the PROXY header, the WebSocket upgrade request, WebSocket frames, and
-//! data for the state machine.
+//! Handles the bytes read from a client socket: the PROXY protocol header, the WebSocket upgrade request, WebSocket
+//! frames, and data for the shard's state machine.
 
 use super::conn::Layer;
 use super::proxy_header::ParseProgress;
@@ -11,8 +11,8 @@ use std::net::SocketAddr;
 use wukong_api::{CloseCause, Input, Transport};
 
 impl<M: StateMachine, S: Store> Reactor<M, S> {
-    /// Processes received bytes according to the connection's protocol layer. `unauthenticated` selects the lower
-    /// WebSocket message size limit.
+    /// Processes bytes received on the connection at table index `index`, according to its protocol layer. If
+    /// `unauthenticated` is `true`, a lower WebSocket message size limit applies.
     pub(super) fn on_bytes(&mut self, index: u32, bytes: &[u8], unauthenticated: bool) {
         let conn = &mut self.conns[index as usize];
         let id = conn.id;
@@ -61,8 +61,10 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         }
     }
 
-    /// Moves the connection past the PROXY header stage. `client` is the address in the header, and is used only if the
-    /// sender is a trusted proxy. A TCP connection is now registered with the state machine.
+    /// Switches the connection from the PROXY header layer to the layer for `transport`. Also registers a TCP
+    /// connection with the state machine, unless it is already registered.
+    ///
+    /// `client` is the address in the PROXY header, if there was one. It is used only if the sender is a trusted proxy.
     fn on_client_addr_known(&mut self, index: u32, transport: Transport, client: Option<SocketAddr>) {
         let conn = &mut self.conns[index as usize];
         if let Some(client) = client.filter(|_| self.proxies.trusts(conn.peer.ip())) {
@@ -80,8 +82,8 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         }
     }
 
-    /// Decodes WebSocket frames. The connection keeps the decoder only if a message is incomplete. Otherwise the
-    /// decoder is reused for the next connection.
+    /// Decodes WebSocket frames. The connection keeps its decoder only while a message is incomplete. Otherwise the
+    /// decoder becomes the reactor's spare decoder, or is dropped if its buffer has grown too large.
     fn on_websocket_bytes(&mut self, index: u32, bytes: &[u8], unauthenticated: bool) {
         let conn = &mut self.conns[index as usize];
         let id = conn.id;
@@ -97,7 +99,8 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
                     let bytes = Bytes::copy_from_slice(&payload);
                     self.handle(Input::ConnReceived { conn: id, bytes });
                 }
-                // An empty input resets the state machine's idle timer.
+                // An empty input tells the state machine that the client is alive, which resets the connection's idle
+                // timer.
                 Event::Pong => self.handle(Input::ConnReceived { conn: id, bytes: Bytes::new() }),
                 Event::Ping(pong) => {
                     self.conns[index as usize].push_pong(pong);

@@ -1,6 +1,7 @@
 //! Logs rejected clients, for operators and for log readers such as fail2ban.
 //!
-//! The log is rate-limited to one line per address, cause and minute.
+//! Each combination of address and cause is logged at most once per minute. All IPv6 addresses with the same /64 prefix
+//! count as one address.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
@@ -12,7 +13,8 @@ use wukong_api::time::Instant;
 use wukong_util::sync::lock;
 
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// Maximum number of tracked pairs of address and cause. Further rejections are only counted and logged as a total.
+/// Maximum number of tracked pairs of address and cause. At the limit, rejections for other pairs are only counted, and
+/// logged as a total.
 const ADDRESSES_MAX: usize = 4_096;
 /// Maximum number of characters of untrusted text in a log line.
 const QUOTED_CHARS_MAX: usize = 64;
@@ -20,8 +22,8 @@ const QUOTED_CHARS_MAX: usize = 64;
 /// The reason why a client was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RefusalCause {
-    /// The token was wrong, possibly because an attacker is guessing. The fail2ban filter matches only this line, by
-    /// its level and its text.
+    /// The token was wrong, possibly because an attacker is guessing. The fail2ban filter in
+    /// docs/operations/security.md matches only the log line for this cause, by its level and its text.
     WrongToken,
     /// The login failed for any other reason.
     LoginFailed,
@@ -85,10 +87,11 @@ pub fn quote_untrusted(text: &str) -> String {
     format!("{truncated:?}{ellipsis}")
 }
 
+/// The rate-limiting state of a [`RefusalLog`].
 #[derive(Debug, Default)]
 struct RefusalTable {
     rows: HashMap<(RefusalCause, Network), RefusalRow>,
-    /// The end of each row's current interval, in ascending order.
+    /// For each row, the time at which its current [`LOG_INTERVAL`] ends. In ascending order.
     deadlines: VecDeque<(Instant, (RefusalCause, Network))>,
     /// The number of rejections that did not fit in `rows`, and the time at which that number is logged.
     overflow: (u64, Instant),
@@ -152,6 +155,7 @@ impl RefusalTable {
             let count = std::mem::take(&mut self.overflow.0);
             let line =
                 format!("{count} more clients were rejected within the last minute, from too many addresses to list");
+            // The cause only selects the log level here, which is WARN.
             lines.push((RefusalCause::WrongToken, line));
         }
         lines

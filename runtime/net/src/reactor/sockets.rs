@@ -1,4 +1,10 @@
 //! The reactor's socket I/O: accepting, reading, writing and closing client connections.
+//!
+//! An `index` is a position in the reactor's connection table. A connection is *registered* once the shard's state
+//! machine has received `ConnOpened` for it. Until then, the connection is *in its handshake*.
+//!
+//! Under backpressure, all sockets are *paused* if the state machine accepts no new work. A single connection is
+//! *stalled* if the state machine accepts no bytes from that connection.
 
 use super::conn::{Conn, ConnPhase, Layer};
 use super::proxy_header::ProxyHeaderParser;
@@ -31,8 +37,8 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 const ACCEPT_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// A closing connection is dropped after this time, even if it has unsent output.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum length of a reactor's queue of handshake deadlines. Above it, the oldest connection is closed if it is still
-/// in its handshake.
+/// Maximum length of a reactor's queue of handshake deadlines. Above it, the oldest entry is removed, and the
+/// connection of that entry is closed if it is still in its handshake.
 const HANDSHAKES_MAX: usize = limits::UNAUTHENTICATED_MAX;
 /// Number of low bits of a `ConnId` that hold the index in the connection table. The high bits hold a counter, so that
 /// ids are never reused.
@@ -101,6 +107,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         self.stalled.iter().take(STALLED_PER_TURN).any(|index| self.can_resume(*index))
     }
 
+    /// Checks up to [`STALLED_PER_TURN`] stalled connections, and queues the ones that can resume for polling.
     fn resume_stalled(&mut self) {
         for _ in 0..self.stalled.len().min(STALLED_PER_TURN) {
             let Some(index) = self.stalled.pop_front() else { return };
@@ -149,8 +156,8 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
                         );
                     }
                     self.stats.accept_errors += 1;
-                    // Evict one connection to free its file descriptor. If the retry fails too, another part of the
-                    // process took the descriptor, so back off.
+                    // Evict one connection to free its file descriptor, and retry. Back off if there is nothing to
+                    // evict, or if the retry fails too because another part of the process took the descriptor.
                     if evicted || !self.evict_one() {
                         self.accept_retry_at = Some(self.now.mono + ACCEPT_BACKOFF);
                         return;
@@ -159,6 +166,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
                 }
             }
         }
+        // The limit for this turn is reached, but more connections may be waiting. Poll the listener again.
         self.ready_queue.push_back(key);
     }
 
@@ -181,8 +189,8 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         let entry = self.conns.vacant_entry();
         let index = entry.key() as u32;
         self.conn_counter += 1;
-        // Each node uses every `nodes`-th number, so that backends can distinguish a user's connections on different
-        // nodes.
+        // The counter part of the id, modulo the number of nodes, is this node's rank. Ids are therefore unique in the
+        // cluster, and backends can distinguish a user's connections on different nodes.
         let (rank, nodes) = self.peers.as_ref().map_or((0, 1), Peers::rank);
         let id = ConnId(((self.conn_counter * nodes as u64 + rank as u64) << INDEX_BITS) | u64::from(index));
         let key_waker = KeyWaker::new(index, &self.ready);
@@ -197,7 +205,8 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
             Transport::WebSocket => self.stats.accepted_websocket += 1,
         }
         if transport == Transport::Tcp && !self.proxies.trusts(peer.ip()) {
-            // The peer is not a trusted proxy, so a PROXY header cannot change the client's address.
+            // The peer is not a trusted proxy, so a PROXY header cannot change the client's address. There is no need
+            // to wait for one before registering.
             return self.register_conn(index, transport, peer);
         }
         self.handshake_deadlines.push_back((self.now.mono + self.handshake_timeout, id));
@@ -248,6 +257,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         conn.rearm();
         let write_blocked = conn.has_output();
         match conn.phase {
+            // The connection is already on the `paused` or `stalled` list.
             ConnPhase::Open if conn.paused => {}
             ConnPhase::Open if !wants_input => {
                 conn.paused = true;
@@ -259,9 +269,11 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
                 self.stalled.push_back(index);
             }
             ConnPhase::Open => self.read(index),
+            // A closing connection is not read until its output is written.
             ConnPhase::Flushing => {}
             ConnPhase::Lingering => self.discard_input(index),
         }
+        // The wake-up may also mean that the socket has become writable again.
         if write_blocked && self.conns.contains(index as usize) {
             self.mark_dirty(index);
         }
@@ -278,12 +290,13 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
             };
             let should_yield = capacity == 0 || attempt > 0 && !self.state_machine.wants_input();
             if attempt == READS_PER_TURN || should_yield {
+                // The socket may have more data, but no waker is registered for it. Poll it again later.
                 conn.mark_ready();
                 break;
             }
-            // Read no more than an unauthenticated client may send. The rest stays in the kernel's buffer.
-            let end = capacity.min(buffer.len());
-            match conn.poll_read(&mut buffer[..end]) {
+            // For an unauthenticated client, `capacity` limits the read size. The rest stays in the kernel's buffer.
+            let read_len = capacity.min(buffer.len());
+            match conn.poll_read(&mut buffer[..read_len]) {
                 Poll::Pending => break,
                 Poll::Ready(Ok(n)) if n > 0 => {
                     self.stats.socket_reads += 1;
@@ -370,10 +383,11 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
             }
             self.stats.socket_writes += result.writes;
             self.stats.socket_written_bytes += result.bytes as u64;
-            if result.credit > 0 && conn.registered {
-                self.credits.push((id, u32::try_from(result.credit).unwrap_or(u32::MAX)));
+            if result.drained_bytes > 0 && conn.registered {
+                self.drained_bytes.push((id, u32::try_from(result.drained_bytes).unwrap_or(u32::MAX)));
             }
             match result.outcome {
+                // The socket would block. Its waker triggers the next flush.
                 Ok(false) => {}
                 Ok(true) if is_open => {}
                 Ok(true) => self.shutdown_write(index),
@@ -390,7 +404,8 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
             return;
         }
         match conn.poll_shutdown() {
-            // The TLS `close_notify` alert is waiting for the socket to become writable, like any other output.
+            // The TLS `close_notify` alert could not be written yet. The next flush retries when the socket is
+            // writable.
             Poll::Pending => return,
             Poll::Ready(Err(_)) => return self.remove_conn(index, CloseCause::Requested),
             Poll::Ready(Ok(())) => {}
@@ -442,6 +457,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         }
     }
 
+    /// Pings a WebSocket if nothing was written to it for the keepalive interval, and schedules its next check.
     fn ping_if_idle(&mut self, id: ConnId) {
         let Some(index) = self.conn_index(id) else { return };
         let conn = &mut self.conns[index as usize];
@@ -465,6 +481,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         }
     }
 
+    /// Drops connection `id` if it is still in its handshake, and counts it as timed out.
     fn abort_handshake(&mut self, id: ConnId) {
         if let Some(index) = self.conn_index(id).filter(|index| self.conns[*index as usize].is_in_handshake()) {
             match &self.conns[index as usize].layer {

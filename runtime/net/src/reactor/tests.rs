@@ -1,4 +1,4 @@
-//! Tests the reactor with real sockets and an echo state machine.
+//! Tests the reactor (a shard's event loop) with real sockets and an echo state machine.
 
 use super::keepalive::KEEPALIVE_INTERVAL;
 use super::listen::{Acceptor, bind};
@@ -25,13 +25,13 @@ use wukong_api::time::Now;
 use wukong_api::{CloseCause, CloseReason, Completion, Effect, Input, Output, PersistClass, Transport};
 use wukong_util::clock::Clock;
 
-/// Turns a hang into a failure.
+/// Time limit for each wait, so that a test fails instead of hanging.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SOCKETS_MAX: usize = 250;
 /// The echo state machine stops accepting input when a connection has this many unsent bytes.
 const UNSENT_BYTES_MAX: usize = 1 << 20;
-/// The counters of [`Echo`]. They are reported even when 0, so that an unknown name can be distinguished from an unused
-/// counter.
+/// The counters of [`Echo`]. They are reported even when 0, so that a test can tell a misspelled name from a counter
+/// that was never incremented.
 const ECHO_COUNTERS: [&str; 4] = ["closed_peer", "closed_requested", "closed_transport", "keepalives"];
 
 /// A state machine that echoes its input. A few inputs that start with `!` are commands.
@@ -41,16 +41,20 @@ struct Echo {
     out: VecDeque<Output>,
     /// Number of bytes that are not yet written, per connection.
     unsent_bytes: BTreeMap<u64, usize>,
+    /// The connections that sent `!shard_msg` and are waiting for the other shard's response.
     awaiting_shard_msg: VecDeque<ConnId>,
     /// Counts closed connections by cause, and empty inputs as `keepalives`.
     counters: BTreeMap<&'static str, u64>,
     now: Now,
     deadline: Option<wukong_api::time::Instant>,
+    /// The connection that sent `!later` and is waiting for `deadline`.
     awaiting_deadline: Option<ConnId>,
     stopped: bool,
+    /// The connection that sent `!hold`. It is not read until another connection sends `!release`.
     paused: Option<ConnId>,
 }
 
+/// Builds a shard message for the round-trip test. A `count` of 7 marks the request, and 8 marks the response.
 fn credit_msg(count: u32) -> ShardMsg {
     ShardMsg::Credit { class: WorkClass::Admit, count }
 }
@@ -98,6 +102,8 @@ impl StateMachine for Echo {
         match input {
             Input::ConnOpened { conn, transport, peer } => {
                 self.unsent_bytes.insert(conn.0, 0);
+                // `UPGRADE` reports port 99. Greet such a client with its address, so that the test can check the
+                // address.
                 if transport == Transport::WebSocket && peer.port() == 99 {
                     self.send(conn, peer.to_string().into());
                 }
@@ -177,7 +183,7 @@ impl StateMachine for Echo {
     }
 }
 
-/// A store that completes writes through the inbox and loads synchronously.
+/// A store that completes each write through the inbox, and each load synchronously.
 struct FakeStore(Arc<Inbox>);
 
 impl Store for FakeStore {
@@ -350,9 +356,9 @@ fn slow_reader_pauses_all_input_until_it_catches_up() {
         std::thread::sleep(Duration::from_millis(5));
     }
     // No socket is read while the state machine accepts no input.
-    let read = server.counter("socket_read_bytes");
+    let bytes_read = server.counter("socket_read_bytes");
     std::thread::sleep(Duration::from_millis(100));
-    assert_eq!(server.counter("socket_read_bytes"), read);
+    assert_eq!(server.counter("socket_read_bytes"), bytes_read);
     let turns = server.counter("reactor_turns");
     std::thread::sleep(Duration::from_millis(100));
     assert!(server.counter("reactor_turns") - turns < 20, "the loop should sleep while paused");
@@ -557,6 +563,8 @@ const UPGRADE: &str = "GET / HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnec
     10.9.8.7\r\n\
     X-Real-Port: 99\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
 
+/// Opens a WebSocket with `UPGRADE`. The server then sends a greeting: a 2-byte frame header and the 11 bytes of
+/// `10.9.8.7:99`.
 fn upgrade(server: &Server) -> TcpStream {
     let mut stream = TcpStream::connect(server.websocket).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -582,6 +590,7 @@ fn forwarded_address_is_used_and_violation_closes_with_1002() {
     stream.write_all(&[0x82, 1, b'x']).unwrap();
     let mut rest = Vec::new();
     stream.read_to_end(&mut rest).unwrap();
+    // A close frame with code 1002 (protocol error).
     assert_eq!(rest, [0x88, 2, 0x03, 0xEA]);
     server.wait_for("closed_transport", 1);
     assert_eq!(server.counter("websocket_violations"), 1);
@@ -594,7 +603,7 @@ fn fragmented_messages_of_different_connections_do_not_mix() {
     for stream in &mut streams {
         stream.read_exact(&mut [0; 2 + 11]).unwrap();
     }
-    // A text message in two frames with a ping between them. The mask is zero.
+    // A text message in two frames with a ping between them. The mask is zero. The last payload byte is sent later.
     let parts: [&[u8]; 5] = [&[0x01], &[0x83, 0, 0, 0, 0, b'a'], b"b", b"c\x89\x80\0\0\0\0", b"\x80\x81\0\0\0\0"];
     for (round, part) in (1..).zip(parts) {
         for stream in &mut streams {
@@ -602,7 +611,8 @@ fn fragmented_messages_of_different_connections_do_not_mix() {
         }
         server.wait_for("socket_reads", 3 * (1 + round));
     }
-    // Each of the five reads per connection yields one empty input: four partial messages and the ping.
+    // Each of the five reads per connection yields one empty input: four for the incomplete message, and one for the
+    // ping.
     server.wait_for("keepalives", 3 * 5);
     for (stream, last) in streams.iter_mut().zip(*b"xyz") {
         stream.write_all(&[last]).unwrap();
@@ -630,7 +640,8 @@ fn idle_websocket_receives_pings() {
         busy.write_all(&[0x82, 0x81, 0, 0, 0, 0, b'x']).unwrap();
         let mut echo = [0; 3];
         busy.read_exact(&mut echo[..2]).unwrap();
-        // On an overloaded host, this connection may really have been idle.
+        // On an overloaded host, even the busy connection may have been idle for a whole interval. Skip the pings
+        // (0x89) that it then receives.
         while echo[..2] == [0x89, 0] && previous_send.elapsed() >= interval {
             busy_pings += 1;
             busy.read_exact(&mut echo[..2]).unwrap();
@@ -647,6 +658,7 @@ fn idle_websocket_receives_pings() {
     // At most one ping per second for the idle connection, plus the pings that the busy one received.
     let pings = server.counter("websocket_pings");
     assert!((1..=started.elapsed().as_secs() + busy_pings).contains(&pings), "{pings}");
+    // Send a pong.
     idle.write_all(&[0x8A, 0x80, 0, 0, 0, 0]).unwrap();
     server.wait_for("keepalives", 1);
     tcp.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
@@ -699,8 +711,8 @@ fn incomplete_websocket_upgrade_times_out() {
     let started = Instant::now();
     let mut slow = TcpStream::connect(server.websocket).unwrap();
     slow.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
-    // Sending bytes slowly does not extend the timeout. The last header never ends, and there are enough bytes for 30
-    // s.
+    // Sending bytes slowly does not extend the timeout. The last header never ends. At one byte per 50 ms, the bytes
+    // would last for 30 seconds.
     let mut bytes = b"GET / HTTP/1.1\r\nHost: x\r\nX: ".iter().copied().chain([b'x'; 600]);
     let closed_at = loop {
         let _ =

@@ -1,19 +1,21 @@
-//! Runs each reactor on its own OS thread. In the simulator, a reactor runs as a task of the simulated node instead.
+//! Runs each reactor (a shard's event loop) on its own OS thread. In the simulator, a reactor runs as a task of the
+//! simulated node instead.
 
 use super::{Reactor, ReactorParts};
 use std::io;
 use std::thread::JoinHandle;
 use wukong_api::state_machine::{StateMachine, Store};
 
-/// Tokio's event interval: the number of turns between I/O polls while the reactor never sleeps. With a value of 2,
-/// tokio parks directly after a turn that left no work, without an extra I/O poll first.
+/// Tokio's event interval: the number of reactor turns after which tokio polls for I/O events even if the reactor has
+/// more work. With a value of 2, tokio parks directly after a turn that left no work. With 1, it would do an extra I/O
+/// poll first.
 const TURNS_PER_POLL: u32 = 2;
 
-/// Spawns a thread that drives `state_machine` until it receives `Control::Exit`. `parts` is called inside the thread's
-/// tokio runtime.
+/// Spawns a thread that runs a reactor for `state_machine` until the reactor receives `Control::Exit`. `parts` is
+/// called inside the thread's tokio runtime.
 ///
 /// # Errors
-/// Fails if the thread or its runtime cannot be created. An error from `parts` is returned by the thread.
+/// Fails if the thread or its runtime cannot be created. If `parts` fails, its error is the result of the thread.
 pub fn spawn<M, S, F>(name: String, state_machine: M, parts: F) -> io::Result<JoinHandle<io::Result<()>>>
 where
     M: StateMachine,
@@ -24,9 +26,9 @@ where
     std::thread::Builder::new().name(name).spawn(move || {
         runtime.block_on(async {
             let reactor = Reactor::new(state_machine, parts()?).with_dedicated_thread();
-            // Spawn a task, because waking a task from its own thread needs no system call, unlike waking the root
-            // future. The reactor limits the work per turn itself, so tokio's cooperative budget would only add
-            // overhead.
+            // Run the reactor as a spawned task. Waking a task from its own thread needs no system call, unlike waking
+            // the future that is passed to `block_on`. The task is `unconstrained` because the reactor limits the work
+            // per turn itself, so tokio's cooperative budget would only add overhead.
             let task = tokio::spawn(tokio::task::unconstrained(reactor.run()));
             task.await.map_err(io::Error::other)
         })

@@ -20,7 +20,8 @@ pub enum HttpPort {
 /// The TLS settings of a node.
 #[derive(Clone, Debug, Default)]
 pub struct TlsConfig {
-    /// The certificate for all ports except the peer port. `None` if those ports do not use TLS.
+    /// The certificate for all ports except the peer port, to which other nodes connect. `None` if no TLS is configured
+    /// for clients or HTTP.
     pub public: Option<CertFiles>,
     /// The listen address for WebSocket clients that use TLS. `None` disables the port.
     pub wss: Option<SocketAddr>,
@@ -48,13 +49,13 @@ impl TlsConfig {
     }
 }
 
-/// The TLS credentials of a running node. No threads are started if no certificate is configured.
+/// The TLS credentials of a running node. Each configured certificate has its own threads for handshakes and reloading.
 #[derive(Clone)]
 pub struct Tls {
     /// The credentials for clients, backends and browsers.
     pub public: Option<Arc<Credentials>>,
-    /// The credentials for other nodes. They have their own handshake worker, so that a burst of client handshakes
-    /// cannot delay a link.
+    /// The credentials for other nodes. These credentials have their own handshake thread, so that a burst of client
+    /// handshakes cannot delay a link between nodes.
     pub cluster: Option<Arc<Credentials>>,
     https: Vec<HttpPort>,
 }
@@ -67,8 +68,8 @@ impl Tls {
     /// file, the problem and the remedy.
     pub fn start(config: &TlsConfig, interval: Duration) -> Result<Self, String> {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-        let open = |files: &Option<CertFiles>, threads| {
-            files.as_ref().map(|files| open_and_watch(files, threads, interval)).transpose()
+        let open = |files: &Option<CertFiles>, handshake_threads| {
+            files.as_ref().map(|files| open_and_watch(files, handshake_threads, interval)).transpose()
         };
         let public = open(&config.public, (cpus / 2).clamp(1, WORKERS_MAX))?;
         Ok(Self { public, cluster: open(&config.cluster, 1)?, https: config.https.clone() })
@@ -86,12 +87,13 @@ impl Tls {
     }
 }
 
-/// Loads `files` and spawns a thread that reloads them every `interval` until the credentials are dropped.
+/// Loads `files`, starts `handshake_threads` handshake workers, and spawns a thread that reloads the files every
+/// `interval` until the credentials are dropped.
 ///
 /// Changes are detected by content, not by modification time. The files can therefore be replaced in place, by a
 /// rename, or through a symlink.
-fn open_and_watch(files: &CertFiles, threads: usize, interval: Duration) -> Result<Arc<Credentials>, String> {
-    let credentials = Credentials::open(files, threads)?;
+fn open_and_watch(files: &CertFiles, handshake_threads: usize, interval: Duration) -> Result<Arc<Credentials>, String> {
+    let credentials = Credentials::open(files, handshake_threads)?;
     let weak = Arc::downgrade(&credentials);
     let watch = move || {
         while weak.upgrade().map(|credentials| credentials.reload(false)).is_some() {

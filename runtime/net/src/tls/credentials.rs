@@ -40,12 +40,12 @@ impl Credentials {
         self.files.ca.is_some()
     }
 
-    /// Reloads the files if they have changed. If they are invalid, the previous certificate stays in use. A repeated
-    /// error is logged again only if `on_request` is `true`.
-    pub(super) fn reload(&self, on_request: bool) {
+    /// Reloads the files if they have changed. If they are invalid, logs a warning and keeps the previous certificate.
+    /// The same error as last time is logged again only if `always_log_error` is `true`.
+    pub(super) fn reload(&self, always_log_error: bool) {
         let mut last_logged_error = lock(&self.last_logged_error);
         let error = self.try_reload().err();
-        if let Some(reason) = error.as_ref().filter(|_| on_request || *last_logged_error != error) {
+        if let Some(reason) = error.as_ref().filter(|_| always_log_error || *last_logged_error != error) {
             tracing::warn!(error = %reason, "failed to reload certificate; the previous one stays in use");
         }
         *last_logged_error = error;
@@ -85,8 +85,8 @@ impl Credentials {
             let tcp = TcpStream::connect(addr).await?;
             tcp.set_nodelay(true)?;
             let mut stream = TlsConnector::from(client_config).connect(name, tcp).await?;
-            // The peer verifies our certificate after our side of the handshake has finished. Wait for its next
-            // message, which is either an alert or the HTTP/2 SETTINGS frame.
+            // The peer verifies this node's certificate only after this side of the handshake has finished. Wait for
+            // the peer's next message: an alert if it rejects the certificate, and otherwise the HTTP/2 SETTINGS frame.
             stream.fill_buf().await?;
             Ok(stream)
         };

@@ -1,6 +1,7 @@
 //! Translates TLS errors into messages for operators, including the remedy.
 //!
-//! The messages contain no timestamps. A persistent error therefore always has the same text and is logged only once.
+//! The messages contain no timestamps. A persistent error therefore always has the same text, which lets callers
+//! suppress repeated log lines.
 
 use rustls::{AlertDescription as Alert, CertificateError as Certificate, Error, InvalidMessage};
 
@@ -13,6 +14,7 @@ pub const TLS_ONLY_REMOTE: &str = "TLS: the peer uses TLS, but this node does no
 const TLS_ONLY_LOCAL: &str = "this node uses TLS, but the peer does not. Set cluster.certFile, cluster.keyFile and \
     cluster.caFile on all nodes or on none";
 
+/// Returns `true` if `error` means that the peer sent plaintext instead of TLS records.
 fn is_plaintext(error: &Error) -> bool {
     matches!(error, Error::InvalidMessage(InvalidMessage::InvalidContentType | InvalidMessage::UnknownProtocolVersion))
 }

@@ -18,14 +18,14 @@ use std::sync::Arc;
 /// The paths of a certificate and its related PEM files.
 #[derive(Clone, Debug)]
 pub struct CertFiles {
-    /// The configuration section that holds these paths. Used in error messages.
+    /// The name of the configuration section that holds these paths. Used in error messages.
     pub section: &'static str,
     /// The certificate chain: the leaf certificate first, then any intermediate certificates.
     pub cert: PathBuf,
     /// The private key of the leaf certificate.
     pub key: PathBuf,
     /// The CA certificates for mutual TLS between nodes. One of these CAs must have signed the peer's certificate.
-    /// `None` for public ports, which do not authenticate clients.
+    /// `None` for the client and HTTP ports, which do not request client certificates.
     pub ca: Option<PathBuf>,
 }
 
@@ -97,7 +97,8 @@ impl CertFiles {
 
     /// Checks that the current time is within the leaf certificate's validity period.
     pub(super) fn check_validity_period(&self, contents: &PemContents) -> Result<(), String> {
-        // The verifier checks the validity period before it looks for a CA, so an empty root store is enough.
+        // The verifier checks the validity period before it looks for a CA, so an empty root store is enough. All other
+        // errors, such as the unknown CA, are ignored.
         let result = ParsedCertificate::try_from(&contents.chain[0]).and_then(|leaf| {
             verify_server_cert_signed_by_trust_anchor(&leaf, &RootCertStore::empty(), &[], UnixTime::now(), &[])
         });
@@ -108,6 +109,7 @@ impl CertFiles {
             .map_or(Ok(()), |reason| Err(self.certificate_error(reason)))
     }
 
+    /// Builds the rustls configurations from `contents`. Fails if the key or a certificate cannot be used.
     pub(super) fn load(&self, contents: PemContents) -> Result<LoadedConfigs, String> {
         let certified_key = CertifiedKey::from_der(contents.chain.clone(), contents.key.clone_key(), &provider());
         let resolver = Arc::new(SingleCertAndKey::from(certified_key.map_err(|error| match error {
@@ -127,8 +129,8 @@ impl CertFiles {
         }
         let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
         let mut server = builder.map_err(setup_error)?.with_no_client_auth().with_cert_resolver(resolver);
-        // Mobile clients reconnect often. Resuming with a session ticket needs no signature and no per-session memory
-        // on the server.
+        // Enable session tickets, because mobile clients reconnect often. Resuming a session with a ticket needs no
+        // signature and no per-session memory on the server.
         server.ticketer = ring::Ticketer::new().map_err(setup_error)?;
         Ok(LoadedConfigs { contents, server: server.into(), client: None })
     }

@@ -2,19 +2,23 @@
 
 use std::time::Duration;
 
-/// One poll stops reading from the socket after this many bytes of ciphertext, which is about one record.
+/// One call to `poll_read` stops reading from the socket after this many bytes of ciphertext, which is about one TLS
+/// record.
 pub const CIPHERTEXT_PER_POLL: usize = 16 * 1024;
-/// Maximum number of socket reads per poll.
+/// Maximum number of socket reads in one call to `poll_read`.
 pub const READS_PER_POLL: usize = 8;
-/// Maximum bytes of ciphertext that a peer may send without corresponding plaintext. Above it, the connection is
-/// closed. The limit fits a handshake plus the largest record.
+/// Maximum overhead of a session, in bytes. The overhead is the received ciphertext that exceeds the allowance of
+/// [`OVERHEAD_PER_BYTE`]. Above this limit, the connection is closed. The limit is large enough for a handshake plus
+/// the largest TLS record.
 pub const OVERHEAD_MAX: usize = 32 * 1024;
-/// Bytes of ciphertext that are allowed per byte of plaintext. A record with a one-byte payload has about 30 bytes.
+/// Number of ciphertext bytes that a peer may send per byte of plaintext. In comparison, a TLS record with a one-byte
+/// payload is about 30 bytes long.
 pub const OVERHEAD_PER_BYTE: usize = 64;
 /// Maximum bytes of ciphertext that a session buffers before writing them to the socket. These bytes do not count
 /// against the output buffer limit for clients.
 pub const OUTPUT_BUFFER_MAX: usize = 16 * 1024;
-/// Maximum number of handshake threads for the public ports. Up to this limit, there is one thread per two CPUs.
+/// Maximum number of handshake threads for the client and HTTP ports. Up to this limit, there is one thread per two
+/// CPUs.
 pub const WORKERS_MAX: usize = 8;
 /// Maximum size in bytes of a certificate or key file.
 pub const FILE_BYTES_MAX: u64 = 1 << 20;

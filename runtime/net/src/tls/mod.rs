@@ -2,8 +2,9 @@
 //!
 //! - A [`MaybeTlsStream`] is an accepted connection with or without TLS. The handshake runs as part of its first reads,
 //!   so a port's limits and timeouts for unauthenticated connections also cover the handshake.
-//! - The handshake's cryptography runs on worker threads (`workers`), never on a thread that serves connections.
-//! - [`Credentials`] hold a port's certificate and trusted CAs. They are reloaded when their files change (`config`).
+//! - The cryptography of inbound handshakes runs on worker threads (module `workers`), never on a thread that serves
+//!   connections.
+//! - [`Credentials`] hold a port's certificate and trusted CAs. Module `config` reloads them when their files change.
 //!
 //! The simulator does not support TLS, so all simulated sockets are plaintext.
 

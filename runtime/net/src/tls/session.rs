@@ -1,8 +1,8 @@
 //! The server side of one TLS connection.
 //!
 //! `tokio-rustls` is not used here for two reasons. It runs the handshake on the polling thread, and it keeps reading
-//! for as long as ciphertext arrives without plaintext. An unauthenticated client could use either behavior to stall a
-//! shard.
+//! as long as the incoming ciphertext yields no plaintext. An unauthenticated client could use either behavior to stall
+//! a shard's event loop.
 
 use super::limits::{CIPHERTEXT_PER_POLL, OUTPUT_BUFFER_MAX, OVERHEAD_MAX, OVERHEAD_PER_BYTE, READS_PER_POLL};
 use super::workers::{JobHandle, JobPriority};
@@ -22,16 +22,18 @@ use wukong_api::network::Network;
 pub(super) struct TlsSession {
     pub tcp: TcpStream,
     credentials: Arc<Credentials>,
-    /// The client's network, used to schedule handshakes fairly between addresses.
+    /// The client's IPv4 address or IPv6 /64 prefix. Used to schedule handshakes fairly between addresses.
     source: Network,
     state: State,
-    /// Ciphertext that was read together with the PROXY header and has not been passed to rustls yet.
+    /// Ciphertext that the caller read while it looked for a PROXY protocol header, and that has not been passed to
+    /// rustls yet.
     initial_bytes: Bytes,
-    /// Bytes of ciphertext received, minus [`OVERHEAD_PER_BYTE`] for each byte of plaintext read.
+    /// Bytes of ciphertext received, minus [`OVERHEAD_PER_BYTE`] for each byte of plaintext read. The session fails if
+    /// this exceeds [`OVERHEAD_MAX`].
     overhead: usize,
 }
 
-/// The location of a session's rustls connection.
+/// The state of a session. It determines whether the session or a handshake job owns the rustls connection.
 enum State {
     /// The rustls connection has not been created yet.
     New,
@@ -104,8 +106,8 @@ impl TlsSession {
     /// Submits the next handshake step to a worker, which wakes this task when the step is done.
     fn offload_handshake(&mut self, cx: &Context<'_>) {
         let State::Local(mut tls) = std::mem::replace(&mut self.state, State::Failed) else { return };
-        // A handshake gets priority only after the server has signed. A client therefore cannot skip the queue by
-        // fragmenting its ClientHello or by forcing a HelloRetryRequest.
+        // A handshake gets priority only after the server has computed its signature, which is the expensive step. A
+        // client therefore cannot skip the queue by fragmenting its ClientHello or by forcing a HelloRetryRequest.
         let has_signed =
             tls.negotiated_key_exchange_group().is_some() || tls.protocol_version() == Some(ProtocolVersion::TLSv1_2);
         let priority = if has_signed { JobPriority::InProgress } else { JobPriority::New(self.source) };
@@ -122,6 +124,7 @@ impl TlsSession {
         }
         let tls = self.state.connection()?;
         let read = if self.initial_bytes.is_empty() {
+            // Release the allocation of the initial bytes, which have all been consumed.
             self.initial_bytes = Bytes::new();
             ready!(result_to_poll(tls.read_tls(&mut SyncAdapter(&mut self.tcp, cx))))?
         } else {
@@ -145,7 +148,7 @@ impl TlsSession {
     }
 
     /// Moves decrypted bytes into `buf`. Returns `false` if none are available yet. At the end of the stream, returns
-    /// `true` without adding bytes.
+    /// `true` even if no bytes were added.
     fn read_plaintext(&mut self, buf: &mut ReadBuf<'_>) -> io::Result<bool> {
         let (mut reader, before) = (self.state.connection()?.reader(), buf.remaining());
         while buf.remaining() > 0 {
@@ -171,6 +174,7 @@ impl TlsSession {
         let (mut bytes, mut reads) = (0, 0);
         while !self.read_plaintext(buf)? {
             if bytes >= CIPHERTEXT_PER_POLL || reads == READS_PER_POLL {
+                // Yield, so that one connection cannot keep the thread busy.
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
@@ -210,8 +214,8 @@ impl TlsSession {
     }
 }
 
-/// Adapts a `TcpStream` to the `Read` and `Write` traits that rustls needs. `WouldBlock` means that the waker is
-/// registered.
+/// Adapts a `TcpStream` to the `Read` and `Write` traits that rustls needs. A `WouldBlock` error means that the socket
+/// returned `Pending` and has registered the task's waker.
 struct SyncAdapter<'a, 'w>(&'a mut TcpStream, &'a mut Context<'w>);
 
 fn poll_to_result<T>(poll: Poll<io::Result<T>>) -> io::Result<T> {

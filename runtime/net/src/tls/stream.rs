@@ -24,6 +24,8 @@ enum StreamKind {
 // TLS support must not increase the size of a plaintext connection.
 const _: () = assert!(size_of::<MaybeTlsStream>() == size_of::<TcpStream>());
 
+// Matches on a `StreamKind`. The first arm handles plaintext and the second handles TLS. Simulator builds omit the
+// second arm.
 macro_rules! by_kind {
     ($kind:expr, $stream:pat => $plain:expr, $session:ident => $tls:expr) => {
         match $kind {
@@ -59,7 +61,8 @@ impl MaybeTlsStream {
         by_kind!(&mut self.0, stream => stream, session => &mut session.tcp)
     }
 
-    /// Handles initial bytes of `client` that the caller has already read from [`Self::tcp`].
+    /// Handles bytes that the caller has already read from [`Self::tcp`] while it looked for a PROXY protocol header.
+    /// `client` is the client's address, which replaces the `peer` that was passed to [`Self::new`].
     ///
     /// With TLS, passes the bytes to the session and returns an empty vector. Without TLS, returns them unchanged.
     pub fn replay_initial_bytes(&mut self, client: IpAddr, initial_bytes: Vec<u8>) -> Vec<u8> {

@@ -1,7 +1,7 @@
 //! The worker threads that run TLS handshake steps, and their job queue.
 //!
-//! A connection has at most one job, which is canceled when the connection is dropped. The connection limits of the
-//! ports therefore also bound the queue.
+//! A job is one step of one handshake. A connection has at most one job, which is canceled when the connection is
+//! dropped. The connection limits of the TLS ports therefore also limit the length of the queue.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,8 +17,9 @@ use wukong_util::sync::lock;
 pub(super) enum JobPriority {
     /// A handshake whose expensive step, the signature, is already done. These jobs run first.
     InProgress,
-    /// A new handshake from the given network. Networks are served round-robin, and each network's newest job runs
-    /// first. Under overload, the oldest job would time out just after it was served.
+    /// A new handshake from the given client network. Networks are served round-robin, and each network's newest job
+    /// runs first. Newest-first is better under overload, when the oldest handshake is about to time out and work on it
+    /// would be wasted.
     New(Network),
 }
 
@@ -28,18 +29,24 @@ type Job = Box<dyn FnOnce() + Send>;
 struct JobQueue {
     /// The queued jobs, keyed by priority and submission number.
     jobs: BTreeMap<(JobPriority, u64), Job>,
+    /// The submission number of the newest job.
     last_seq: u64,
-    /// The network that was served last, which is the round-robin position.
+    /// The priority of the last `New` job that was taken. Its network is the round-robin position.
     last_served: Option<JobPriority>,
+    /// `true` once the pool is dropped.
     closed: bool,
 }
 
 impl JobQueue {
+    /// Removes and returns the next job to run, in the order that [`JobPriority`] describes.
     fn pop(&mut self) -> Option<Job> {
         let mut key = *self.jobs.first_key_value()?.0;
         if key.0 != JobPriority::InProgress {
-            let next_source = self.last_served.and_then(|last_served| self.jobs.range(..(last_served, 0)).next_back());
-            key = *next_source.or(self.jobs.last_key_value())?.0;
+            // Visit the networks in descending order, and wrap around after the lowest. The last key of a network is
+            // its newest job.
+            let next_network_job =
+                self.last_served.and_then(|last_served| self.jobs.range(..(last_served, 0)).next_back());
+            key = *next_network_job.or(self.jobs.last_key_value())?.0;
             self.last_served = Some(key.0);
         }
         self.jobs.remove(&key)

@@ -1,5 +1,5 @@
-//! Tests of `check-data` on the directory of a real node: intact data passes, and removed or modified rows are
-//! reported.
+//! Tests of the `check-data` command on the data directory of a real node: intact data passes, and removed or modified
+//! rows are reported.
 
 use super::{TempDir, block_on, config, exchange_messages, start};
 use crate::node::{NodeConfig, ShutdownOutcome};
@@ -10,7 +10,8 @@ use wukong_api::store::Family;
 use wukong_api::store::keys::table;
 use wukong_storage::check_data;
 
-/// Runs a node on which three users exchange messages in three channels, then shuts it down cleanly.
+/// Runs a node on which three users exchange 20 messages in each of three channels, then shuts it down cleanly. Also
+/// asserts that the check refuses to run while the node is running.
 fn populate(dir: &Path) {
     let node = start(NodeConfig { record_dir: None, ..config(dir, 2) });
     let addrs = node.listen_addrs;
@@ -34,7 +35,7 @@ fn with_raw_db(dir: &Path, change: impl FnOnce(&DB)) {
     db.flush_wal(true).unwrap();
 }
 
-/// Returns the keys of a column family, or only those of `table` if it is given.
+/// Returns the keys of a column family, or only those of `table` if it is given. The table is the third byte of a key.
 fn keys(db: &DB, family: Family, table: Option<u8>) -> Vec<Box<[u8]>> {
     let rows = db.iterator_cf(db.cf_handle(family.name()).unwrap(), IteratorMode::Start);
     let keys = rows.map(|row| row.unwrap().0);
@@ -140,7 +141,7 @@ fn intact_data_passes_and_each_corruption_is_reported() {
     }
 }
 
-/// RocksDB's block checksum detects corruption at the disk level.
+/// The test corrupts an SST file instead of a row, so RocksDB's block checksum must detect the corruption.
 #[test]
 fn flipped_byte_in_sst_file_is_reported() {
     let dir = TempDir::new("check-flipped");

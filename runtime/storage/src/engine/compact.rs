@@ -1,8 +1,10 @@
-//! Runs manual compactions to reclaim the disk space of pruned messages, automatically or on request.
+//! Runs manual compactions to reclaim the disk space of pruned messages. "Manual" is RocksDB's term for a compaction
+//! that the application starts. This module starts one on request, or after many messages were pruned.
 //!
-//! The `log` column family uses universal compaction, which only compacts all SST files once the newer files are as
-//! large as the oldest one. Tombstones are small and rarely trigger this. Without manual compaction, disk usage would
-//! grow even after 90% of the messages were deleted.
+//! Pruning a message only writes a deletion marker to the `log` column family. That column family uses universal
+//! compaction, which compacts all SST files only once the newer files are as large as the oldest one. Deletion markers
+//! are small and rarely trigger this. Without manual compaction, disk usage would grow even after 90% of the messages
+//! were deleted.
 
 use crate::engine::Shared;
 use crate::rocks::Rocks;
@@ -19,16 +21,16 @@ use wukong_api::store::Family;
 
 /// Interval between checks of whether a compaction is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// Minimum number of tombstones in the `log` column family for a compaction to be due.
+/// Minimum number of deletion markers in the `log` column family for a compaction to be due.
 const DELETIONS_MIN: u64 = 1_000;
-/// A compaction is only due if there is at least one tombstone per this many messages.
+/// A compaction is only due if there is at least one deletion marker per this many messages.
 const MESSAGES_PER_DELETION_MAX: u64 = 10;
-/// Maximum number of checks for which a due compaction waits for pruning to pause.
+/// A due compaction waits until pruning pauses, but at most for this many checks.
 const DEFERRED_CHECKS_MAX: u32 = 60;
-/// Polling interval while waiting for lazy persists to be written.
+/// Polling interval while waiting for the queued persists (writes of the shards) to reach the database.
 const WRITE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum number of queued compaction requests.
-const CALLERS_MAX: usize = 16;
+const QUEUED_REQUESTS_MAX: usize = 16;
 
 /// The size of the database before and after a manual compaction.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -43,13 +45,14 @@ pub(super) type CompactionResult = Result<CompactionSummary, String>;
 
 /// A handle to the thread that runs manual compactions.
 pub(super) struct Compactor {
+    /// The queue of compaction requests. Each request is the channel on which its caller waits for the result.
     callers: SyncSender<oneshot::Sender<CompactionResult>>,
     thread: JoinHandle<()>,
 }
 
 impl Compactor {
     pub fn start(shared: Arc<Shared>) -> io::Result<Self> {
-        let (callers, requests) = sync_channel(CALLERS_MAX);
+        let (callers, requests) = sync_channel(QUEUED_REQUESTS_MAX);
         Ok(Self {
             callers,
             thread: thread::Builder::new().name("compactor".to_owned()).spawn(move || run(&shared, &requests))?,
@@ -69,9 +72,11 @@ impl Compactor {
     }
 }
 
+/// Runs the compactor thread until the request queue is closed.
 fn run(shared: &Shared, requests: &Receiver<oneshot::Sender<CompactionResult>>) {
     let (mut previous_deletions, mut due_checks) = (0, 0);
-    // After a failure, the next automatic compaction waits for the full `DEFERRED_CHECKS_MAX` checks.
+    // After a failure, the next unrequested compaction waits for `DEFERRED_CHECKS_MAX` checks, even if pruning has
+    // paused.
     let mut last_failed = false;
     loop {
         let callers: Vec<_> = match requests.recv_timeout(CHECK_INTERVAL) {
@@ -99,19 +104,20 @@ fn run(shared: &Shared, requests: &Receiver<oneshot::Sender<CompactionResult>>) 
     }
 }
 
-/// Waits until all queued persists are written.
+/// Waits until all queued persists are written, or until the storage fails.
 ///
-/// Pruning uses lazy persists, so its last deletions may still be in the write queue when the core reports them as
-/// done.
+/// Pruning uses lazy persists, which wait in the write queue to share a sync with other writes. The last deletions may
+/// therefore still be queued when the core reports that pruning is done.
 fn flush_lazy_writes(shared: &Shared) {
-    let enqueued = shared.queue.flush_now();
+    let enqueued = shared.write_queue.flush_now();
     let written = || shared.written_persists.iter().map(|count| count.load(Ordering::Acquire)).sum::<u64>();
     while written() < enqueued && shared.stats.failed.get() == 0 {
         thread::sleep(WRITE_POLL_INTERVAL);
     }
 }
 
-/// Returns the number of messages and the number of tombstones in the `log` column family, including memtables.
+/// Returns the number of message rows and the number of deletion markers in the `log` column family, including
+/// memtables. A deleted message still counts until a compaction removes its row.
 fn count_log_rows(rocks: &Rocks) -> (u64, u64) {
     let in_memory = |kind: &str| {
         let property = |memtable| rocks.property(Family::Log, &format!("rocksdb.num-{kind}-{memtable}"));
@@ -145,7 +151,8 @@ fn compact(rocks: &Rocks) -> CompactionResult {
         db.compact_range_cf_opt(rocks.cf_handle(family), None::<&[u8]>, None::<&[u8]>, &options);
     }
     set_blob_gc_cutoff("0.25").map_err(to_error)?;
-    // `compact_range_cf_opt` does not return errors, so check whether an old file with tombstones remains.
+    // `compact_range_cf_opt` does not return errors. Detect a failure by checking whether an old file with deletion
+    // markers remains.
     if sst_files(rocks, Family::Log).any(|file| file.num_deletions > 0 && old_files.contains(&file.name)) {
         return Err(format!(
             "compaction did not complete: the server is shutting down, an SST file is corrupt, or disk space is low \

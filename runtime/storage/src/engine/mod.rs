@@ -1,11 +1,15 @@
 //! [`Storage`] and its storage thread, which group-commits the writes of all shards.
 //!
-//! In each round, the thread combines the queued persists into one RocksDB write batch, writes it, syncs the WAL once,
-//! and delivers the completions. New persists queue up for the next round in the meantime.
+//! A *persist* is a write request of a shard, and a *load* is a read request. The shard receives the result of each as
+//! a *completion*. A *lazy* persist may be delayed so that it shares a sync with other writes. A load is *blocked*
+//! while it waits for earlier persists of its shard to be written.
 //!
-//! Every write is synced before the next write starts, so the WAL never has more than one unsynced batch. After a
-//! crash, only the last batch can be missing or torn. The startup check in `wal.rs` relies on this. For the same
-//! reason, lazy persists wait in the write queue, and not unsynced in the WAL.
+//! In each round, the storage thread combines the queued persists into one RocksDB write batch, writes it, syncs the
+//! WAL once, and delivers the completions. New persists queue up for the next round in the meantime.
+//!
+//! Every batch is synced before the next one is written, so the WAL never has more than one unsynced batch. After a
+//! crash, only the last batch can be missing or torn. The startup check in `wal.rs` relies on this. To keep this
+//! guarantee, lazy persists wait in the write queue instead of being written to the WAL without a sync.
 
 pub(crate) mod compact;
 pub(crate) mod readers;
@@ -38,7 +42,8 @@ use wukong_util::sync::lock;
 
 /// A callback that delivers a batch of completions to a shard.
 ///
-/// The storage thread calls it once per shard and round, and reader threads call it once per load. It must not block.
+/// The storage thread calls it once per round for each shard that has completions. Reader threads call it once per
+/// load. It must not block.
 pub type CompletionSink = Box<dyn Fn(ShardId, Vec<(OpId, Completion)>) + Send + Sync>;
 
 /// State shared by the storage threads and the shards.
@@ -50,10 +55,10 @@ pub(crate) struct Shared {
     pub options: StorageOptions,
     pub sink: CompletionSink,
     pub stats: Stats,
-    pub queue: WriteQueue,
-    pub jobs: Arc<ReadQueue>,
+    pub write_queue: WriteQueue,
+    pub read_queue: Arc<ReadQueue>,
     pub corruption: CorruptionReporter,
-    /// Held during each write. A backup also holds it to pause writes.
+    /// Held during each write. A backup also holds this lock to pause writes.
     write_lock: Mutex<()>,
     /// The number of persists written to the database (but not necessarily synced), indexed by shard.
     pub written_persists: Box<[AtomicU64]>,
@@ -88,16 +93,16 @@ impl Storage {
         options: StorageOptions,
         sink: CompletionSink,
     ) -> Result<(Self, Vec<ShardStore>), OpenError> {
-        let jobs = Arc::<ReadQueue>::default();
-        let (rocks, synced_seq_file) = open(&dir, &options, &jobs)?;
+        let read_queue = Arc::<ReadQueue>::default();
+        let (rocks, synced_seq_file) = open(&dir, &options, &read_queue)?;
         let shared = Arc::new(Shared {
             rocks,
             corruption: CorruptionReporter::new(dir.path().to_path_buf()),
             dir,
             sink,
             stats: Stats::default(),
-            queue: WriteQueue::new(options.queue_ops_max, options.queue_bytes_max),
-            jobs,
+            write_queue: WriteQueue::new(options.queue_ops_max, options.queue_bytes_max),
+            read_queue,
             write_lock: Mutex::default(),
             written_persists: (0..shards).map(|_| AtomicU64::new(0)).collect(),
             options,
@@ -185,7 +190,8 @@ impl Storage {
 
     /// Calls `read` with a view of the database on the current thread, bypassing the shards.
     ///
-    /// Each read sees the latest written data. Lazy persists that are still queued are not visible.
+    /// The view is not a snapshot: each read sees the latest written data. Persists that are still queued are not
+    /// visible.
     pub fn inspect<T>(&self, read: impl FnOnce(&dyn wukong_api::store::Snapshot) -> T) -> T {
         read(&crate::view::latest_view(&self.shared.rocks, &self.shared.corruption))
     }
@@ -236,13 +242,13 @@ impl Storage {
     }
 
     fn shutdown(&mut self) -> Result<(), StoreFault> {
-        self.shared.queue.stop();
+        self.shared.write_queue.stop();
         // The join cannot fail, because a panic in the storage thread aborts the process.
         let outcome = self.writer.take().map_or(Ok(()), |w| w.join().unwrap_or(Err(StoreFault::Io)));
         if let Some(compactor) = self.compactor.take() {
             compactor.shutdown(&self.shared.rocks);
         }
-        self.shared.jobs.close();
+        self.shared.read_queue.close();
         for reader in self.readers.drain(..) {
             let _ = reader.join();
         }
@@ -257,13 +263,18 @@ impl Drop for Storage {
 }
 
 /// Checks for data loss, truncates a torn WAL tail, and opens the database for writing.
-fn open(dir: &DataDir, options: &StorageOptions, jobs: &Arc<ReadQueue>) -> Result<(Rocks, SyncedSeqFile), OpenError> {
+fn open(
+    dir: &DataDir,
+    options: &StorageOptions,
+    read_queue: &Arc<ReadQueue>,
+) -> Result<(Rocks, SyncedSeqFile), OpenError> {
     let db = dir.db_path();
     let precheck = precheck::check_before_open(&db, &dir.synced_seq_path())?;
     let synced_seq = precheck.synced_seq.unwrap_or(0);
     if synced_seq > 0 && db.exists() && precheck.wal.last_seq.is_none_or(|last| last < synced_seq) {
-        // The WAL alone does not show whether the synced writes exist, because they may be in SST files. Check in
-        // read-only mode, since a read-write open would modify the files.
+        // The WAL does not reach the last synced sequence number. This does not prove data loss, because the writes may
+        // have been flushed to SST files. Open the database read-only to check, since a read-write open would modify
+        // the files.
         synced_seq::check_no_data_loss(
             &db,
             &dir.synced_seq_path(),
@@ -279,7 +290,7 @@ fn open(dir: &DataDir, options: &StorageOptions, jobs: &Arc<ReadQueue>) -> Resul
     std::fs::create_dir_all(&db)
         .and_then(|()| crate::file::sync_dir(dir.path()))
         .map_err(OpenError::io(format!("create and sync {}", db.display())))?;
-    let rocks = Rocks::open(&db, options, compaction_error_handler(jobs)).map_err(|e| to_open_error(&db, &e))?;
+    let rocks = Rocks::open(&db, options, compaction_error_handler(read_queue)).map_err(|e| to_open_error(&db, &e))?;
     let latest = rocks.latest_seq();
     synced_seq::check_no_data_loss(&db, &dir.synced_seq_path(), synced_seq_file.seq(), latest)?;
     if precheck.synced_seq.is_none() && latest > 0 {
@@ -302,14 +313,14 @@ fn open(dir: &DataDir, options: &StorageOptions, jobs: &Arc<ReadQueue>) -> Resul
     Ok((rocks, synced_seq_file))
 }
 
-/// Returns the handler that decides whether writes continue after a compaction error.
+/// Returns the handler for compaction errors. The handler returns `true` if writes may continue.
 ///
 /// A compaction only rewrites existing SST files, so no data is lost if it fails on corruption or on a resource limit.
-fn compaction_error_handler(jobs: &Arc<ReadQueue>) -> OnCompactionError {
-    let jobs = Arc::clone(jobs);
+fn compaction_error_handler(read_queue: &Arc<ReadQueue>) -> OnCompactionError {
+    let read_queue = Arc::clone(read_queue);
     Box::new(move |error| match classify_error_text(error) {
         StoreFault::Corrupt => {
-            jobs.push_compaction_error(error);
+            read_queue.push_compaction_error(error);
             true
         }
         // RocksDB retries the compaction after one second.
@@ -331,8 +342,9 @@ impl Writer {
         let _guard = AbortOnPanic;
         let shared = Arc::clone(&self.shared);
         loop {
+            // After a failure, do not delay lazy persists, because they can only fail.
             let lazy_delay = if self.first_fault.is_some() { Duration::ZERO } else { shared.options.lazy_delay_max };
-            let Some(round) = shared.queue.next_round(lazy_delay, &shared.stats) else {
+            let Some(round) = shared.write_queue.next_round(lazy_delay, &shared.stats) else {
                 break;
             };
             let outcome = self.commit_round(&round);
@@ -351,7 +363,7 @@ impl Writer {
             return Err(fault);
         }
         let wrote = self.write(round)?;
-        // The rows are now readable, so blocked loads do not have to wait for the sync.
+        // The rows are now readable, so blocked loads can run without waiting for the sync.
         self.release_loads();
         if wrote { self.sync() } else { Ok(()) }
     }
@@ -381,6 +393,7 @@ impl Writer {
         Ok(true)
     }
 
+    /// Syncs the WAL and records the synced sequence number. Applies any injected test faults first.
     fn sync(&mut self) -> Result<(), StoreFault> {
         let shared = Arc::clone(&self.shared);
         let faults = &shared.options.faults;
@@ -407,6 +420,7 @@ impl Writer {
         self.first_fault.map_or(Ok(()), Err)
     }
 
+    /// Puts the storage into the failed state if an update of the synced sequence number file failed.
     fn check_synced_seq_write(&mut self, outcome: io::Result<()>) {
         if let Err(e) = outcome {
             let text = e.to_string();
@@ -416,8 +430,8 @@ impl Writer {
 
     /// Logs a failure and puts the storage into the failed state. Returns the fault to report to the shards.
     fn fail(&mut self, operation: &'static str, error: &str, fault: StoreFault) -> StoreFault {
-        // `Corrupt` only applies to reads; a rejected write is an I/O fault. `Full` and `ResourceLimit` stay distinct
-        // because the operator can fix them.
+        // `Corrupt` is reserved for reads, so a write that fails on corruption is reported as `Io`. `Full` and
+        // `ResourceLimit` are reported unchanged, because the operator can fix their cause.
         let fault = if fault == StoreFault::Corrupt { StoreFault::Io } else { fault };
         tracing::error!(
             operation,
@@ -429,6 +443,7 @@ impl Writer {
         fault
     }
 
+    /// Delivers `outcome` as the completion of every persist in `round`, with one call to the sink per shard.
     fn complete(&self, round: Vec<Persist>, outcome: Result<(), StoreFault>) {
         let mut completions: Vec<Vec<(OpId, Completion)>> = vec![Vec::new(); self.shared.written_persists.len()];
         for persist in round {
@@ -441,31 +456,31 @@ impl Writer {
         }
     }
 
-    /// Passes blocked loads whose persists are written to the reader threads. After a storage failure, fails the
-    /// remaining blocked loads.
+    /// Finds the blocked loads whose required persists have been written, and passes them to the reader threads. After
+    /// a storage failure, completes the remaining blocked loads with an error.
     fn release_loads(&self) {
         let shared = &*self.shared;
         let is_ready = |w: &BlockedLoad| shared.has_written(w.shard, w.persists_required);
-        for BlockedLoad { shard, op, load, .. } in shared.queue.take_loads(is_ready) {
+        for BlockedLoad { shard, op, load, .. } in shared.write_queue.take_loads(is_ready) {
             // The push cannot fail, because the read queue is only closed after this thread exits.
-            let _ = shared.jobs.push(ReadJob { shard, op, load });
+            let _ = shared.read_queue.push(ReadJob { shard, op, load });
         }
         if let Some(fault) = self.first_fault {
-            for BlockedLoad { shard, op, .. } in shared.queue.take_loads(|_| true) {
+            for BlockedLoad { shard, op, .. } in shared.write_queue.take_loads(|_| true) {
                 (shared.sink)(shard, vec![(op, Completion::Loaded(Err(fault)))]);
             }
         }
     }
 }
 
-/// A guard that aborts the process if its thread panics, so that the node does not keep running without a storage
-/// thread.
+/// A guard that aborts the process if its thread panics, so that the node does not keep running without its storage
+/// thread or a reader thread.
 pub(crate) struct AbortOnPanic;
 
 impl Drop for AbortOnPanic {
     fn drop(&mut self) {
         if thread::panicking() {
-            tracing::error!("storage thread panicked; aborting the process");
+            tracing::error!("storage or reader thread panicked; aborting the process");
             std::process::abort();
         }
     }

@@ -1,4 +1,4 @@
-//! The reader threads. They execute the loads that a shard cannot serve inline from memory.
+//! The reader threads. They execute the loads (read requests) that a shard cannot serve from memory on its own thread.
 
 use crate::engine::{AbortOnPanic, Shared};
 use crate::queue::lock;
@@ -17,7 +17,7 @@ const RETRIES_MAX: u32 = 10;
 /// Delay before each retry.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
-/// A load that is ready to run, because all persists that it must see are written.
+/// A load that is ready to run, because all persists (writes) that it must see have reached the database.
 pub struct ReadJob {
     pub shard: ShardId,
     pub op: OpId,
@@ -52,8 +52,8 @@ impl ReadQueue {
         Ok(())
     }
 
-    /// Reports a compaction that detected corruption. A reader thread then disables compaction, so that RocksDB does
-    /// not retry it forever.
+    /// Reports a compaction that detected corruption. A reader thread then disables automatic compaction of the
+    /// affected column families, so that RocksDB does not retry the failing compaction forever.
     pub fn push_compaction_error(&self, error: &str) {
         lock(&self.inner).compaction_errors.push(error.to_owned());
         self.wake.notify_one();
@@ -65,6 +65,7 @@ impl ReadQueue {
         self.wake.notify_all();
     }
 
+    /// Blocks until a task is available. Returns `None` once the queue is closed and empty.
     fn next(&self) -> Option<ReaderTask> {
         let mut inner = lock(&self.inner);
         loop {
@@ -91,7 +92,7 @@ enum ReaderTask {
 /// Runs a reader thread until the queue is closed and empty.
 pub fn run(shared: &Shared) {
     let _guard = AbortOnPanic;
-    while let Some(task) = shared.jobs.next() {
+    while let Some(task) = shared.read_queue.next() {
         match task {
             ReaderTask::Read(ReadJob { shard, op, load }) => {
                 let found = read_with_retry(shared, &load);
@@ -102,8 +103,8 @@ pub fn run(shared: &Shared) {
     }
 }
 
-/// Executes a load, and retries it for up to a second if it hits a resource limit. File descriptors may be released in
-/// the meantime.
+/// Executes a load. If the load hits a resource limit, retries for up to a second, because other threads may close file
+/// descriptors in the meantime.
 fn read_with_retry(shared: &Shared, load: &Load) -> Result<Vec<QueryResult>, StoreFault> {
     let hit_resource_limit = |found: &Result<Vec<QueryResult>, StoreFault>| {
         found.as_ref().is_ok_and(|f| f.contains(&QueryResult::Unreadable(StoreFault::ResourceLimit)))

@@ -11,7 +11,10 @@ use wukong_api::state_machine::Store;
 use wukong_api::store::{Load, WriteBatch};
 use wukong_api::{Completion, PersistClass};
 
-/// The handle through which one shard starts persists and loads.
+/// The handle through which one shard starts persists (writes) and loads (reads).
+///
+/// The result of an operation is a `Completion`. It is normally delivered to the *sink*, the callback that was passed
+/// to `Storage::start`.
 ///
 /// The handle counts the persists that it has started, so each load knows which writes it must wait for.
 pub struct ShardStore {
@@ -33,7 +36,7 @@ impl ShardStore {
     pub fn persist(&mut self, op: OpId, batch: WriteBatch, class: PersistClass) {
         self.started_persists += 1;
         let persist = Persist { shard: self.shard, op, batch, class };
-        if self.shared.queue.push_persist(persist, &self.shared.stats).is_err() {
+        if self.shared.write_queue.push_persist(persist, &self.shared.stats).is_err() {
             self.complete(op, Completion::Persisted(Err(StoreFault::Io)));
         }
     }
@@ -45,13 +48,13 @@ impl ShardStore {
     #[must_use = "an inline completion is not delivered to the sink"]
     pub fn load(&mut self, op: OpId, load: Load) -> Option<Completion> {
         let shared = &*self.shared;
-        let all_written = shared.has_written(self.shard, self.started_persists) || load.needs_only_durable();
-        if all_written && let Some(found) = read_inline(&shared.rocks, &shared.corruption, &load) {
+        let can_read_now = shared.has_written(self.shard, self.started_persists) || load.needs_only_durable();
+        if can_read_now && let Some(found) = read_inline(&shared.rocks, &shared.corruption, &load) {
             shared.stats.loads_inline.add(1);
             return Some(Completion::Loaded(found));
         }
         shared.stats.loads_queued.add(1);
-        if all_written {
+        if can_read_now {
             self.read(op, load);
         } else {
             self.read_when_written(op, load);
@@ -59,21 +62,22 @@ impl ShardStore {
         None
     }
 
-    /// Queues a load to run after this shard's pending persists are written. They may have been written since the
-    /// caller checked.
+    /// Queues a load to run after this shard's pending persists are written. If they have been written since the caller
+    /// checked, the load goes directly to the reader threads.
     pub(crate) fn read_when_written(&self, op: OpId, load: Load) {
         let blocked = BlockedLoad { shard: self.shard, op, load, persists_required: self.started_persists };
         let is_ready = |w: &BlockedLoad| self.shared.has_written(w.shard, w.persists_required);
-        match self.shared.queue.push_load(blocked, is_ready) {
+        match self.shared.write_queue.push_load(blocked, is_ready) {
             Ok(()) => {}
             Err(rejected) if is_ready(&rejected) => self.read(op, rejected.load),
+            // The write queue is closed, because the storage has shut down.
             Err(_) => self.complete(op, Completion::Loaded(Err(StoreFault::Io))),
         }
     }
 
-    /// Sends a load directly to the reader threads, so it does not wait for a sync that is in progress.
+    /// Sends a load directly to the reader threads, so that the load does not wait for a sync that is in progress.
     fn read(&self, op: OpId, load: Load) {
-        if self.shared.jobs.push(ReadJob { shard: self.shard, op, load }).is_err() {
+        if self.shared.read_queue.push(ReadJob { shard: self.shard, op, load }).is_err() {
             self.complete(op, Completion::Loaded(Err(StoreFault::Io)));
         }
     }

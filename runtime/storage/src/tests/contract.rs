@@ -1,9 +1,13 @@
-//! Tests the guarantees of the storage thread that docs/internals/storage.md lists.
+//! Tests the guarantees of the storage thread, as listed in docs/internals/storage.md.
+//!
+//! A *persist* is a shard's write request, and a *load* is its read request. The storage thread first writes a persist
+//! to RocksDB and then syncs the WAL. A lazy persist may wait so that it can share a sync with other persists.
 
 use super::*;
 use crate::FaultInjection;
 use std::time::Instant;
 
+/// Returns options with which a lazy persist waits for an hour, unless another event causes a sync.
 fn long_lazy_delay() -> StorageOptions {
     StorageOptions { lazy_delay_max: Duration::from_secs(3600), ..StorageOptions::default() }
 }
@@ -25,20 +29,21 @@ fn load_waits_for_write_but_not_for_sync() {
     let stall = scratch.join("stall");
     let faults = FaultInjection { stall: Some(stall.clone()), ..FaultInjection::default() };
     let mut world = World::open(&scratch.join("data"), StorageOptions { faults, ..long_lazy_delay() }).unwrap();
+    // Syncs block while this file exists.
     fs::write(&stall, "").unwrap();
     let stall_guard = StallGuard(stall);
     let op = world.start_persist(0, put("k", b"v"), PersistClass::Sync);
     assert_eq!(world.value("k").as_deref(), Some(&b"v"[..]));
     assert!(world.completions.is_pending(ShardId(0), op), "the persist completed without a sync");
-    // Further loads, from this shard or another one, do not depend on the stalled storage thread.
+    // Further loads, from this shard or another one, also complete while the storage thread is stalled.
     assert_eq!(world.value("k").as_deref(), Some(&b"v"[..]));
     assert_eq!(world.load(1, get("none")).unwrap(), [QueryResult::Point(None)]);
     drop(stall_guard);
     assert_eq!(world.wait_persisted(0, op), Ok(()));
 }
 
-/// Covers a race: the shard sees a pending persist, the storage thread writes it and starts the sync, and only then is
-/// the load queued.
+/// Covers a race with three steps. A shard that starts a load sees that it has an unwritten persist. The storage thread
+/// then writes the persist and starts the sync. Only after that does the shard queue the load.
 #[test]
 fn load_queued_just_after_write_does_not_wait_for_sync() {
     let scratch = ScratchDir::new();
@@ -92,17 +97,19 @@ fn load_reads_one_consistent_snapshot() {
             bytes_max: 99,
             reverse: false,
         };
-        // Small loads run inline, and large loads run on a reader thread.
+        // Test both read paths: small loads run inline on the calling thread, and large loads run on a reader thread.
         for round in 0..600 {
             let queries = if round % 4 == 0 {
                 [vec![a.clone(); 200], vec![b.clone()]].concat()
             } else {
                 vec![a.clone(), b.clone()]
             };
-            world.ops += 1;
-            let op = OpId(1 << 32 | world.ops);
-            let done = world.shards[0].load(op, Load { queries });
-            let Completion::Loaded(Ok(found)) = done.unwrap_or_else(|| world.completions.get(ShardId(1), op)) else {
+            world.last_op_id += 1;
+            let op = OpId(1 << 32 | world.last_op_id);
+            let inline_completion = world.shards[0].load(op, Load { queries });
+            let Completion::Loaded(Ok(found)) =
+                inline_completion.unwrap_or_else(|| world.completions.get(ShardId(1), op))
+            else {
                 panic!("the load failed")
             };
             let values: Vec<_> = found
@@ -247,12 +254,13 @@ fn failed_sync_fails_all_later_persists() {
     world.persist(0, put("before", b"v")).unwrap();
     fs::write(&fail_sync_file, "").unwrap();
     assert_eq!(world.persist(0, put("k", b"v")), Err(StoreFault::Io));
-    // Persists still fail after the disk recovers, because its contents are unknown.
+    // Persists still fail after the disk recovers, because it is unknown which data the failed sync has stored.
     fs::remove_file(&fail_sync_file).unwrap();
     assert_eq!(world.persist(0, put("later", b"v")), Err(StoreFault::Io));
     let lazy = world.start_persist(1, put("lazy", b"v"), PersistClass::Lazy);
     assert_eq!(world.wait_persisted(1, lazy), Err(StoreFault::Io));
-    // A load fails if it depends on a failed persist. Both shards have one here.
+    // A load must see the earlier persists of its shard, so it fails if one of them has failed. Here, both shards have
+    // a failed persist.
     assert_eq!(world.load(0, get("before")), Err(StoreFault::Io));
     assert_eq!(world.load(1, get("before")), Err(StoreFault::Io));
     assert!(world.storage().sample().failed);
@@ -269,5 +277,6 @@ fn synced_seq_does_not_advance_without_sync() {
     let mut world = World::open(&scratch, StorageOptions { faults, ..long_lazy_delay() }).unwrap();
     world.persist(0, put("k", b"v")).unwrap();
     world.close().unwrap();
+    // The file `floor` stores the highest sequence number that is known to be synced.
     assert_eq!(crate::synced_seq::SyncedSeqFile::open(&scratch.join("floor")).unwrap().seq(), 0);
 }

@@ -1,5 +1,8 @@
 //! Tests with corrupt files. Acknowledged data must never be lost silently, and a torn unacknowledged write must not
 //! prevent startup.
+//!
+//! The file `floor` stores the *synced sequence number*, the highest RocksDB sequence number that is known to be
+//! synced. A WAL that ends below this number has lost acknowledged writes.
 
 use super::*;
 use crate::check_data;
@@ -16,7 +19,8 @@ fn row_value(n: usize) -> Vec<u8> {
     (0..700).map(|i| (n * 31 + i) as u8).collect()
 }
 
-/// Creates and closes a store whose WAL spans several blocks, with one batch per row. Returns the path of the WAL file.
+/// Creates a store, writes `ROWS` rows with one batch per row, and closes the store. Returns the path of the WAL file,
+/// which spans several 32 KiB blocks.
 fn fill_store(path: &Path) -> PathBuf {
     let mut world = World::start(path);
     for n in 0..ROWS {
@@ -35,7 +39,8 @@ fn list_wal_files(path: &Path) -> Vec<PathBuf> {
     wals
 }
 
-/// Runs `check_data`, opens the store, and asserts that both succeed or both fail with the same error.
+/// Runs `check_data`, opens the store, and asserts that both succeed or both fail with the same error. The check is
+/// skipped for a new directory, which has no `IDENTITY` file.
 fn check_and_open(path: &Path) -> Result<World, OpenError> {
     if !path.join("IDENTITY").exists() {
         return World::open(path, StorageOptions::default());
@@ -56,6 +61,7 @@ fn assert_all_rows_present(world: &mut World) {
     }
 }
 
+/// Asserts that the error message `text` reports corruption and tells the operator what to do.
 fn assert_has_remedy(text: &str) {
     for part in ["corrupt", "On a cluster node, keep the data directory", "restore the last backup"] {
         assert!(text.contains(part), "{part}: {text}");
@@ -127,7 +133,8 @@ fn open_fails_if_database_is_missing() {
     assert_has_remedy(&open_error(&scratch));
 }
 
-/// A power loss during a sync can leave part of a batch, or its length without its contents.
+/// A power loss during a sync can leave a *torn tail* at the end of the WAL: a part of a batch, or the length of a
+/// batch without its contents.
 #[test]
 fn torn_wal_tail_is_truncated() {
     let scratch = ScratchDir::new();
@@ -136,7 +143,8 @@ fn torn_wal_tail_is_truncated() {
     let record = &bytes[..760];
     let mut zeros_inside = record.to_vec();
     zeros_inside[300..].fill(0);
-    // A batch that spans two blocks: the first fragment is valid, and the second is missing or invalid.
+    // A batch that spans two WAL blocks is stored as two fragments. In the last two tails, the first fragment is valid
+    // and fills its block (with a header of 7 bytes). The second fragment is missing or invalid.
     let long_fragment = first_fragment(32 * 1024 - bytes.len() % (32 * 1024) - 7);
     let tails = [
         vec![0x55; 3],
@@ -162,11 +170,12 @@ fn torn_wal_tail_is_truncated() {
     }
 }
 
-/// Returns a valid `FIRST` WAL record with `len` bytes of content.
+/// Returns a valid WAL record of type `FIRST` (2), the first fragment of a batch, with `len` bytes of content.
 fn first_fragment(len: usize) -> Vec<u8> {
     let mut crc_input = vec![2];
     crc_input.extend_from_slice(&(ROWS as u64 + 1).to_le_bytes());
     crc_input.resize(1 + len, 1);
+    // RocksDB stores the CRC in this masked form.
     let crc = crate::wal::crc32c(&crc_input).rotate_right(15).wrapping_add(0xa282_ead8);
     [&crc.to_le_bytes()[..], &(len as u16).to_le_bytes(), &crc_input].concat()
 }
@@ -219,7 +228,8 @@ fn flipped_wal_bit_is_always_detected() {
     let wal = fill_store(&scratch);
     let good = fs::read(&wal).unwrap();
     let mut rng = Rng(3);
-    // Record headers are the hardest case, so test the first header of each block as well as random offsets.
+    // Corruption of a record header (7 bytes) is the hardest to detect. Test the first header in each of the first four
+    // blocks, as well as random offsets.
     let headers = (0..7).chain((1..4).flat_map(|b| (0..7).map(move |i| b * 32_768 + i)));
     let offsets: Vec<usize> = headers.chain((0..40).map(|_| rng.below(good.len() as u64) as usize)).collect();
     for at in offsets {
@@ -278,7 +288,7 @@ fn open_fails_if_current_or_manifest_is_corrupt() {
 #[test]
 fn corrupt_sst_file_does_not_stop_writes() {
     let scratch = ScratchDir::new();
-    // Each start flushes the WAL to an SST file. The fourth file triggers a compaction.
+    // Each start flushes the previous WAL to an SST file. The fourth SST file triggers a compaction.
     for round in 0..3 {
         let mut world = World::start(&scratch);
         for n in (round..ROWS).step_by(3) {
@@ -304,7 +314,7 @@ fn corrupt_sst_file_does_not_stop_writes() {
         assert!(Instant::now() < deadline, "no compaction detected the corruption");
         thread::sleep(Duration::from_millis(10));
     }
-    // RocksDB would retry the compaction after one second.
+    // By default, RocksDB retries a failed compaction after one second. Wait long enough to detect such a retry.
     thread::sleep(Duration::from_millis(2_500));
     assert_eq!(world.storage().corruption_errors(), 1, "the failed compaction was retried");
     world.persist(0, put("after", b"v")).unwrap();

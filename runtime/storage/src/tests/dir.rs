@@ -72,7 +72,8 @@ fn unsupported_format_is_named_in_error() {
     assert!(text.contains("format 4") && text.contains("later"), "{text}");
 }
 
-/// Returns corrupt versions of a file: truncated, not UTF-8, and with one bit flipped in each byte in turn.
+/// Returns corrupt versions of the file contents `good`. Some are empty, truncated or not UTF-8. The others have one
+/// flipped bit, with one version for each byte.
 fn corrupt_variants(good: &[u8]) -> Vec<Vec<u8>> {
     let mut variants = vec![Vec::new(), b"\xff\xfe".to_vec(), good[..good.len() - 1].to_vec(), b"crc ".to_vec()];
     for at in 0..good.len() {

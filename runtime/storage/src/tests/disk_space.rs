@@ -1,5 +1,6 @@
-//! Tests compaction on a small file system. A compaction temporarily needs as much space as its input, and must not use
-//! the reserve.
+//! Tests compaction on a small file system. A compaction temporarily needs as much free space as its input files
+//! occupy. It must not use the *reserve*, which is the disk space that is kept free for memtable flushes and for writes
+//! that were already accepted.
 
 use super::{Rng, ScratchDir, StorageOptions, World};
 use crate::self_check::free_space;
@@ -31,7 +32,7 @@ impl<'a> Tmpfs<'a> {
         free_space(self.0).unwrap().available
     }
 
-    /// Asserts that the reserve stays free until `is_done` returns true.
+    /// Polls until `is_done` returns `true`, and asserts at each poll that the reserve is still free.
     ///
     /// The timeout is long because compactions have the lowest CPU priority and are slow on a busy host.
     fn assert_reserve_free_until(&self, description: &str, is_done: impl Fn() -> bool) {
@@ -65,10 +66,10 @@ fn random_messages(rng: &mut Rng) -> WriteBatch {
     batch
 }
 
-/// Writes SST files with compaction disabled, and then enables it.
+/// Writes SST files with compaction disabled, and then enables compaction.
 ///
-/// Writes that run concurrently with a compaction may use the reserve. The test in `space.rs` covers how that is
-/// reported.
+/// Compaction is disabled because writes that run concurrently with a compaction may use the reserve, which would fail
+/// this test. The test in `space.rs` checks that low space is reported in that case.
 fn fill(world: &mut World, disk: &Tmpfs<'_>, rng: &mut Rng) {
     let set_compactions_disabled = |world: &World, disabled| {
         let rocks = world.storage().rocks();
@@ -106,7 +107,7 @@ fn compaction_does_not_use_disk_reserve() {
         rocks.db().live_files().unwrap().iter().any(|file| file.level > 0) && disk.free() > DISK_BYTES / 2
     });
     fill(&mut world, &disk, &mut rng);
-    // RocksDB retries a compaction that lacks space every second.
+    // The disk is now too full for a compaction. RocksDB retries it every second, so this wait covers several retries.
     let deadline = Instant::now() + Duration::from_secs(3);
     disk.assert_reserve_free_until("compaction retries", || Instant::now() > deadline);
     world.persist(0, random_messages(&mut rng)).unwrap();

@@ -1,4 +1,4 @@
-//! Test helpers for running the storage against a real RocksDB in a temporary directory.
+//! Test helpers for running the storage layer against a real RocksDB in a temporary directory.
 
 mod cache;
 mod contract;
@@ -49,7 +49,7 @@ impl Drop for ScratchDir {
     }
 }
 
-/// Records the completions that the storage delivers, and lets a test wait for them.
+/// Records the completions of persists and loads that the storage layer delivers, and lets a test wait for them.
 #[derive(Clone, Default)]
 struct CompletionLog(Arc<(Mutex<Vec<CompletedOp>>, Condvar)>);
 
@@ -73,6 +73,7 @@ impl CompletionLog {
         self.find(shard, op, Duration::from_secs(60)).expect("the operation did not complete in time")
     }
 
+    /// Returns `true` if the operation has still not completed after a short wait.
     fn is_pending(&self, shard: ShardId, op: OpId) -> bool {
         self.find(shard, op, Duration::from_millis(60)).is_none()
     }
@@ -82,13 +83,13 @@ impl CompletionLog {
     }
 }
 
-/// A running storage with two shards and their recorded completions.
+/// A running storage layer with two shards, and the completions that it has delivered to them.
 struct World {
     storage: Option<Storage>,
     shards: Vec<ShardStore>,
     completions: CompletionLog,
     /// The last operation id used.
-    ops: u64,
+    last_op_id: u64,
 }
 
 impl World {
@@ -97,7 +98,7 @@ impl World {
         let sink = completions.clone();
         let dir = DataDir::open(path, NODE, None)?;
         let (storage, shards) = Storage::start(dir, 2, options, Box::new(move |shard, done| sink.push(shard, done)))?;
-        Ok(Self { storage: Some(storage), shards, completions, ops: 0 })
+        Ok(Self { storage: Some(storage), shards, completions, last_op_id: 0 })
     }
 
     fn start(path: &Path) -> Self {
@@ -109,9 +110,9 @@ impl World {
     }
 
     fn start_persist(&mut self, shard: usize, batch: WriteBatch, class: PersistClass) -> OpId {
-        self.ops += 1;
-        self.shards[shard].persist(OpId(self.ops), batch, class);
-        OpId(self.ops)
+        self.last_op_id += 1;
+        self.shards[shard].persist(OpId(self.last_op_id), batch, class);
+        OpId(self.last_op_id)
     }
 
     fn wait_persisted(&self, shard: u8, op: OpId) -> Result<(), StoreFault> {
@@ -127,8 +128,8 @@ impl World {
     }
 
     fn load(&mut self, shard: u8, load: Load) -> Result<Vec<QueryResult>, StoreFault> {
-        self.ops += 1;
-        let op = OpId(self.ops);
+        self.last_op_id += 1;
+        let op = OpId(self.last_op_id);
         let done = self.shards[usize::from(shard)].load(op, load);
         match done.unwrap_or_else(|| self.completions.get(ShardId(shard), op)) {
             Completion::Loaded(found) => found,

@@ -8,8 +8,8 @@ fn random_family(rng: &mut Rng) -> Family {
     Family::ALL[rng.below(6) as usize]
 }
 
-/// Returns a key from a small key space in which some keys are prefixes of others. Shards have disjoint keys, as they
-/// do with slots.
+/// Returns a key from a small key space in which some keys are prefixes of others. The first byte is the shard, so
+/// shards never share a key. The same is true in the server, where each slot belongs to one shard.
 fn random_key(rng: &mut Rng, shard: u8) -> Vec<u8> {
     let mut key = vec![shard];
     (0..rng.below(4)).for_each(|_| key.push(rng.below(5) as u8 * 63));
@@ -47,8 +47,8 @@ fn random_load(rng: &mut Rng, shard: u8) -> Load {
     Load { queries: queries.collect() }
 }
 
-/// Runs two shards concurrently across several reopens. The buffers are small, so rows are flushed to SST and blob
-/// files during the test.
+/// Runs two shards concurrently, and reopens the database between rounds. The write buffers are small, so rows are
+/// flushed to SST files and blob files during the test.
 #[test]
 fn random_writes_and_reads_match_in_memory_model() {
     let scratch = ScratchDir::new();
@@ -84,7 +84,7 @@ fn random_writes_and_reads_match_in_memory_model() {
 
 fn run_shard(shard: u8, round: u64, store: ShardStore, model: &mut MemoryStore, completions: &CompletionLog) {
     let mut rng = Rng(u64::from(shard) << 32 | round);
-    let mut world = World { storage: None, shards: vec![store], completions: CompletionLog::default(), ops: 0 };
+    let mut world = World { storage: None, shards: vec![store], completions: CompletionLog::default(), last_op_id: 0 };
     for _ in 0..250 {
         for _ in 0..rng.below(3) {
             let batch = random_batch(&mut rng, shard);
@@ -96,8 +96,8 @@ fn run_shard(shard: u8, round: u64, store: ShardStore, model: &mut MemoryStore, 
             }
         }
         let load = random_load(&mut rng, shard);
-        world.ops += 1;
-        let op = OpId(world.ops);
+        world.last_op_id += 1;
+        let op = OpId(world.last_op_id);
         let done = world.shards[0].load(op, load.clone());
         let Completion::Loaded(found) = done.unwrap_or_else(|| completions.get(ShardId(shard), op)) else {
             panic!("a load completed as a persist");

@@ -1,5 +1,8 @@
-//! Checks the channel logs of a slot: each message is valid and indexed, there are no gaps, and each log ends where its
-//! channel head says.
+//! Checks the channel logs of a slot: each message must be valid and indexed, only deleted messages may be missing, and
+//! each log must end at the seq recorded in its head row.
+//!
+//! The head row is the stored summary of a channel's log. The log of a dirty channel may extend beyond the end in its
+//! head row. An obsolete log no longer belongs to a channel and may be partly removed.
 
 use super::{SlotChannels, Verifier, rows};
 use bytes::{Bytes, BytesMut};
@@ -46,7 +49,9 @@ impl Verifier<'_> {
             verifier.check_message(slot, channel_no, seq, value, channels);
         });
         current.into_iter().for_each(|log| self.check_log_end(slot, log, channels));
-        let empty = channels.heads.values().filter(|head| !head.has_log && head.row.end.index > head.deleted.floor());
+        // The scan does not visit empty logs. An empty log is valid only if the channel has no undeleted messages.
+        let empty =
+            channels.heads.values().filter(|head| !head.has_log && head.row.end.index > head.deleted.prefix_end());
         let problems: Vec<String> = empty
             .map(|head| {
                 let (channel_no, end) = (head.row.channel_no.0, head.row.end.index);
@@ -56,6 +61,7 @@ impl Verifier<'_> {
         problems.into_iter().for_each(|text| self.report_problem(text));
     }
 
+    /// Checks the encoding of one message, and that its index rows exist.
     fn check_message(&mut self, slot: SlotId, channel_no: u64, seq: u64, value: &Bytes, channels: &SlotChannels) {
         let Ok(record) = Record::decode(seq, value) else {
             return self.report_problem(format!(
@@ -63,6 +69,7 @@ impl Verifier<'_> {
                 channels.describe_log(slot, channel_no)
             ));
         };
+        // A tombstone is an empty entry that replaces a pruned message, so it has no index rows.
         if record.is_tombstone() {
             return;
         }
@@ -83,8 +90,9 @@ impl Verifier<'_> {
                 format!("raft: {}: the head does not record that message {seq} has an audience", name())
             });
         }
-        // Imported messages may share a `client_msg_no` and thus a dedup row, which may have been deleted with another
-        // message.
+        // A dedup row maps a sender and a `client_msg_no` to the stored message. Several imported messages may share
+        // one dedup row, and deleting one of them may have removed that row. Imported messages therefore do not need
+        // one.
         let needs_dedup_row = !record.client_msg_no.is_empty() && !record.is_imported();
         if needs_dedup_row && !channels.obsolete.contains(&channel_no) && channels.next_live_seq(channel_no, seq) == seq
         {
@@ -97,7 +105,7 @@ impl Verifier<'_> {
         }
     }
 
-    /// Checks the first and last seq of a completely scanned log against its channel head.
+    /// Checks the first and last seq of a completely scanned log against its head row.
     fn check_log_end(&mut self, slot: SlotId, log: LogCursor, channels: &mut SlotChannels) {
         self.count("logs");
         let LogCursor { channel_no, first, last } = log;
@@ -110,13 +118,15 @@ impl Verifier<'_> {
         };
         head.has_log = true;
         let (end, dirty) = (head.row.end.index, head.dirty);
-        let (deleted_up_to, next_expected) = (head.deleted.floor(), head.deleted.first_outside(last + 1));
+        let (deleted_up_to, next_expected) = (head.deleted.prefix_end(), head.deleted.first_outside(last + 1));
         self.expect(first <= deleted_up_to + 1, || {
             format!("log: {name}: messages {} to {} are missing", deleted_up_to + 1, first - 1)
         });
         self.expect(next_expected > end, || format!("log: {name}: messages {next_expected} to {end} are missing"));
         self.expect(dirty || last <= end, || {
-            format!("raft: {name}: the head is quiesced and ends at {end}, but the last message is {last}")
+            format!(
+                "raft: {name}: the channel is not dirty and its head row ends at {end}, but the last message is {last}"
+            )
         });
     }
 }
@@ -127,7 +137,7 @@ impl SlotChannels {
         self.heads.get(&channel_no).map_or(seq, |head| head.deleted.first_outside(seq))
     }
 
-    /// Describes a channel log for problem messages.
+    /// Describes a channel log for use in the text of a reported problem.
     fn describe_log(&self, slot: SlotId, channel_no: u64) -> String {
         match self.heads.get(&channel_no) {
             Some(head) => {

@@ -1,8 +1,8 @@
-//! Implements `wukongim check-data`: reads every row of an offline data directory, and checks the rows and the
-//! invariants between them (docs/internals/storage.md). The directory is not modified.
+//! Implements `wukongim check-data`: reads every row of a data directory that no server is using, and checks the rows
+//! and the invariants between them (docs/internals/storage.md). The directory is not modified.
 //!
-//! Slots are checked one at a time. Rows are streamed, and only the channel heads of the current slot are kept in
-//! memory.
+//! Slots are checked one at a time. Rows are streamed, and only the head rows of the current slot are kept in memory. A
+//! head row is the stored summary of one channel's log.
 
 mod log;
 mod rows;
@@ -92,16 +92,18 @@ pub fn check_data(path: &Path, progress: &mut dyn FnMut(CheckProgress)) -> Resul
 /// The channels of the slot that is being checked.
 #[derive(Default)]
 struct SlotChannels {
-    /// The channel heads, keyed by channel number.
+    /// The head rows, keyed by channel number (the number that identifies a channel's log in row keys).
     heads: HashMap<u64, HeadEntry>,
-    /// The channel numbers of obsolete logs, whose rows are waiting to be deleted.
+    /// The channel numbers of obsolete logs. These logs no longer belong to a channel, and their rows are waiting to be
+    /// deleted.
     obsolete: HashSet<u64>,
 }
 
-/// A channel head and the related state that is needed to check the channel's log.
+/// A head row and the related state that is needed to check the channel's log.
 struct HeadEntry {
     channel: ChannelKey,
     row: ChannelHead,
+    /// Whether the log may contain messages that the head row does not reflect yet.
     dirty: bool,
     /// The deleted seqs. Their rows may already have been pruned.
     deleted: SeqSet,
@@ -137,6 +139,8 @@ impl Verifier<'_> {
         Family::ALL.into_iter().filter_map(first).min()
     }
 
+    /// Checks all rows of `slot`. The order of the steps matters, because later steps use the state that earlier steps
+    /// collect.
     fn check_slot(&mut self, slot: SlotId) {
         self.report.slots += 1;
         let mut channels = SlotChannels::default();
@@ -179,6 +183,7 @@ impl Verifier<'_> {
             rows.next();
         }
         if let Err(e) = rows.status() {
+            // The end of the slot's key range. The last slot has no successor, so use a key above all of its keys.
             let to = slot.0.checked_add(1).map_or([0xff; 3].to_vec(), |next| next.to_be_bytes().to_vec());
             let e = self.describe_error(&e, &slot.0.to_be_bytes(), &to);
             // The same corrupt block fails the scan of every slot that has rows in or next to it.
@@ -191,7 +196,8 @@ impl Verifier<'_> {
         }
     }
 
-    /// Returns the message of a read error with its location, and adds the file to `corrupt_files`.
+    /// Returns the message of a read error with its location, and adds the affected file to `corrupt_files`. `from..to`
+    /// is the key range that was being read.
     fn describe_error(&mut self, error: &rocksdb::Error, from: &[u8], to: &[u8]) -> String {
         let text = corruption::add_error_location(error.as_ref(), self.rocks.db().path(), from, to);
         self.report.corrupt_files.extend(corruption::error_file(&text).map(str::to_owned));
@@ -210,6 +216,7 @@ impl Verifier<'_> {
         }
     }
 
+    /// Counts one row of the given kind in the report.
     fn count(&mut self, kind: &'static str) {
         *self.report.rows.entry(kind).or_default() += 1;
     }

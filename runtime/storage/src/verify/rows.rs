@@ -1,5 +1,8 @@
 //! Checks the rows in the `raft`, `meta`, `marks` (epoch markers) and `index` column families: each row's encoding, and
 //! its references to other rows.
+//!
+//! A key starts with the slot (2 bytes). In `raft`, `meta` and `index`, byte 2 identifies the table. In the tables that
+//! this module parses directly, bytes 3 to 10 hold a log index, a channel number or a message ID.
 
 use super::{HeadEntry, SlotChannels, Verifier};
 use bytes::Bytes;
@@ -17,14 +20,15 @@ use wukong_api::tables::registry::Table;
 /// The state of a slot's Raft log, collected during the scan.
 #[derive(Default)]
 pub(super) struct SlotLog {
-    /// The index of the entry before the first one that should be in the log.
+    /// The index of the last entry that was removed from the start of the log. The log must start at `base + 1`.
     base: u64,
     /// The index of the first entry found, or `None` if the log is empty.
     first: Option<u64>,
     /// The index of the last entry found, or 0 if the log is empty.
     last: u64,
+    /// The index of the last entry that was applied to the slot's rows.
     applied: u64,
-    /// Whether a Raft snapshot is being installed, so that the slot's rows may be inconsistent.
+    /// Whether a Raft snapshot is being installed. If so, the slot's rows may be inconsistent.
     has_staged_snapshot: bool,
 }
 
@@ -97,6 +101,7 @@ impl Verifier<'_> {
         }
     }
 
+    /// Checks a channel's head row (the stored summary of its log), and adds it to `channels`.
     fn check_head(&mut self, slot: SlotId, key: &[u8], value: &Bytes, channels: &mut SlotChannels) {
         self.count("channels");
         let Some(channel) = keys::parse_channel(&Bytes::copy_from_slice(key)) else {
@@ -124,16 +129,19 @@ impl Verifier<'_> {
         }
     }
 
-    /// Loads the dirty flag of each channel. The log of a dirty channel may extend beyond the end recorded in its head.
+    /// Loads the dirty flag of each channel. The log of a dirty channel may extend beyond the end recorded in its head
+    /// row.
     pub(super) fn load_dirty_flags(&mut self, slot: SlotId, channels: &mut SlotChannels) {
         for head in channels.heads.values_mut() {
             head.dirty = self.get(Family::Raft, &keys::dirty(slot, &head.channel)).is_some();
         }
     }
 
-    /// Loads the seqs of each channel that may have been pruned.
+    /// Loads the deleted seqs of each channel. The rows of these messages may have been pruned, so they may be missing
+    /// from the log.
     ///
-    /// While a Raft snapshot is replacing the slot's rows, any distributed message may have been pruned.
+    /// While a Raft snapshot is replacing the slot's rows, the stored deletions are unreliable. All messages up to the
+    /// `distributed` watermark are then treated as deleted.
     pub(super) fn load_deletions(&mut self, slot: SlotId, channels: &mut SlotChannels, slot_log: &SlotLog) {
         for head in channels.heads.values_mut() {
             let row = self.get(Family::Meta, &keys::deletions(slot, head.row.generation));
@@ -144,6 +152,7 @@ impl Verifier<'_> {
         }
     }
 
+    /// Checks that an entry of the slot's Raft log can be decoded and directly follows the previous entry.
     fn check_entry(&mut self, slot: SlotId, key: &[u8], value: &Bytes, slot_log: &mut SlotLog) {
         self.count("slot entries");
         let Some(index) = read_u64(key, 3) else {
@@ -214,6 +223,7 @@ impl Verifier<'_> {
 
     pub(super) fn check_index_row(&mut self, slot: SlotId, key: &[u8], value: &Bytes, channels: &SlotChannels) {
         const FAMILY: Family = Family::Index;
+        // The channel number, or the message ID in the `MESSAGE_ID` table.
         let key_id = read_u64(key, 3).unwrap_or_default();
         match key.get(2).copied() {
             Some(table::DEDUP) => {
@@ -250,6 +260,7 @@ impl Verifier<'_> {
                 self.check_row(slot, FAMILY, key, value);
                 let (uid, seq) = keys::parse_audience(key).unwrap_or_default();
                 let description = format!("audience row of {:?}, slot {slot}", String::from_utf8_lossy(uid));
+                // The row with an empty uid marks the message itself as restricted, so any viewer matches it.
                 let is_viewer =
                     |record: &Record| record.viewers().any(|viewer| uid.is_empty() || viewer.as_bytes() == uid);
                 self.check_index_target(slot, key_id, seq, &description, is_viewer);
@@ -258,7 +269,7 @@ impl Verifier<'_> {
         }
     }
 
-    /// Checks that the message that an index row points to exists and satisfies `is_expected`.
+    /// Checks the target of an index row: message `seq` must exist and satisfy `is_expected`.
     fn check_index_target(
         &mut self,
         slot: SlotId,

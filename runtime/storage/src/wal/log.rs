@@ -2,8 +2,8 @@
 //!
 //! A file consists of 32 KiB blocks, which contain little-endian records of the form
 //! `crc u32 | length u16 | type u8 | content`. A write batch is stored as one `FULL` record, or is fragmented into a
-//! `FIRST` record, any number of `MIDDLE` records and a `LAST` record. Each batch starts with
-//! `sequence u64 | count u32`.
+//! `FIRST` record, any number of `MIDDLE` records and a `LAST` record. Each batch starts with the header
+//! `sequence u64 | count u32`: its first sequence number, and how many sequence numbers it uses.
 
 use super::crc32c::crc32c;
 
@@ -37,7 +37,8 @@ pub struct BadRecord {
     pub offset: u64,
     /// A noun phrase that describes the problem, for error messages.
     pub reason: &'static str,
-    /// The byte offset of the next valid record that starts a batch, if there is one.
+    /// The byte offset of the next valid record that starts a batch, if there is one. Such a record shows that the
+    /// invalid record is not just a torn write at the end of the file.
     pub next_valid_offset: Option<u64>,
 }
 
@@ -46,7 +47,8 @@ pub struct BadRecord {
 pub struct WalScanner {
     /// The number of bytes fed so far.
     pub bytes: u64,
-    /// The last sequence number before any invalid record, or `None` if there is none.
+    /// The last sequence number of the batches before the first invalid record. `None` if no valid write was found
+    /// there.
     pub last_seq: Option<u64>,
     pub outcome: ScanOutcome,
     /// The sequence number at which the next batch must start. `None` before the first batch.
@@ -58,6 +60,7 @@ pub struct WalScanner {
 #[derive(Debug)]
 struct PartialBatch {
     offset: u64,
+    /// The bytes of the batch header that have been read so far. The header itself may be split across records.
     header: Vec<u8>,
 }
 
@@ -85,8 +88,8 @@ impl WalScanner {
             let rest = &block[position..];
             let record_offset = start + position as u64;
             if rest.len() < HEADER_BYTES {
-                // The rest of a full block is padding if a header does not fit. In a short block, it is a truncated
-                // header.
+                // Too few bytes remain for a header. In a full block, they are padding. In the short last block of a
+                // file, they are a truncated header.
                 if block.len() < BLOCK_BYTES {
                     self.mark_corrupt(record_offset, "an incomplete record");
                 }
@@ -97,7 +100,8 @@ impl WalScanner {
                 PhysicalRecord::Valid { kind, content } => self.on_record(record_offset, kind, content),
                 PhysicalRecord::Invalid { reason } => self.mark_corrupt(record_offset, reason),
             }
-            // The length of an invalid record may be wrong. The scan then resynchronizes at the next block.
+            // If the record is invalid, its length may be wrong, and the scan may misread the rest of this block. The
+            // scan recovers at the next block, because every block starts with a record header.
             position += HEADER_BYTES + length;
         }
     }
@@ -164,8 +168,8 @@ impl WalScanner {
         self.expected_seq = Some(seq + u64::from(count));
     }
 
-    /// Records an invalid record, unless an earlier one was found. If a fragmented batch is in progress, the start of
-    /// that batch is used as the offset.
+    /// Marks the file as corrupt at `record_offset`, unless an earlier invalid record was found. If a fragmented batch
+    /// is in progress, the start of that batch is used as the offset.
     fn mark_corrupt(&mut self, record_offset: u64, reason: &'static str) {
         let offset = self.partial.take().map_or(record_offset, |partial| partial.offset);
         if self.outcome == ScanOutcome::Clean {
@@ -179,6 +183,8 @@ pub const fn unmask_crc(stored: u32) -> u32 {
     stored.wrapping_sub(0xa282_ead8).rotate_left(15)
 }
 
+/// Parses the record at the start of `rest`, which must contain a complete header. `length` is the content length from
+/// that header.
 fn parse_record(rest: &[u8], length: usize) -> PhysicalRecord<'_> {
     let kind = rest[6];
     if kind == 0 && length == 0 {

@@ -13,7 +13,7 @@ pub enum Workload {
     /// One-to-one chat: in each pair of connected users, one sends to the other
     #[value(alias = "w1")]
     Pairs,
-    /// Many non-members send to one channel whose members are all connected
+    /// Many non-members send to one channel, and all of its members are connected
     #[value(alias = "w2")]
     HotChannel,
     /// Many groups, each with one connected recipient and one sender
@@ -31,10 +31,10 @@ pub enum Workload {
     /// Sync the conversations of a user who was offline, then read all their messages
     #[value(alias = "w7")]
     OfflineSync,
-    /// Restart with a full store: time until ready and until the first SENDACK (--self-host only)
+    /// Restart a server with many stored messages: time until ready and until the first SENDACK (--self-host only)
     #[value(alias = "w10")]
     Restart,
-    /// Fan-out before and after some members stop reading from their sockets
+    /// Run fan-out before and after some members stop reading from their sockets
     #[value(alias = "w11")]
     SlowReaders,
     /// Latency of the first message in new channels, one channel at a time
@@ -176,11 +176,11 @@ pub struct Args {
     #[arg(long, help_heading = "Load")]
     pub saturate: bool,
 
-    /// Number of user pairs (pairs)
+    /// Number of user pairs (workload: pairs)
     #[arg(long, value_name = "N", default_value_t = 1000, help_heading = "Load")]
     pub pairs: usize,
 
-    /// Number of connections (idle, connect-storm, failover)
+    /// Number of connections (workloads: idle, connect-storm, failover)
     #[arg(long, value_name = "N", default_value_t = 10_000, help_heading = "Load")]
     pub conns: usize,
 
@@ -189,7 +189,7 @@ pub struct Args {
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub channels: Option<usize>,
 
-    /// Number of members per group (many-channels)
+    /// Number of members per group (workload: many-channels)
     #[arg(
         long,
         value_name = "N",
@@ -199,19 +199,21 @@ pub struct Args {
     )]
     pub members: u16,
 
-    /// Number of connections that send (hot-channel, many-channels, failover)
+    /// Number of connections that send (workloads: hot-channel, many-channels, failover)
     #[arg(long, value_name = "N", default_value_t = 64, help_heading = "Load")]
     pub senders: usize,
 
-    /// Number of connected members that receive (hot-channel, fan-out, slow-readers) [default: 1000; hot-channel: 10]
+    /// Number of connected members that receive (workloads: hot-channel, fan-out, slow-readers) [default: 1000;
+    /// hot-channel: 10]
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub receivers: Option<usize>,
 
-    /// Percentage of receivers that stop reading (slow-readers)
+    /// Percentage of receiving members that stop reading (workload: slow-readers)
     #[arg(long, value_name = "PERCENT", default_value_t = 1.0, help_heading = "Load")]
     pub stalled: f64,
 
-    /// Number of messages to store first (offline-sync, restart, search) [default: 1000000; offline-sync: 10000]
+    /// Number of messages to store before measuring (workloads: offline-sync, restart, search) [default: 1000000;
+    /// offline-sync: 10000]
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub messages: Option<u64>,
 
@@ -220,11 +222,12 @@ pub struct Args {
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub repeat: Option<usize>,
 
-    /// Stop the server with SIGKILL instead of SIGTERM before each restart (restart)
+    /// Stop the server with SIGKILL instead of SIGTERM before each restart (workload: restart)
     #[arg(long, help_heading = "Load")]
     pub kill: bool,
 
-    /// Directory for a reusable store: the first run fills it, later runs with the same parameters reuse it (restart)
+    /// Directory for reusable server data: the first run fills it with messages, and later runs with the same
+    /// parameters reuse it (workload: restart)
     #[arg(
         long,
         value_name = "DIR",

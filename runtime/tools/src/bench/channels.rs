@@ -1,7 +1,9 @@
 //! The load generator for message workloads. It sends messages to the channels of a `Plan` on a schedule, records
 //! latencies, and passes every SENDACK and RECV to the channel's `ChannelCheck`.
 //!
-//! A message's due time is its scheduled send time. All `u64` times are nanoseconds since the start of the run.
+//! A *receiver* is a client connection that receives the messages of one channel. A *phase* is a warm-up followed by a
+//! measurement window, both at the same send rate. A message's *due time* is its scheduled send time. All `u64` times
+//! are nanoseconds since the start of the run.
 
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
@@ -20,10 +22,10 @@ use super::verify::ExpectedChannel;
 
 /// The maximum number of messages sent between two polls of the sockets.
 const SEND_BURST_MAX: u32 = 128;
-/// The maximum number of unacknowledged messages while filling a store at full speed.
+/// The maximum number of unacknowledged messages while [`ChannelLoad::fill`] sends at full speed.
 const FILL_UNACKED_MAX: u64 = 2_000;
-/// How long after the end of a phase its overdue messages are still sent, in nanoseconds. Without this, a pause of the
-/// generator at the end of a phase would not show in the results.
+/// If the generator is behind schedule at the end of a phase, it keeps sending the overdue messages for up to this many
+/// nanoseconds. Otherwise, a pause of the generator at the end of a phase would not show in the results.
 const LATE_SEND_GRACE_NS: u64 = 2_000_000_000;
 
 /// The role of a connection in the workload.
@@ -63,7 +65,7 @@ pub struct ChannelLoad {
     /// The role of each connection.
     roles: Vec<ConnRole>,
     violations: Violations,
-    /// If `true`, the search for the highest rate continues after a violation.
+    /// If `true`, the search for the highest sustainable rate (`--saturate`) continues after a violation.
     pub tolerate_violations: bool,
     start: Instant,
     /// A round-robin counter that selects the channel for the next message.
@@ -75,7 +77,7 @@ pub struct ChannelLoad {
     sent: u64,
     /// Messages accepted since the start of the run.
     acked: u64,
-    /// Deliveries since the start of the run, excluding retries.
+    /// Deliveries since the start of the run, excluding retransmissions.
     delivered: u64,
     /// Messages that are waiting for a SENDACK.
     unacked: u64,
@@ -114,7 +116,7 @@ impl ChannelLoad {
                 ChannelCheck::new(spec.send_channel_id.as_str().to_owned(), spec.senders.len(), spec.receivers.len());
             channels.push(ChannelState { spec, check });
         }
-        let mut channels = ChannelLoad {
+        let mut load = ChannelLoad {
             net,
             messages,
             channels,
@@ -136,10 +138,12 @@ impl ChannelLoad {
             phase: PhaseStats::new(0.0, 1.0),
             lost_reason: None,
         };
-        channels.activate_channels()?;
-        Ok(channels)
+        load.activate_channels()?;
+        Ok(load)
     }
 
+    /// Sends one message to each channel, with at most 256 unacknowledged at a time, so that the server has every
+    /// channel in memory before the measurement.
     fn activate_channels(&mut self) -> Result<(), String> {
         self.send_unpaced(self.channels.len() as u64, 256, &mut |_| {})
     }
@@ -153,6 +157,8 @@ impl ChannelLoad {
         self.send_unpaced(count, FILL_UNACKED_MAX, on_progress)
     }
 
+    /// Sends `count` messages without a schedule, with at most `unacked_max` unacknowledged at a time. Then waits for
+    /// all SENDACKs and deliveries.
     fn send_unpaced(&mut self, count: u64, unacked_max: u64, on_progress: &mut dyn FnMut(u64)) -> Result<(), String> {
         let (mut last_report, mut last_progress) = (Instant::now(), (self.acked, Instant::now()));
         for no in 0..count {
@@ -218,8 +224,8 @@ impl ChannelLoad {
 
     /// Runs one phase: sends `rate` evenly spaced messages per second, first for `warmup` and then for `measured`.
     ///
-    /// Calls `on_tick` once per second, which can abort the phase by returning `Break` with a reason. The CPU time of
-    /// `server` is measured if it is given.
+    /// Calls `on_tick` once per second. The callback can abort the phase by returning `Break` with a reason. If
+    /// `server` is given, its CPU time is measured.
     ///
     /// # Errors
     /// Fails if polling the sockets fails.
@@ -239,14 +245,14 @@ impl ChannelLoad {
         let due_time = |k: u64| start_ns + (k as f64 * 1e9 / rate) as u64;
         let cpu = |p: Option<Process>| p.and_then(|p| p.cpu_seconds().ok());
         let sample_cpu = || (cpu(server), cpu(Some(Process::current())));
-        let (mut cpu_before, mut cpu_after, mut next, mut second) = (None, None, 0, 1);
+        let (mut cpu_before, mut cpu_after, mut next_message, mut second) = (None, None, 0, 1);
         let (before, mut prev_tick) = ([self.sent, self.acked, self.delivered], (self.sent, start_ns));
         loop {
             let mut now = self.elapsed();
             let mut burst = 0;
-            while due_time(next) <= now.min(window_end - 1) && burst < SEND_BURST_MAX {
-                self.send(due_time(next));
-                (next, burst) = (next + 1, burst + 1);
+            while due_time(next_message) <= now.min(window_end - 1) && burst < SEND_BURST_MAX {
+                self.send(due_time(next_message));
+                (next_message, burst) = (next_message + 1, burst + 1);
             }
             self.net.flush();
             now = self.elapsed();
@@ -256,7 +262,7 @@ impl ChannelLoad {
             if cpu_after.is_none() && now >= window_end {
                 cpu_after = Some(sample_cpu());
             }
-            let all_sent = due_time(next) >= window_end;
+            let all_sent = due_time(next_message) >= window_end;
             if now >= window_end + if all_sent { 0 } else { LATE_SEND_GRACE_NS } || self.phase.abort_reason.is_some() {
                 break;
             }
@@ -270,7 +276,7 @@ impl ChannelLoad {
                     self.phase.abort_reason = Some(reason);
                 }
             }
-            let wake_at = due_time(next).min(next_tick).min(window_end);
+            let wake_at = due_time(next_message).min(next_tick).min(window_end);
             self.poll_once(Duration::from_nanos(wake_at.saturating_sub(self.elapsed())))?;
             if let Some(reason) = &self.lost_reason {
                 self.phase.abort_reason = Some(reason.clone());
@@ -284,7 +290,8 @@ impl ChannelLoad {
         Ok(self.phase.clone())
     }
 
-    /// Returns the progress of the current phase. The array holds the run's totals at the start of the phase.
+    /// Returns the progress of the current phase. `sent`, `acked` and `delivered` are the run's totals at the start of
+    /// the phase.
     fn tick(&self, second: u64, warming_up: bool, rate: f64, [sent, acked, delivered]: [u64; 3]) -> ProgressTick {
         ProgressTick {
             second,
@@ -330,8 +337,8 @@ impl ChannelLoad {
         self.phase.clone()
     }
 
-    /// Makes `receivers` stop reading, and stops expecting deliveries to them. Call this only while nothing is
-    /// outstanding.
+    /// Makes `receivers` stop reading, and stops expecting deliveries to them. Call this only while no SENDACK or
+    /// delivery is outstanding.
     pub fn stall(&mut self, receivers: impl Iterator<Item = ConnIndex>) {
         for conn in receivers {
             if let ConnRole::Receiver { channel_index, receiver_index } = self.roles[conn] {
@@ -401,7 +408,8 @@ impl ChannelLoad {
         let ConnRole::Sender { channel_indexes, sender_index, .. } = &self.roles[conn] else {
             return None;
         };
-        // A sender cycles through its channels in a fixed order, so its send count identifies the channel.
+        // A sender cycles through its channels in a fixed order, and `client_seq` counts its messages. The channel can
+        // therefore be computed from `client_seq`.
         let (count, send_index) = (channel_indexes.len(), (client_seq as usize).wrapping_sub(1));
         let channel_index = *channel_indexes.get(send_index.checked_rem(count)?)? as usize;
         let no = (send_index / count * self.channels[channel_index].spec.senders.len() + sender_index) as u64;
@@ -507,7 +515,8 @@ impl ChannelLoad {
         }
     }
 
-    /// Updates the totals after a change in channel `index`. `before` is its previous (unacked, undelivered) count.
+    /// Updates the run's `unacked` and `undelivered` totals after a change in channel `index`. `before` holds the
+    /// channel's values of these two counts before the change.
     fn update_totals(&mut self, index: usize, before: (u64, u64)) {
         let check = &self.channels[index].check;
         self.unacked = self.unacked - before.0 + check.unacked();

@@ -1,7 +1,11 @@
 //! Per-channel correctness checks for a benchmark run.
 //!
-//! Every SEND must get exactly one SENDACK. Every accepted message must be delivered to each receiver exactly once, in
-//! order and without gaps. Messages are numbered from 0 within each channel, in the order of sending.
+//! Every SEND must get exactly one SENDACK. Every accepted message must be delivered to each receiver (a client
+//! connection of a channel member) exactly once, in order and without gaps. Only retransmissions with the DUP flag may
+//! repeat a delivery. A breach of these rules is a *violation*.
+//!
+//! The generator numbers the messages of each channel from 0, in the order of sending. This *message number* (`no`) is
+//! distinct from the seq that the server assigns.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -43,7 +47,8 @@ impl Violations {
     }
 }
 
-/// The state of a message that is in flight or was completed recently.
+/// The state of a message that is in flight or was completed recently. A message is complete once it is rejected, or is
+/// acknowledged and delivered to all receivers.
 #[derive(Clone, Copy, Debug)]
 struct SentMessage {
     /// The scheduled send time, in nanoseconds since the start of the run.
@@ -95,8 +100,8 @@ const MISSING_SEQS_MAX: u64 = 1_000;
 struct ReceiverState {
     /// The highest seq received, or 0 before the first message.
     last_seq: u64,
-    /// Seqs below `last_seq` that have not arrived. Each becomes a violation: out of order if it arrives later,
-    /// otherwise a gap.
+    /// Seqs below `last_seq` that have not arrived. Each one becomes a violation: "delivered out of order" if it
+    /// arrives later, or "gap" if it never arrives.
     missing_seqs: BTreeSet<u64>,
     /// If `true`, the receiver has stopped reading and no deliveries to it are expected.
     stalled: bool,
@@ -114,7 +119,7 @@ pub struct ChannelCheck {
     active_receivers: u32,
     unacked: u64,
     undelivered: u64,
-    /// For each sender, the (message number, seq) of its latest message whose seq is known.
+    /// For each sender, the (message number, seq) of the latest message for which a SENDACK or RECV has reported a seq.
     last_by_sender: Vec<Option<(u64, u64)>>,
     accepted: u64,
     /// The number of rejected messages that may have been stored anyway.
@@ -146,7 +151,7 @@ impl ChannelCheck {
         self.active_receivers
     }
 
-    /// Stops expecting deliveries to `receiver`. Call this only while nothing is outstanding.
+    /// Stops expecting deliveries to `receiver`. Call this only while no SENDACK or delivery is outstanding.
     pub fn mark_stalled(&mut self, receiver: usize) {
         self.active_receivers -= u32::from(!std::mem::replace(&mut self.receiver_states[receiver].stalled, true));
     }
@@ -257,8 +262,8 @@ impl ChannelCheck {
         valid
     }
 
-    /// Checks a RECV of message `no` at `receiver`. `intact` is `true` if its sender, channel and payload match the
-    /// SEND.
+    /// Checks a RECV of message `no` at `receiver`. `intact` is `true` if the sender, channel and payload of the RECV
+    /// match those of the SEND.
     pub fn on_recv(
         &mut self,
         receiver: usize,
@@ -282,7 +287,7 @@ impl ChannelCheck {
             return DeliveryOutcome::Violation;
         }
         let last_seq = self.receiver_states[receiver].last_seq;
-        // The position of an evicted message is no longer known, so assume that it matches.
+        // If the message was evicted from `sent`, its position is no longer known. Assume that it matches the RECV.
         let known_position = self.message_mut(no).map_or(Some(position), |sent| sent.position);
         if last_seq >= position.seq && known_position == Some(position) {
             if recv.flags.with(Flags::DUP) == recv.flags {
@@ -291,6 +296,8 @@ impl ChannelCheck {
             violations.add("delivered twice", || format!("{name}, receiver {receiver}, message {no}: {position:?}"));
             return DeliveryOutcome::Violation;
         }
+        // The RECV is not a repeat of an earlier delivery. If the message was already delivered under another position,
+        // the server has stored it twice.
         let complete = self.message_mut(no).is_none_or(|sent| sent.pending_receivers == 0 && sent.refused.is_none());
         if complete
             || known_position.is_some_and(|known_position| known_position.seq <= last_seq && known_position != position)
@@ -351,8 +358,8 @@ impl ChannelCheck {
         self.evict_completed();
     }
 
-    /// Evicts old completed messages. The last 64 messages are kept to distinguish a retransmission from a message that
-    /// was stored twice.
+    /// Evicts completed messages from the front of `sent`. The last 64 messages are always kept, because their
+    /// positions are needed to distinguish a retransmission from a message that was stored twice.
     fn evict_completed(&mut self) {
         while self.sent.len() > 64 && self.sent.front().is_some_and(SentMessage::is_complete) {
             self.sent.pop_front();
@@ -389,8 +396,8 @@ impl SentMessage {
     }
 }
 
-/// Returns `true` if a message that was rejected with `reason` may have been stored anyway, as when its pending ack
-/// times out. The codes are `SystemError` (15) and `NodeNotMatch` (18).
+/// Returns `true` if a message that was rejected with `reason` may have been stored anyway, for example because the
+/// server timed out while waiting for the commit. The codes are `SystemError` (15) and `NodeNotMatch` (18).
 #[must_use]
 pub fn is_outcome_unknown(reason: ReasonCode) -> bool {
     matches!(reason.0, 15 | 18)

@@ -6,8 +6,8 @@
 pub const VOCABULARY_SIZE: usize = 50_000;
 /// The minimum and maximum number of words in a message.
 const MESSAGE_WORDS: (usize, usize) = (3, 17);
-/// The number of possible first characters of a Chinese word. The second character comes from a separate range that is
-/// larger by one.
+/// The number of possible first characters of a two-character Chinese word. The second character comes from a separate
+/// range with one more character. The two range sizes are coprime, so each rank gets a different pair.
 const CHINESE_CHAR_COUNT: usize = 1_500;
 
 /// A word of the synthetic vocabulary.
@@ -20,12 +20,15 @@ pub struct Word {
 }
 
 impl Word {
-    /// Returns the spelling of the word. No word is a prefix of another, or matches across two adjacent words.
+    /// Returns the spelling of the word. No word is a prefix of another word, and two adjacent words never form a third
+    /// word by accident.
     pub fn text(self) -> String {
         if self.chinese {
             let offsets = [self.rank % CHINESE_CHAR_COUNT, CHINESE_CHAR_COUNT + self.rank % (CHINESE_CHAR_COUNT + 1)];
             return offsets.into_iter().filter_map(|offset| char::from_u32(0x4E00 + offset as u32)).collect();
         }
+        // A Latin word is its rank written with three base-80 digits. Each digit is a syllable of one of 16 consonants
+        // and one of 5 vowels.
         let syllable = |n: usize| [b"bdfghklmnprstvwz"[n % 16], b"aeiou"[n / 16 % 5]];
         [self.rank, self.rank / 80, self.rank / 6_400].into_iter().flat_map(syllable).map(char::from).collect()
     }
@@ -37,7 +40,7 @@ impl Word {
 
 /// A message generator that also keeps an inverted index, to compute the expected results of queries.
 pub struct Corpus {
-    seed: u64,
+    rng_state: u64,
     /// For each word, the numbers of the messages that contain it, in ascending order.
     postings: Vec<Vec<usize>>,
     /// The group of each message, indexed by message number.
@@ -46,14 +49,15 @@ pub struct Corpus {
 
 impl Default for Corpus {
     fn default() -> Self {
-        Self { seed: 1, postings: vec![Vec::new(); 2 * VOCABULARY_SIZE], groups: Vec::new() }
+        Self { rng_state: 1, postings: vec![Vec::new(); 2 * VOCABULARY_SIZE], groups: Vec::new() }
     }
 }
 
 impl Corpus {
+    /// Returns a pseudo-random number in `0.0..1.0` from a linear congruential generator.
     fn random_fraction(&mut self) -> f64 {
-        self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (self.seed >> 32) as f64 / (1_u64 << 32) as f64
+        self.rng_state = self.rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (self.rng_state >> 32) as f64 / (1_u64 << 32) as f64
     }
 
     /// Returns a pseudo-random number in `0..end`.
@@ -67,6 +71,7 @@ impl Corpus {
         self.groups.push(group);
         let mut words = Vec::new();
         for _ in 0..MESSAGE_WORDS.0 + self.random_below(MESSAGE_WORDS.1 - MESSAGE_WORDS.0 + 1) {
+            // A log-uniform rank approximates Zipf's law.
             let word = Word { chinese, rank: (VOCABULARY_SIZE as f64).powf(self.random_fraction()) as usize - 1 };
             let postings = &mut self.postings[word.index()];
             if postings.last() != Some(&no) {
@@ -77,7 +82,8 @@ impl Corpus {
         (group, words.join(if chinese { "" } else { " " }))
     }
 
-    /// Returns the numbers of the messages in groups `0..groups` that contain both words, newest first.
+    /// Returns the numbers of the messages that contain both words and belong to one of the groups `0..groups`, newest
+    /// first.
     pub fn matches(&self, [first, second]: [Word; 2], groups: usize) -> impl Iterator<Item = usize> {
         let is_match =
             move |no: &usize| self.groups[*no] < groups && self.postings[second.index()].binary_search(no).is_ok();

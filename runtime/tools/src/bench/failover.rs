@@ -20,13 +20,15 @@ use super::target::Target;
 
 /// The maximum number of concurrent logins while users reconnect.
 const LOGINS_IN_FLIGHT_MAX: usize = 256;
-/// The timeout for one message to be acknowledged in every channel.
+/// The timeout for one round, in which every group must acknowledge one message.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(120);
 /// The delay before resending messages that were rejected with a retryable error.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The channel type of a group.
 const GROUP: u8 = 2;
 
-/// Connections to a surviving node that send to the groups. Group `i` uses connection `i % net.count()`.
+/// The connections that send to the groups. They are connected to a node that is not killed. Group `i` uses connection
+/// `i % net.count()`.
 struct Writers<'a> {
     net: ConnPool,
     groups: Vec<Text>,
@@ -54,7 +56,7 @@ impl Writers<'_> {
     /// the SENDACKs in ascending order.
     fn send_round(&mut self, seq: u64, report: &mut Report) -> Result<Vec<Instant>, String> {
         let (start, mut acked, mut events) = (Instant::now(), Vec::new(), Vec::new());
-        let (mut due, mut due_at): (Vec<usize>, _) = ((0..self.groups.len()).collect(), start);
+        let (mut groups_to_send, mut next_send_at): (Vec<usize>, _) = ((0..self.groups.len()).collect(), start);
         while acked.len() < self.groups.len() {
             if start.elapsed() > ROUND_TIMEOUT {
                 return Err(format!(
@@ -63,9 +65,9 @@ impl Writers<'_> {
                     self.groups.len()
                 ));
             }
-            if due_at <= Instant::now() {
-                due.drain(..).try_for_each(|group| self.send(group, seq))?;
-                due_at = Instant::now() + RETRY_INTERVAL;
+            if next_send_at <= Instant::now() {
+                groups_to_send.drain(..).try_for_each(|group| self.send(group, seq))?;
+                next_send_at = Instant::now() + RETRY_INTERVAL;
             }
             self.net.flush();
             self.net.poll(RETRY_INTERVAL, &mut events).map_err(|e| format!("epoll: {e}"))?;
@@ -79,7 +81,8 @@ impl Writers<'_> {
                 };
                 if matches!(ack.reason, ReasonCode::RATE_LIMIT | ReasonCode::SYSTEM_ERROR) {
                     self.retries += 1;
-                    due.extend((ack.client_seq as usize).checked_sub(1).filter(|group| *group < self.groups.len()));
+                    groups_to_send
+                        .extend((ack.client_seq as usize).checked_sub(1).filter(|group| *group < self.groups.len()));
                     continue;
                 }
                 if ack.reason != ReasonCode::SUCCESS || ack.message_seq != seq {
@@ -92,8 +95,10 @@ impl Writers<'_> {
     }
 }
 
-/// Returns `count` names whose slots are led by the node with the client address `node`. The names work as uids and as
-/// group IDs, because a user and a group with the same name hash to the same slot.
+/// Returns `count` names that hash to slots led by one node. `node` is the address at which clients connect to that
+/// node.
+///
+/// The names work as uids and as group IDs, because a user and a group with the same name hash to the same slot.
 fn names_led_by(target: &Target, node: SocketAddr, prefix: &str, count: usize) -> Result<Vec<String>, String> {
     let nodes = target.nodes.as_ref().ok_or("failover needs --nodes 3")?;
     // Generate twice as many candidates as an even distribution would need, plus a margin for small counts.
@@ -104,8 +109,8 @@ fn names_led_by(target: &Target, node: SocketAddr, prefix: &str, count: usize) -
     led.get(..count).map(<[String]>::to_vec).ok_or_else(|| format!("the node at {node} leads too few slots"))
 }
 
-/// Creates groups in slots that `victim` leads, and connects the writers. Each group has one writer and one of `users`
-/// as members.
+/// Creates groups in slots that `victim` (the node to be killed) leads, and connects the writers. Each group has two
+/// members: one writer and one of `users`.
 fn set_up_writers<'a>(
     args: &Args,
     target: &Target,
@@ -128,13 +133,13 @@ struct ReconnectResult {
     /// The time at which the last login completed.
     finished_at: Instant,
     /// The number of users that failed to log in again.
-    refused: u64,
+    failed_logins: u64,
 }
 
-/// Runs the users' connections on a separate thread.
+/// Manages the users' connections. Must run on a separate thread.
 ///
-/// Logs in at `victim_target` and signals `ready_tx`. After a signal on `killed_rx`, logs in at `survivors` and stays
-/// connected until that channel is closed.
+/// Logs the users in at `victim_target` and signals `ready_tx`. After a signal on `killed_rx`, logs them in at
+/// `survivors`. The users stay connected until the sender of `killed_rx` is dropped.
 fn run_users(
     [victim_target, survivors]: [&Target; 2],
     (uids, token): (&[String], &str),
@@ -150,7 +155,8 @@ fn run_users(
         LoginLimit::InFlight(LOGINS_IN_FLIGHT_MAX),
         &mut |_| Ok(()),
     )?;
-    let reconnect = ReconnectResult { finished_at: Instant::now(), refused: uids.len() as u64 - result.latency.len() };
+    let reconnect =
+        ReconnectResult { finished_at: Instant::now(), failed_logins: uids.len() as u64 - result.latency.len() };
     let _ = killed_rx.recv();
     Ok(reconnect)
 }
@@ -172,7 +178,8 @@ fn read_counters(target: &Target) -> Result<Counters, String> {
         .ok_or_else(|| "cannot read /metrics from a surviving node".into())
 }
 
-/// Activates all channels, kills their leader, signals the users' thread, and sends one more message to each channel.
+/// Activates all channels, kills their leader, and signals the users' thread to reconnect. Then sends one more message
+/// to each channel and records when it is acknowledged.
 fn kill_and_measure(
     writers: &mut Writers<'_>,
     victim: &mut LocalServer,
@@ -193,8 +200,8 @@ fn kill_and_measure(
 
 /// Runs the `failover` workload.
 ///
-/// Connects `--conns` users to `victim`, creates `--channels` active groups that it leads, and kills it. The users then
-/// reconnect to the other nodes while one message is sent to each group.
+/// Connects `--conns` users to the node `victim`, creates `--channels` active groups that this node leads, and kills
+/// the node. The users then reconnect to the other nodes while one message is sent to each group.
 ///
 /// # Errors
 /// Fails if the run cannot be set up, or if the surviving nodes do not take over.
@@ -227,11 +234,11 @@ pub fn run(
         read_counters(&survivors)?.since(&counters_before).get("wukongim_slot_entries_total").copied().unwrap_or(0.0);
     victim.restart(true, None)?;
 
-    if reconnect.refused > 0 {
+    if reconnect.failed_logins > 0 {
         report.add_violation(
             "login failed",
-            reconnect.refused,
-            format!("{} of {} users failed to reconnect", reconnect.refused, uids.len()),
+            reconnect.failed_logins,
+            format!("{} of {} users failed to reconnect", reconnect.failed_logins, uids.len()),
         );
     }
     let times = [reconnect.finished_at, acked[0], acked[acked.len() / 2], acked[acked.len() - 1]];

@@ -14,7 +14,8 @@ use wukong_proto::{
     encode_recv, encode_send_ack,
 };
 
-/// A fault for the fake server to inject. `RejectsLogins` affects every login. The others affect only the 100th SEND.
+/// A fault for the fake server to inject. `RejectsLogins` affects every login. The other faults are triggered once, by
+/// the 100th SEND.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// Behaves correctly.
@@ -41,6 +42,7 @@ pub enum Fault {
     DropsConnection,
 }
 
+/// A client connection of the fake server.
 struct Peer {
     socket: TcpStream,
     decoder: Decoder,
@@ -54,10 +56,12 @@ struct FakeServer {
     fault: Fault,
     listener: TcpListener,
     epoll: OwnedFd,
+    /// The connections, indexed by their epoll token. A closed connection is `None`.
     peers: Vec<Option<Peer>>,
     by_uid: HashMap<Text, usize>,
     /// The last seq of each (sender, recipient) pair.
     seqs: HashMap<(Text, Text), u64>,
+    /// The number of SENDs received. Also serves as the ID of the latest message.
     sends: i64,
 }
 
@@ -73,6 +77,7 @@ pub fn start(fault: Fault) -> SocketAddr {
 pub fn serve(listener: TcpListener, fault: Fault) {
     listener.set_nonblocking(true).unwrap();
     let epoll = epoll::create(CreateFlags::CLOEXEC).unwrap();
+    // The epoll token `u64::MAX` identifies the listener.
     epoll::add(&epoll, &listener, EventData::new_u64(u64::MAX), EventFlags::IN).unwrap();
     let (peers, by_uid, seqs) = (Vec::new(), HashMap::new(), HashMap::new());
     FakeServer { fault, listener, epoll, peers, by_uid, seqs, sends: 0 }.run();
@@ -166,7 +171,7 @@ impl FakeServer {
         let peer = self.peers[no].as_mut().unwrap();
         let keys = peer.keys.as_ref().unwrap();
         assert_eq!(keys.send_signature(&send), send.msg_key.as_bytes());
-        let plain = keys.decrypt(&send.payload).unwrap();
+        let plaintext = keys.decrypt(&send.payload).unwrap();
         let seq = self.seqs.entry((peer.uid.clone(), send.channel_id.detached())).or_default();
         if fault != Fault::RejectsSend {
             *seq += if fault == Fault::Gap { 2 } else { 1 };
@@ -203,7 +208,7 @@ impl FakeServer {
             return;
         };
         let keys = to.keys.as_ref().unwrap();
-        recv.payload = keys.encrypt(&plain).into();
+        recv.payload = keys.encrypt(&plaintext).into();
         recv.msg_key = String::from_utf8(keys.recv_signature(&recv).to_vec()).unwrap().into();
         if fault == Fault::Tampered {
             recv.timestamp += 1;

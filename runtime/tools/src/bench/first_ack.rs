@@ -40,8 +40,8 @@ pub fn send_and_wait(
     Ok(None)
 }
 
-/// Sends one message from a single user to each of `count` new recipients, waiting for each SENDACK. `payload` is the
-/// payload size in bytes.
+/// Sends one message from a single user to each of `count` new recipients, so that every message creates a person
+/// channel. Waits for each SENDACK before sending the next message. `payload` is the payload size in bytes.
 ///
 /// # Errors
 /// Fails if the user cannot log in or the connection is lost.

@@ -11,7 +11,8 @@ use super::report::{Report, mib};
 use super::server::kernel_socket_bytes;
 use super::target::Target;
 
-/// Opens `count` connections, leaves them idle for `idle_time`, and then checks that each one gets a PONG.
+/// Opens `count` connections and leaves them idle for `idle_time`. Then sends a PING on each one and checks that it
+/// gets a PONG.
 ///
 /// # Errors
 /// Fails if a login fails, or if the server's process is unknown or has exited.
@@ -56,6 +57,7 @@ pub fn run(target: &Target, messages: &MessageFactory, count: usize, idle_time: 
     let mut report = Report::new("idle");
     let per_conn = |before: u64, after: u64| after.saturating_sub(before) as f64 / count as f64;
     let user_bytes = per_conn(before, after);
+    // The kernel's total includes both ends of each local connection, so half of it is attributed to the server.
     let kernel_bytes = kernel_before.zip(kernel_after).map(|(before, after)| per_conn(before, after) / 2.0);
     report.set("connections", json!(count));
     report.set("transport", json!(if target.ws { "websocket" } else { "tcp" }));

@@ -8,12 +8,13 @@ use super::net::{ConnPool, NetEventKind};
 use super::phase::{Latency, new_latency};
 use super::target::Target;
 
-/// The maximum number of concurrent logins during setup. It is low enough for a slow server to finish each login within
-/// its own login timeout.
+/// The maximum number of concurrent logins during setup. The limit is low so that even a slow server completes each
+/// login before the server's login timeout closes the connection.
 const LOGINS_IN_FLIGHT_MAX: usize = 64;
 /// The maximum number of logins started between two polls of the sockets.
 const LOGIN_BURST_MAX: u32 = 256;
-/// Pending logins fail if the server sends nothing for this long.
+/// Logging in is abandoned if logins are in flight and no connection has had an event for this long. This is not a
+/// timeout per login: an event on any connection restarts it.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Controls when the next login starts.
@@ -29,8 +30,8 @@ pub enum LoginLimit {
 pub struct LoginResult {
     /// The connections in login order. Rejected logins are included, but failed TCP connects are not.
     pub net: ConnPool,
-    /// The time until CONNACK for each successful login, in microseconds. It is measured from the scheduled start with
-    /// `LoginLimit::Rate`, otherwise from the start of the TCP connect.
+    /// The time until CONNACK for each successful login, in microseconds. With `LoginLimit::Rate`, it is measured from
+    /// the login's scheduled start. Otherwise, it is measured from the start of the TCP connect.
     pub latency: Latency,
     /// The total time for all logins.
     pub elapsed: Duration,
@@ -40,15 +41,20 @@ impl Target {
     /// Opens a connection for each of `logins`, in order, and waits until all are logged in.
     ///
     /// # Errors
-    /// Fails on the first login that does not succeed.
+    /// Fails as soon as a login fails, a connection is lost or the server stops responding.
     pub fn log_in(&self, logins: impl Iterator<Item = Login>) -> Result<ConnPool, String> {
         self.log_in_with_limit(logins, LoginLimit::InFlight(LOGINS_IN_FLIGHT_MAX), &mut Err).map(|result| result.net)
     }
 
     /// Opens a connection for each of `logins`, in order, paced by `limit`.
     ///
-    /// Calls `on_failure` with the reason for each failed login. It can abort the remaining logins by returning an
-    /// error.
+    /// Calls `on_failure` with a description whenever a TCP connect fails, a login is rejected or gets an unexpected
+    /// response, or a connection is lost (even after its login). The callback returns `Ok` to continue, or an error to
+    /// abort the remaining logins.
+    ///
+    /// If `RESPONSE_TIMEOUT` expires, `on_failure` is called once for all logins in flight, and the remaining logins
+    /// are never started. The number of calls is therefore not the number of failed logins. [`LoginResult::latency`]
+    /// has one sample per successful login.
     ///
     /// # Errors
     /// Fails if `on_failure` returns an error, routing or polling fails, or the server has encryption disabled.
@@ -65,8 +71,8 @@ impl Target {
         };
         let mut net = ConnPool::new().map_err(|e| format!("epoll: {e}"))?;
         let (mut logins, mut events, mut latency) = (logins.iter().zip(addrs).peekable(), Vec::new(), new_latency());
-        // The start time of each connection's login, or `None` once it has a response.
-        let mut waiting: Vec<Option<Instant>> = Vec::new();
+        // The start time of each connection's login, or `None` once the connection has had its first event.
+        let mut pending_since: Vec<Option<Instant>> = Vec::new();
         let (start, mut attempts, mut in_flight, mut last_event_at) = (Instant::now(), 0_u32, 0, Instant::now());
         while logins.peek().is_some() || in_flight > 0 {
             let due = |k: u32| match limit {
@@ -86,7 +92,7 @@ impl Target {
                 (attempts, burst) = (attempts + 1, burst + 1);
                 match net.open(addr, self.source_addr(net.count()), self.ws, login) {
                     Ok(_) => {
-                        waiting.push(Some(started_at));
+                        pending_since.push(Some(started_at));
                         in_flight += 1;
                     }
                     Err(e) => on_failure(Target::connect_error_message(addr, net.count(), &e))?,
@@ -99,11 +105,11 @@ impl Target {
             net.poll(wait, &mut events).map_err(|e| format!("epoll: {e}"))?;
             for event in events.drain(..) {
                 last_event_at = event.at;
-                let since = waiting[event.conn].take();
-                in_flight -= usize::from(since.is_some());
-                match (event.kind, since) {
-                    (NetEventKind::Event(Event::Open { encrypted: true, .. }), Some(since)) => {
-                        let elapsed = event.at.saturating_duration_since(since).as_micros() as u64;
+                let started_at = pending_since[event.conn].take();
+                in_flight -= usize::from(started_at.is_some());
+                match (event.kind, started_at) {
+                    (NetEventKind::Event(Event::Open { encrypted: true, .. }), Some(started_at)) => {
+                        let elapsed = event.at.saturating_duration_since(started_at).as_micros() as u64;
                         latency.saturating_record(elapsed.max(1));
                     }
                     (NetEventKind::Event(Event::Open { .. }), Some(_)) => {

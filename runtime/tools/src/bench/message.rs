@@ -7,7 +7,8 @@ use wukong_proto::Text;
 /// Derives the `client_msg_no`s and payloads of one run from a random key.
 ///
 /// A `client_msg_no` is the AES encryption of the run ID, channel index and message number, formatted as a UUID. It
-/// therefore compresses in storage like the UUIDs of real clients, but can be decoded to identify the message.
+/// looks random, so it takes as much disk space after compression as the UUID of a real client. The load generator can
+/// still decrypt it to identify the message.
 #[derive(Clone)]
 pub struct MessageFactory {
     cipher: Aes128,
@@ -52,9 +53,9 @@ impl MessageFactory {
 
     /// Decodes a `client_msg_no` into (channel index, message number). Returns `None` if it is not from this run.
     #[must_use]
-    pub fn parse_client_msg_no(&self, name: &[u8]) -> Option<(u32, u64)> {
+    pub fn parse_client_msg_no(&self, client_msg_no: &[u8]) -> Option<(u32, u64)> {
         let mut block = [0_u8; 16];
-        let mut digits = name.iter().filter(|b| **b != b'-').map(|b| char::from(*b).to_digit(16));
+        let mut digits = client_msg_no.iter().filter(|b| **b != b'-').map(|b| char::from(*b).to_digit(16));
         for byte in &mut block {
             *byte = (digits.next()?? << 4 | digits.next()??) as u8;
         }
@@ -92,11 +93,11 @@ mod tests {
         let mut seen = std::collections::BTreeSet::new();
         for channel_index in [0, 1, 999, u32::MAX] {
             for no in [0, 1, 1 << 40] {
-                let name = ours.client_msg_no(channel_index, no);
-                assert_eq!(name.len(), 36);
-                assert_eq!(ours.parse_client_msg_no(name.as_bytes()), Some((channel_index, no)));
-                assert_eq!(other.parse_client_msg_no(name.as_bytes()), None);
-                assert!(seen.insert(name));
+                let client_msg_no = ours.client_msg_no(channel_index, no);
+                assert_eq!(client_msg_no.len(), 36);
+                assert_eq!(ours.parse_client_msg_no(client_msg_no.as_bytes()), Some((channel_index, no)));
+                assert_eq!(other.parse_client_msg_no(client_msg_no.as_bytes()), None);
+                assert!(seen.insert(client_msg_no));
             }
         }
         for foreign in ["", "hello", "c0ffee", "00000000-0000-0000-0000-0000000000001"] {

@@ -56,7 +56,8 @@ const PAYLOAD_MAX: usize = 700 * 1024;
 
 /// Runs a workload and prints the report.
 ///
-/// The exit code is 0 on success, 1 if the run found a violation, and 2 if the run could not be performed.
+/// The exit code is 0 on success, 1 if the run found a violation (incorrect server behavior, such as a lost message),
+/// and 2 if the run could not be performed.
 #[must_use]
 pub fn run(args: &Args) -> ExitCode {
     match try_run(args) {
@@ -75,6 +76,7 @@ fn try_run(args: &Args) -> Result<Report, String> {
     check_args(args)?;
     let fd_limit = raise_fd_limit();
     let connections = args.connections();
+    // Reserve 50 file descriptors for everything other than client connections.
     if fd_limit < connections as u64 + 50 {
         return Err(format!(
             "{connections} connections need more file descriptors than the limit of {fd_limit}; raise it (ulimit -Hn)"
@@ -91,11 +93,14 @@ fn try_run(args: &Args) -> Result<Report, String> {
         _ => None,
     };
 
-    let receiver =
+    let webhook_receiver =
         args.webhook.map(webhook::WebhookReceiver::bind).transpose().map_err(|e| format!("--webhook: {e}"))?;
-    let server_args: Vec<String> =
-        receiver.iter().flat_map(webhook::WebhookReceiver::server_args).chain(args.server_args.clone()).collect();
-    let mut hosts = Vec::new();
+    let server_args: Vec<String> = webhook_receiver
+        .iter()
+        .flat_map(webhook::WebhookReceiver::server_args)
+        .chain(args.server_args.clone())
+        .collect();
+    let mut servers = Vec::new();
     if args.self_host {
         let parent = args.store.as_ref().or(args.data_dir.as_ref()).cloned().unwrap_or_else(std::env::temp_dir);
         std::fs::create_dir_all(&parent).map_err(|e| format!("{}: {e}", parent.display()))?;
@@ -123,24 +128,24 @@ fn try_run(args: &Args) -> Result<Report, String> {
             search: args.workload == Workload::Search,
             token_auth: args.token_auth,
         };
-        hosts = LocalServer::start(&options)?;
+        servers = LocalServer::start(&options)?;
     }
     if let Some(cpu) = pin_cpu {
         pin_to_cpu(cpu)?;
     }
-    if let Some(receiver) = &receiver {
-        receiver.serve();
+    if let Some(webhook_receiver) = &webhook_receiver {
+        webhook_receiver.serve();
     }
-    let target = Target { webhook: receiver.clone(), ..build_target(args, &hosts)? };
-    let result = run_workload(args, &target, hosts.last_mut(), pin_cpu);
+    let target = Target { webhook: webhook_receiver.clone(), ..build_target(args, &servers)? };
+    let result = run_workload(args, &target, servers.last_mut(), pin_cpu);
     let mut report = result.map_err(|reason| {
-        hosts.iter().fold(reason, |reason, host| format!("{reason}\nServer log:\n{}", host.log_tail()))
+        servers.iter().fold(reason, |reason, server| format!("{reason}\nServer log:\n{}", server.log_tail()))
     })?;
-    if let Some(receiver) = &receiver {
-        receiver.report(&mut report);
+    if let Some(webhook_receiver) = &webhook_receiver {
+        webhook_receiver.report(&mut report);
     }
     if args.self_host {
-        stop_servers(&mut hosts, &mut report, args);
+        stop_servers(&mut servers, &mut report, args);
     }
     report.set("host", host_info);
     if cfg!(debug_assertions) {
@@ -213,7 +218,7 @@ fn check_args(args: &Args) -> Result<(), String> {
     }
 }
 
-fn build_target(args: &Args, hosts: &[LocalServer]) -> Result<Target, String> {
+fn build_target(args: &Args, servers: &[LocalServer]) -> Result<Target, String> {
     let process = |pid: u32| Process::from_pid(pid).map_err(|e| format!("--server-pid {pid}: {e}"));
     let base = Target {
         webhook: None,
@@ -227,12 +232,12 @@ fn build_target(args: &Args, hosts: &[LocalServer]) -> Result<Target, String> {
         version: args.protocol,
         process: None,
     };
-    Ok(match hosts.first() {
-        Some(host) => Target {
-            addr: if args.ws { host.ws } else { host.tcp },
-            http: Some(host.http.to_string()),
-            process: Some(Process::from_pids(hosts.iter().map(LocalServer::pid))),
-            nodes: (hosts.len() > 1).then(|| Nodes::wait_until_balanced(hosts, args)).transpose()?,
+    Ok(match servers.first() {
+        Some(server) => Target {
+            addr: if args.ws { server.ws } else { server.tcp },
+            http: Some(server.http.to_string()),
+            process: Some(Process::from_pids(servers.iter().map(LocalServer::pid))),
+            nodes: (servers.len() > 1).then(|| Nodes::wait_until_balanced(servers, args)).transpose()?,
             ..base
         },
         None => {
@@ -246,7 +251,8 @@ fn build_target(args: &Args, hosts: &[LocalServer]) -> Result<Target, String> {
     })
 }
 
-/// Returns the CPU to pin the server to. Only a single local server is pinned, and only if the generator is too.
+/// Returns the CPU to pin the server to, or `None` to leave it unpinned. The server is pinned only if it is a single
+/// local node and the load generator is pinned too (`pin_cpu` is set).
 fn server_cpu(args: &Args, pin_cpu: Option<usize>) -> Option<usize> {
     pin_cpu.filter(|_| args.self_host && args.nodes == 1).map(|_| args.server_cpu)
 }
@@ -270,29 +276,30 @@ fn write_json(path: &Path, report: &Report) -> Result<(), String> {
 }
 
 /// Stops the local servers and reports their disk usage, averaged over the nodes. An unclean shutdown is a violation.
-fn stop_servers(hosts: &mut [LocalServer], report: &mut Report, args: &Args) {
-    let nodes = hosts.len() as u64;
+fn stop_servers(servers: &mut [LocalServer], report: &mut Report, args: &Args) {
+    let nodes = servers.len() as u64;
     let written =
-        Process::from_pids(hosts.iter().map(LocalServer::pid)).written_bytes().ok().map(|bytes| bytes / nodes);
-    for reason in hosts.iter_mut().filter_map(|host| host.stop().err()) {
+        Process::from_pids(servers.iter().map(LocalServer::pid)).written_bytes().ok().map(|bytes| bytes / nodes);
+    for reason in servers.iter_mut().filter_map(|server| server.stop().err()) {
         report.add_violation("server", 1, reason);
     }
-    let bytes = hosts.iter().map(LocalServer::disk_bytes).sum::<u64>() / nodes;
+    let bytes = servers.iter().map(LocalServer::disk_bytes).sum::<u64>() / nodes;
     report.set("disk_bytes", json!(bytes));
     if let Some(accepted) = report.json()["accepted"].as_u64().filter(|n| *n > 0) {
-        // After a restart, the write counter of the process that filled the store is no longer available.
+        // The `restart` workload has replaced the process that wrote the messages, so the number of bytes that it wrote
+        // is no longer available.
         let written = written.filter(|_| args.workload != Workload::Restart);
         thresholds::check_disk(report, accepted, bytes, written, args.payload);
     }
     if args.keep || args.store.is_some() || report.has_failed() {
-        hosts.iter_mut().for_each(|host| eprintln!("server data and log kept in {}", host.keep().display()));
+        servers.iter_mut().for_each(|server| eprintln!("server data and log kept in {}", server.keep().display()));
     }
 }
 
 fn run_workload(
     args: &Args,
     target: &Target,
-    host: Option<&mut LocalServer>,
+    server: Option<&mut LocalServer>,
     pin_cpu: Option<usize>,
 ) -> Result<Report, String> {
     let (messages, run_id) = (MessageFactory::new(random()), |messages: &MessageFactory| messages.run_id());
@@ -316,8 +323,8 @@ fn run_workload(
         Workload::Idle => idle::run(target, &messages, args.conns, idle_time),
         Workload::ConnectStorm => storm::run(target, &messages, args.conns, args.rate),
         Workload::OfflineSync => offline::run(args, target, &messages),
-        Workload::Restart => restart::run(args, target, host.ok_or("restart needs --self-host")?, pin_cpu),
-        Workload::Failover => failover::run(args, target, &messages, host.ok_or("failover needs --self-host")?),
+        Workload::Restart => restart::run(args, target, server.ok_or("restart needs --self-host")?, pin_cpu),
+        Workload::Failover => failover::run(args, target, &messages, server.ok_or("failover needs --self-host")?),
         Workload::Search => search::run(args, target),
         Workload::FirstAck => first_ack::run(target, &messages, args.channels(), args.payload),
     }

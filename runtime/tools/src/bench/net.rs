@@ -1,5 +1,5 @@
-//! Drives many client connections from one thread, using epoll and non-blocking sockets. Frames are queued and then
-//! written with one write per connection and flush.
+//! Drives many client connections from one thread, using epoll and non-blocking sockets. Outgoing frames are queued, so
+//! that a flush can send all frames of a connection with one system call.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -18,8 +18,8 @@ use wukong_client::wire::{Transport, Wire, WireError};
 use wukong_client::{Event, Login, OutgoingMessage};
 use wukong_proto::{EncodeError, Recv};
 
-/// How often each connection is pinged, because servers close connections that are idle for minutes. The pings are
-/// spread evenly over the interval.
+/// How often each connection is pinged. Pings are needed because servers close connections that are idle for minutes.
+/// The pings of the different connections are spread evenly over the interval.
 const PING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The maximum number of ready sockets handled per poll, so that the caller can keep to its send schedule.
@@ -99,7 +99,8 @@ impl ConnPool {
         self.conns.len()
     }
 
-    /// Connects to `to` and queues a CONNECT. The response arrives as an event. `source` is the local address to bind.
+    /// Connects to `to` and queues a CONNECT. The response arrives as an event. `source` is the local address to bind,
+    /// and `ws` selects WebSocket instead of plain TCP.
     ///
     /// # Errors
     /// Fails if the server is unreachable or the login cannot be encoded.
@@ -173,7 +174,8 @@ impl ConnPool {
     pub fn poll(&mut self, timeout: Duration, events: &mut Vec<NetEvent>) -> io::Result<()> {
         self.collect_ready()?;
         if self.ready.is_empty() && !timeout.is_zero() {
-            // Wait with `poll`, because epoll rounds its timeout up to milliseconds, which would delay sends.
+            // Wait with the `poll` system call on the epoll descriptor. `epoll_wait` would round the timeout up to
+            // milliseconds, which would delay sends.
             let timeout = Timespec { tv_sec: timeout.as_secs().cast_signed(), tv_nsec: timeout.subsec_nanos().into() };
             let mut fds = [PollFd::new(&self.epoll, PollFlags::IN)];
             match rustix::event::poll(&mut fds, Some(&timeout)) {
@@ -247,7 +249,7 @@ impl ConnPool {
                 }
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => break,
-                // The next read reports the error.
+                // Discard the output. The next read detects the failure and reports the connection as lost.
                 Err(_) => out.clear(),
             }
         }
@@ -267,7 +269,8 @@ impl ConnPool {
         let _ = socket2::SockRef::from(&conn.socket).set_recv_buffer_size(4096);
     }
 
-    /// Returns `true` if the server has closed a stalled connection. Discards any unread data.
+    /// Returns `true` if the server has closed a connection on which [`stall`](Self::stall) was called. Discards any
+    /// unread data.
     pub fn is_closed(&mut self, index: ConnIndex) -> bool {
         loop {
             match self.conns[index].socket.read(&mut self.chunk) {

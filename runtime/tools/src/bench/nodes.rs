@@ -16,6 +16,7 @@ use super::self_host::LocalServer;
 pub const NODES_MAX: usize = 7;
 const BALANCE_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The maximum number of uids in one `POST /route/batch` request.
 const UIDS_PER_CALL: usize = 1000;
 
 /// The costs reported per message, as (name in the report, Prometheus counter).
@@ -41,29 +42,31 @@ pub enum ClientDistribution {
 pub struct Nodes {
     /// The HTTP API address of each node.
     pub http: Vec<String>,
-    /// For each node, its `tcp_addr` in route responses and the TCP or WebSocket address that clients connect to.
+    /// Two addresses per node: the `tcp_addr` that identifies the node in `/route` responses, and the TCP or WebSocket
+    /// address that clients connect to.
     addrs: Vec<(String, SocketAddr)>,
     spread: ClientDistribution,
 }
 
 impl Nodes {
-    /// Waits until the cluster is healthy and slot leadership is evenly distributed. A later leadership transfer would
-    /// disturb the measurement and make routes stale.
+    /// Waits until the cluster is healthy and slot leadership is evenly distributed. Otherwise, the cluster would
+    /// transfer leadership during the run, which would disturb the measurement and make routes stale.
     ///
     /// # Errors
     /// Fails if the cluster status cannot be read, or if the cluster is not balanced within `BALANCE_TIMEOUT`.
-    pub fn wait_until_balanced(hosts: &[LocalServer], args: &Args) -> Result<Nodes, String> {
-        let http: Vec<String> = hosts.iter().map(|host| host.http.to_string()).collect();
+    pub fn wait_until_balanced(servers: &[LocalServer], args: &Args) -> Result<Nodes, String> {
+        let http: Vec<String> = servers.iter().map(|server| server.http.to_string()).collect();
         let (api, deadline) =
             (Api::new(&http[0]).with_manager_token(&args.http_token), Instant::now() + BALANCE_TIMEOUT);
         loop {
             let text = api.get("/cluster/status").map_err(|e| format!("GET /cluster/status: {e}"))?;
             let status: Value = serde_json::from_str(&text).unwrap_or_default();
-            let slots_per_node = (items(&status["slots"]).len() / hosts.len()) as u64;
+            let slots_per_node = (items(&status["slots"]).len() / servers.len()) as u64;
             if status["healthy"] == true
                 && items(&status["nodes"]).iter().all(|node| node["slots_led"].as_u64() >= Some(slots_per_node))
             {
-                let addrs = hosts.iter().map(|host| (host.tcp.to_string(), if args.ws { host.ws } else { host.tcp }));
+                let addrs =
+                    servers.iter().map(|server| (server.tcp.to_string(), if args.ws { server.ws } else { server.tcp }));
                 return Ok(Nodes { http, addrs: addrs.collect(), spread: args.spread });
             }
             if Instant::now() > deadline {
@@ -115,7 +118,8 @@ impl Nodes {
             .collect()
     }
 
-    /// Adds rows with the cluster-wide counter `deltas` divided by `messages`. Returns the same data as JSON.
+    /// Adds the costs per message to `report`, and returns the same data as JSON. `deltas` holds the cluster-wide
+    /// increase of each counter while `messages` messages were sent.
     pub fn report(&self, report: &mut Report, deltas: &BTreeMap<String, f64>, messages: u64) -> Value {
         let costs =
             COST_COUNTERS.map(|(name, counter)| (name, deltas.get(counter).unwrap_or(&0.0) / messages.max(1) as f64));

@@ -24,6 +24,7 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Re
     let (reader, conversations) = (format!("o{}reader", messages.run_id()), args.channels());
     let plan = plan::offline_sync(target, &messages.run_id(), &reader, conversations)?;
     let mut channels = ChannelLoad::start(target, messages.clone(), plan, args.payload)?;
+    // `ChannelLoad::start` has already sent one message to each conversation.
     channels.fill(args.messages() - conversations as u64, &mut |sent| eprintln!("{sent} messages written"))?;
     let mut report = Report::new("offline-sync");
     let accepted = channels.accepted();
@@ -85,8 +86,8 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Re
     Ok(report)
 }
 
-/// Checks that `list` contains each expected conversation exactly once, with all of its messages unread and its last
-/// message in `recents`.
+/// Checks a `/conversation/sync` response. `list` must contain each expected conversation exactly once. In each
+/// conversation, all messages must be unread, and `recents` must hold only the last message.
 fn check_conversations(
     list: &Value,
     messages: &MessageFactory,

@@ -25,7 +25,7 @@ pub struct PhaseStats {
     pub seconds: f64,
     /// Messages sent.
     pub sent: u64,
-    /// Deliveries expected: one per message and receiver.
+    /// Deliveries expected: one for each message and each connection that must receive it.
     pub deliveries_expected: u64,
     /// Successful SENDACKs that arrived within the window, regardless of when the message was scheduled.
     pub acked_in_window: u64,
@@ -41,11 +41,11 @@ pub struct PhaseStats {
     pub retries: u64,
     /// Time from the scheduled send to the SENDACK.
     pub ack: Latency,
-    /// Time from the scheduled send to the RECV, with one sample per receiver.
+    /// Time from the scheduled send to the RECV, with one sample per receiving connection.
     pub recv: Latency,
-    /// Time from the scheduled send to the RECV at the last receiver.
+    /// Time from the scheduled send until the last receiving connection has the message.
     pub last_recv: Latency,
-    /// Time from the scheduled send to the actual send. This delay is caused by the generator.
+    /// Time from the scheduled send to the actual send. This delay is caused by the load generator, not by the server.
     pub send_lag: Latency,
     /// CPU seconds that the server used within the window. `None` if they could not be measured.
     pub server_cpu: Option<f64>,
@@ -86,7 +86,7 @@ impl PhaseStats {
         self.generator_cpu / self.seconds
     }
 
-    /// Returns the average number of receivers per message.
+    /// Returns the average number of receiving connections per message.
     #[must_use]
     pub fn fan_out(&self) -> f64 {
         self.deliveries_expected as f64 / self.sent.max(1) as f64

@@ -1,5 +1,5 @@
-//! Builds the `Plan` of each message workload: its users, its channels, and the senders and receivers of each channel.
-//! Groups are created on the server through the HTTP API.
+//! Builds the `Plan` of each message workload: its users, its channels, and the connections that send to each channel
+//! (*senders*) or receive from it (*receivers*). Groups are created on the server through the HTTP API.
 
 use wukong_proto::Text;
 
@@ -8,7 +8,8 @@ use super::target::Target;
 
 const PERSON: u8 = 1;
 const GROUP: u8 = 2;
-/// The info channel type. Non-members may send to it, so the senders do not have to receive its messages.
+/// The info channel type. Non-members may send to such a channel. The senders therefore need not be members, and do not
+/// receive each other's messages.
 const INFO: u8 = 6;
 
 /// A channel of a run. Its senders send in round-robin order, and its receivers never send.
@@ -28,7 +29,10 @@ pub struct ChannelSpec {
     pub reader: Text,
 }
 
-/// All connections and channels of a run. A connection that sends to several channels must be the only sender in each.
+/// All connections and channels of a run.
+///
+/// A connection that sends to several channels must be the only sender in each. Otherwise, `ChannelLoad` could not
+/// compute from a SENDACK's `client_seq` which message it acknowledges.
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
     /// The uid of each connection, indexed by `ConnIndex`.
@@ -133,8 +137,8 @@ pub fn fan_out(target: &Target, run_id: &str, receivers: usize) -> Result<Plan, 
     Ok(Plan { uids, channels: vec![spec] })
 }
 
-/// Plans the `offline-sync` workload: the offline user `reader` has `conversations` conversations, half of them person
-/// channels and half groups. Each sender sends to one person channel and one group.
+/// Plans the `offline-sync` workload: the offline user `reader` has `conversations` conversations. Half of them are
+/// person channels, and half are groups. Each sender sends to one person channel and at most one group.
 ///
 /// # Errors
 /// Fails if the groups cannot be created through the HTTP API.

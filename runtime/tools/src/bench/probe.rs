@@ -1,4 +1,5 @@
-//! Describes the benchmark host, and measures its current disk sync and loopback latencies to put results in context.
+//! Describes the benchmark host, and measures its current disk sync and loopback latencies. The report includes this
+//! information so that results from different hosts can be compared.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};

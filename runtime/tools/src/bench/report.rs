@@ -1,5 +1,7 @@
-//! The report of a run, as text and as JSON. If the run found a violation, the performance results are omitted unless
-//! `--tolerate` is set.
+//! The report of a benchmark run, as text and as JSON.
+//!
+//! A violation is a failed correctness check, such as a lost message. If the run found one, the performance results are
+//! omitted unless `--tolerate` is set.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +12,12 @@ use super::check::Violations;
 use super::phase::PhaseStats;
 use super::server::Process;
 
-/// The generator's CPU usage (1.0 is one CPU) above which the generator, not the server, may be the bottleneck.
+/// The CPU usage of the load generator (1.0 is one CPU) above which the generator, not the server, may be the
+/// bottleneck.
 pub const GENERATOR_CPU_SHARE_MAX: f64 = 0.8;
 
-/// The text report shows the server's counters whose names contain one of these. The JSON report has all counters.
+/// The text report shows a server counter only if its name contains one of these strings. The JSON report has all
+/// counters.
 const SHOWN_COUNTERS: [&str; 7] = ["_sync", "append", "wake", "persist", "socket", "_msgs_", "load"];
 
 /// The bound that a result must satisfy to meet a performance target.
@@ -32,6 +36,7 @@ pub struct Report {
     notes: Vec<String>,
     /// The number of violations of each kind.
     violations: BTreeMap<String, u64>,
+    /// Descriptions of a few individual violations.
     examples: Vec<String>,
     /// If `true`, results are shown even if there are violations.
     pub tolerate_violations: bool,
@@ -61,7 +66,7 @@ impl Report {
         self.notes.push(text.into());
     }
 
-    /// Adds a row with the server's resident memory. Returns it in bytes, or `None` if it cannot be read.
+    /// Adds a row with the server's resident memory. Returns the memory size in bytes, or `None` if it cannot be read.
     pub fn add_memory(&mut self, process: Option<Process>) -> Option<u64> {
         let bytes = process?.resident_bytes().ok()?;
         self.add_row("server memory", format!("{:.1} MiB resident at the end", mib(bytes)));
@@ -86,9 +91,10 @@ impl Report {
         }
     }
 
-    /// Adds `count` violations of one kind, which marks the run as failed.
+    /// Adds `count` violations of one kind and marks the run as failed.
     pub fn add_violation(&mut self, kind: &str, count: u64, example: String) {
         *self.violations.entry(kind.to_owned()).or_default() += count;
+        // Limit the number of examples to keep the report short.
         if self.examples.len() < 12 {
             self.examples.push(format!("{kind}: {example}"));
         }
@@ -108,7 +114,8 @@ impl Report {
         !self.violations.is_empty()
     }
 
-    /// Adds the rows and notes for a phase, and returns its results as JSON.
+    /// Adds the rows and notes for a phase (a period of load at one constant rate). Returns the phase's results as
+    /// JSON.
     pub fn add_phase(&mut self, phase: &PhaseStats) -> Value {
         let per_second = |count: u64| count as f64 / phase.seconds;
         self.add_row(
@@ -124,6 +131,7 @@ impl Report {
         self.add_row("SENDACK", latency_row(&phase.ack));
         self.add_row("RECV", latency_row(&phase.recv));
         let fan_out = phase.fan_out();
+        // The rows about fan-out are useful only if a message typically has more than one receiver.
         if fan_out > 1.5 {
             self.add_row(
                 "last RECV",
@@ -176,7 +184,8 @@ impl Report {
         })
     }
 
-    /// Adds a row for each counter that matches `SHOWN_COUNTERS`, divided by `messages`. Returns all `deltas` as JSON.
+    /// Reports the increase per message of each `_total` counter that matches `SHOWN_COUNTERS`. `deltas` holds the
+    /// increase of each counter during the run. Returns all `deltas` as JSON.
     pub fn add_counters(&mut self, deltas: &BTreeMap<String, f64>, messages: u64) -> Value {
         let divisor = messages.max(1) as f64;
         for (name, count) in deltas {
@@ -246,7 +255,7 @@ pub fn mib(bytes: u64) -> f64 {
     bytes as f64 / (1024.0 * 1024.0)
 }
 
-/// Formats the P50, P99, P99.9 and maximum of a histogram of microseconds, in milliseconds.
+/// Formats the P50, P99, P99.9 and maximum of `latency` in milliseconds. The histogram holds microseconds.
 #[must_use]
 pub fn latency_row(latency: &Histogram<u64>) -> String {
     let ms = |us: u64| us as f64 / 1000.0;

@@ -1,4 +1,7 @@
-//! The `restart` workload: measures how long a server with a large store takes to serve again after a restart.
+//! The `restart` workload: measures how long a server with many stored messages takes to become ready after a restart.
+//!
+//! The workload first fills the store (the server's data directory) with messages. After each restart, it sends one
+//! probe message to a separate probe channel, to check that the server accepts messages again.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -30,14 +33,17 @@ struct StoreManifest {
     messages: u64,
     /// The payload size in bytes.
     payload: u64,
-    /// The number of messages in the probe channel, which gets one message after each restart.
+    /// The number of messages in the probe channel, which gets one message before the first restart and one after each
+    /// restart.
     probes: u64,
 }
 
 impl StoreManifest {
-    // The file keeps the workload's old name (W10), so that stores filled by earlier versions can be reused.
+    // `w10` is the workload's former name. The file name is unchanged so that stores filled by earlier versions can be
+    // reused.
     const FILE_NAME: &'static str = "w10.json";
 
+    /// Reads the manifest in `dir`. Returns `None` if it is missing or malformed.
     fn read(dir: &Path) -> Option<StoreManifest> {
         let json: Value = serde_json::from_slice(&fs::read(dir.join(StoreManifest::FILE_NAME)).ok()?).ok()?;
         let key = u128::from_str_radix(json["key"].as_str()?, 16).ok()?.to_be_bytes();
@@ -112,17 +118,22 @@ pub fn run(args: &Args, target: &Target, host: &mut LocalServer, pin_cpu: Option
     for no in 1..=args.repeat() {
         manifest.write(host.dir())?;
         let launched_at = host.restart(args.kill, pin_cpu)?;
-        let ready = launched_at.elapsed().as_secs_f64();
+        let ready_secs = launched_at.elapsed().as_secs_f64();
         probe_acked = probe_acked && probe(target, &messages, &mut manifest, &probe_uid, &token, &mut violations)?;
-        let acked = launched_at.elapsed().as_secs_f64();
+        let first_ack_secs = launched_at.elapsed().as_secs_f64();
         let resident = Process::from_pid(host.pid()).and_then(|p| p.resident_bytes()).unwrap_or(0);
-        eprintln!("restart {no}: ready after {ready:.3} s");
+        eprintln!("restart {no}: ready after {ready_secs:.3} s");
         report.add_row(
             &format!("restart {no}"),
-            format!("ready after {ready:.3} s, first SENDACK after {acked:.3} s, {} MiB resident", resident >> 20),
+            format!(
+                "ready after {ready_secs:.3} s, first SENDACK after {first_ack_secs:.3} s, {} MiB resident",
+                resident >> 20
+            ),
         );
-        slowest = slowest.max(ready);
-        restarts.push(json!({ "ready_seconds": ready, "first_ack_seconds": acked, "resident_bytes": resident }));
+        slowest = slowest.max(ready_secs);
+        restarts.push(
+            json!({ "ready_seconds": ready_secs, "first_ack_seconds": first_ack_secs, "resident_bytes": resident }),
+        );
         verify_last_messages(target, &messages, &expected, &mut violations)?;
     }
     manifest.write(host.dir())?;
@@ -135,19 +146,21 @@ pub fn run(args: &Args, target: &Target, host: &mut LocalServer, pin_cpu: Option
             format!("{message_count} messages read back, each accepted message stored once, no gaps"),
         );
     }
-    let written = report.json()["fill"].clone();
-    report.set("results", json!({ "restarts": restarts, "slowest_ready_seconds": slowest, "fill": written }));
+    let fill_results = report.json()["fill"].clone();
+    report.set("results", json!({ "restarts": restarts, "slowest_ready_seconds": slowest, "fill": fill_results }));
     thresholds::check_restart(&mut report, manifest.messages, slowest);
     report.add_violations(&violations);
     Ok(report)
 }
 
+/// Sends the messages that `requested` describes, and adds the write rate to `report`.
 fn fill(target: &Target, requested: &StoreManifest, report: &mut Report) -> Result<(), String> {
     let messages = MessageFactory::new(requested.key);
     let plan = plan::offline_pairs(&messages.run_id(), requested.channels as usize);
     let start = Instant::now();
     let mut channels = ChannelLoad::start(target, messages, plan, requested.payload as usize)?;
     let mut last_reported = 0;
+    // `ChannelLoad::start` has already sent one message to each channel.
     channels.fill(requested.messages - requested.channels, &mut |sent| {
         if sent >= last_reported + requested.messages / 20 {
             last_reported = sent;
@@ -173,8 +186,8 @@ fn fill(target: &Target, requested: &StoreManifest, report: &mut Report) -> Resu
     Ok(())
 }
 
-/// Logs in as `uid`, sends one message to the probe channel, and checks that it gets the next seq. Returns `false` if
-/// no SENDACK arrives within 30 s.
+/// Logs in as `uid` and sends one message to the probe channel. Records a violation unless the server accepts the
+/// message with the channel's next seq. Returns `false` if no SENDACK arrives within 30 s.
 fn probe(
     target: &Target,
     messages: &MessageFactory,
@@ -185,11 +198,13 @@ fn probe(
 ) -> Result<bool, String> {
     let mut net = target.log_in(target.logins(std::slice::from_ref(uid), token))?;
     let (no, mut payload) = (manifest.probes, vec![0; manifest.payload as usize]);
+    // The probe channel uses the first index after those of the filled channels.
     let index = manifest.channels as u32;
     messages.fill_payload(index, no, &mut payload);
     let message = OutgoingMessage {
         client_seq: no as u32 + 1,
         client_msg_no: &messages.client_msg_no(index, no),
+        // `uid` ends in "p", so the recipient's uid ends in "peer".
         channel_id: &Text::from(format!("{uid}eer")),
         channel_type: 1,
         flags: Flags::RED_DOT,

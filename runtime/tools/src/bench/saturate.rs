@@ -1,5 +1,7 @@
-//! Finds the highest rate that a server sustains (`--saturate`). A binary search with short trials finds a candidate,
-//! and a longer run confirms it.
+//! Finds the highest message rate that a server sustains (`--saturate`).
+//!
+//! A trial sends at one constant rate, and `failure_reason` decides whether the server sustained that rate. A binary
+//! search with short trials finds a candidate rate, and a longer trial confirms it.
 
 use super::target::Target;
 use std::ops::ControlFlow;
@@ -17,6 +19,9 @@ const RATE_MIN: f64 = 10.0;
 
 /// Returns the reason why the rate of `phase` was not sustained, or `None` if it was. `drained` is `true` if all
 /// SENDACKs and deliveries arrived shortly after the phase.
+///
+/// Within the measurement window, 98% of the SENDACKs and deliveries are enough, because those of the last messages
+/// arrive after the window ends.
 #[must_use]
 pub fn failure_reason(phase: &PhaseStats, drained: bool) -> Option<String> {
     let ms = |us: u64| us as f64 / 1000.0;
@@ -56,13 +61,13 @@ pub trait SearchObserver {
 pub struct SearchResult {
     /// The highest rate sustained in a three-second trial, in messages per second. 0 if no trial succeeded.
     pub short_run_rate: f64,
-    /// The phase that confirmed the highest rate over the full duration. `None` if no rate was confirmed, or if the
-    /// search stopped because of a violation.
+    /// The statistics of the long trial that confirmed the highest rate. `None` if no rate was confirmed, for example
+    /// because a violation (a failed correctness check) or missing responses stopped the search.
     pub confirmed: Option<PhaseStats>,
 }
 
-/// Searches for the highest sustained rate, starting at `initial_rate` messages per second. Then runs that rate for
-/// `confirm_duration`, lowering it by 7% after each failure, up to 10 times.
+/// Searches for the highest sustained rate, starting at `initial_rate` messages per second. Then tries to confirm that
+/// rate with a trial of `confirm_duration`. After each failure it lowers the rate by 7%, and it tries at most 10 rates.
 ///
 /// # Errors
 /// Fails if polling the sockets fails.
@@ -76,6 +81,7 @@ pub fn search(
     let mut result = SearchResult::default();
     let (mut low, mut high, mut rate) = (0.0, f64::INFINITY, initial_rate);
     let rate_min = RATE_MIN.min(initial_rate / 8.0);
+    // Stop when the lowest failed rate (`high`) is within 7% of the highest sustained rate (`low`).
     while high / low > 1.07 && rate >= rate_min {
         let Some((_, sustained)) = try_rate(channels, rate, 1, Duration::from_secs(3), target, observer)? else {
             return Ok(result);
@@ -121,27 +127,30 @@ pub fn run_overload(
     Ok(channels.last_phase())
 }
 
-/// Runs a trial and repeats it once if it fails, because a single failure may be caused by a stall of the host.
+/// Runs a trial and repeats it once if the rate was not sustained, because a brief stall of the host can cause a single
+/// failure. Returns the result of the last [`try_once`].
 fn try_rate(
     channels: &mut ChannelLoad,
     rate: f64,
-    warmup: u64,
+    warmup_secs: u64,
     measured: Duration,
     target: &Target,
     observer: &mut dyn SearchObserver,
 ) -> Result<Option<(PhaseStats, bool)>, String> {
-    match try_once(channels, rate, warmup, measured, target, observer)? {
-        Some((_, false)) => try_once(channels, rate, warmup, measured, target, observer),
+    match try_once(channels, rate, warmup_secs, measured, target, observer)? {
+        Some((_, false)) => try_once(channels, rate, warmup_secs, measured, target, observer),
         other => Ok(other),
     }
 }
 
-/// Runs one trial, with `warmup` in seconds. Returns its statistics and whether the rate was sustained, or `None` if
-/// the search must stop because of a violation or missing responses.
+/// Runs one trial. Returns its statistics and whether the rate was sustained.
+///
+/// Returns `None` if the search must stop: either a violation was found and `--tolerate` is not set, or some SENDACKs
+/// or deliveries did not arrive at all.
 fn try_once(
     channels: &mut ChannelLoad,
     rate: f64,
-    warmup: u64,
+    warmup_secs: u64,
     measured: Duration,
     target: &Target,
     observer: &mut dyn SearchObserver,
@@ -149,7 +158,8 @@ fn try_once(
     let fan_out = channels.average_fan_out();
     let mut on_tick = |tick: &ProgressTick| {
         observer.on_tick(tick);
-        // Abort if the backlog exceeds one second of load. The trial has failed, and continuing only grows the queues.
+        // Abort if the backlog exceeds about one second of load. The trial has already failed, and continuing would
+        // only make the queues longer.
         if tick.unacked as f64 > rate.max(1000.0) {
             ControlFlow::Break(format!("{} messages were waiting for a SENDACK", tick.unacked))
         } else if tick.undelivered as f64 > (rate.max(1000.0) + rate * fan_out) {
@@ -158,7 +168,7 @@ fn try_once(
             ControlFlow::Continue(())
         }
     };
-    channels.run(rate, Duration::from_secs(warmup), measured, target.process, &mut on_tick)?;
+    channels.run(rate, Duration::from_secs(warmup_secs), measured, target.process, &mut on_tick)?;
     let drained_quickly = channels.drain(Duration::from_secs(2))?;
     let phase = channels.last_phase();
     let failure = failure_reason(&phase, drained_quickly);
@@ -168,7 +178,7 @@ fn try_once(
         return Ok(None);
     }
     if let Some(receiver) = &target.webhook {
-        // Let the webhook catch up, so that its backlog does not slow down the next trial.
+        // `wait_for(0)` returns the number of messages received so far, without waiting.
         let (accepted, lag) = (channels.accepted(), channels.accepted().saturating_sub(receiver.wait_for(0)));
         if receiver.wait_for(accepted) > 0 {
             eprintln!("    the webhook was {:.1} s behind", lag as f64 / rate);

@@ -1,4 +1,7 @@
 //! The `search` workload: measures indexing time, index size and query latency, and checks every query result.
+//!
+//! A `Corpus` generates the message texts and computes the expected matches of each query. Messages are numbered from 0
+//! in the order in which they are sent.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -18,10 +21,12 @@ use super::report::{Report, latency_json, latency_row};
 use super::target::Target;
 use wukong_client::search::{MATCH_COUNT_MAX, PAGE_SIZE_DEFAULT, ROUTE, Status};
 
+/// The uid of the user who sends all messages.
 const WRITER: &str = "writer";
 /// The users who search, as (uid, number of groups that the user belongs to).
 const READERS: [(&str, usize); 2] = [("few", 10), ("many", 500)];
-/// The kinds of queries, as (name, range of word frequency ranks, whether the query has two words).
+/// The kinds of queries, as (name, range of ranks from which words are chosen, whether the query has two words). Rank 0
+/// is the most frequent word.
 const QUERIES: [(&str, Range<usize>, bool); 3] =
     [("common", 0..10, false), ("rare", 1_000..VOCABULARY_SIZE, false), ("two", 0..100, true)];
 /// The maximum number of messages that may wait for a SENDACK.
@@ -46,7 +51,7 @@ pub fn run(args: &Args, target: &Target) -> Result<Report, String> {
     let (index_bytes, index_secs) = (wait_until_indexed(&api, count)?, start.elapsed().as_secs_f64());
     let start = Instant::now();
     api.post("/search/rebuild", &()).map_err(|e| format!("POST /search/rebuild: {e}"))?;
-    let (bytes, rebuild_secs) = (wait_until_indexed(&api, count)?, start.elapsed().as_secs_f64());
+    let (rebuilt_bytes, rebuild_secs) = (wait_until_indexed(&api, count)?, start.elapsed().as_secs_f64());
 
     let size =
         |bytes: u64| format!("{:.1} MiB, {} bytes per message", bytes as f64 / f64::from(1 << 20), bytes / count);
@@ -55,11 +60,11 @@ pub fn run(args: &Args, target: &Target) -> Result<Report, String> {
         format!("{count} messages in {groups} groups in {write_secs:.1} s; payloads: {}", size(payload_bytes)),
     );
     report.add_row("indexed", format!("{index_secs:.1} s after the first message was sent; {}", size(index_bytes)));
-    report.add_row("rebuilt", format!("in {rebuild_secs:.1} s; {}", size(bytes)));
+    report.add_row("rebuilt", format!("in {rebuild_secs:.1} s; {}", size(rebuilt_bytes)));
     let mut results = json!({
         "written_seconds": write_secs, "payload_bytes": payload_bytes,
         "indexed_seconds": index_secs, "indexed_bytes": index_bytes,
-        "rebuilt_seconds": rebuild_secs, "rebuilt_bytes": bytes,
+        "rebuilt_seconds": rebuild_secs, "rebuilt_bytes": rebuilt_bytes,
     });
     let mut runner = QueryRunner { api, corpus, first_sent_after_ack, report, overall_latency: new_latency() };
     for reader in READERS {
@@ -78,8 +83,8 @@ pub fn run(args: &Args, target: &Target) -> Result<Report, String> {
     Ok(report)
 }
 
-/// Sends `count` messages on a single connection, so that message IDs increase with the message numbers. Returns the
-/// total payload bytes and the value for `QueryRunner::first_sent_after_ack`.
+/// Sends `count` messages on a single connection, so that the server receives them in the order of their numbers.
+/// Returns the total payload size in bytes and the value for `QueryRunner::first_sent_after_ack`.
 fn write_messages(
     target: &Target,
     corpus: &mut Corpus,
@@ -150,16 +155,20 @@ fn wait_until_indexed(api: &Api, count: u64) -> Result<u64, String> {
 struct QueryRunner {
     api: Api,
     corpus: Corpus,
-    /// For each message, the number of the first message sent after its SENDACK arrived. Messages between the two were
-    /// in flight concurrently, so the server may have stored them first.
+    /// Element `n` is the number of the first message that was sent after the SENDACK of message `n` arrived. The
+    /// messages between these two were in flight together with message `n`, so the server may have stored them before
+    /// it.
     first_sent_after_ack: Vec<usize>,
     report: Report,
     overall_latency: Histogram<u64>,
 }
 
 impl QueryRunner {
-    /// Returns `true` if `found` lists the newest of `matches` in a valid order. `matches` must be in reverse send
-    /// order. A result must not precede or replace a match that was sent after the result's SENDACK.
+    /// Returns `true` if `found` lists the newest of `matches`, newest first. Both hold message numbers, and `matches`
+    /// must be in descending order.
+    ///
+    /// Messages that were in flight together may appear in any order. However, if match B was sent after the SENDACK of
+    /// a found message A, then B must appear before A.
     fn are_newest(&self, found: &[usize], matches: impl Iterator<Item = usize>) -> bool {
         let Some(oldest) = found.iter().min() else { return true };
         let mut remaining: Vec<usize> = matches.take_while(|number| number >= oldest).collect();
@@ -170,7 +179,7 @@ impl QueryRunner {
         })
     }
 
-    /// Runs `count` queries of one kind, alternating between Latin and Chinese, and returns their latencies. The
+    /// Runs `count` queries of one kind, alternating between Latin and Chinese words, and returns their latencies. The
     /// requests have the same fields that a real backend sends.
     fn run_queries(
         &mut self,

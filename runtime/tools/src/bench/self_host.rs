@@ -20,13 +20,15 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A server process. Dropping it kills the process and removes its directory, unless [`StartOptions::store`] was set or
-/// [`LocalServer::keep`] was called.
+/// [`LocalServer::keep_dir`] was called.
 pub struct LocalServer {
     child: Child,
     command: Command,
+    /// The CPU that the server is pinned to, or `None` if it is not pinned.
     cpu: Option<usize>,
     dir: PathBuf,
-    keep: bool,
+    /// If `true`, `dir` is not removed on drop.
+    keep_dir: bool,
     /// Keeps the ports reserved while the server starts or restarts.
     _ports: Ports,
     /// The address for TCP clients.
@@ -45,7 +47,8 @@ pub struct StartOptions<'a> {
     pub args: &'a [String],
     /// The directory in which each node's temporary directory is created.
     pub parent: &'a Path,
-    /// A directory to use instead of a temporary one; it is never removed. `None` creates one in `parent`.
+    /// A persistent directory for the server's data and log, which is never removed. If `None`, a temporary directory
+    /// is created in `parent`.
     pub store: Option<&'a Path>,
     /// The CPU to pin the server to. `None` means no pinning.
     pub cpu: Option<usize>,
@@ -57,7 +60,8 @@ pub struct StartOptions<'a> {
     pub nodes: usize,
 }
 
-/// Returns `true` if `program` supports per-user rate limits. Older servers may reject their environment variables.
+/// Returns `true` if `program` supports per-user rate limits. An older server may refuse to start if the environment
+/// variables for these limits are set.
 fn has_user_limits(program: &Path) -> bool {
     let help = Command::new(program).args(["run", "--help"]).stdin(Stdio::null()).output();
     help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--messages-per-user"))
@@ -67,9 +71,10 @@ impl LocalServer {
     /// Starts the nodes and waits until all are ready.
     ///
     /// # Errors
-    /// Fails if a node cannot start or does not become ready. If it was launched, the error includes its log tail.
-    pub fn start(start: &StartOptions<'_>) -> Result<Vec<LocalServer>, String> {
-        let ports = reserve_ports(start.nodes).map_err(|e| format!("no free ports on 127.0.0.1: {e}"))?;
+    /// Fails if a node cannot start or does not become ready. If the node's process was started, the error includes the
+    /// end of its log.
+    pub fn start(options: &StartOptions<'_>) -> Result<Vec<LocalServer>, String> {
+        let ports = reserve_ports(options.nodes).map_err(|e| format!("no free ports on 127.0.0.1: {e}"))?;
         let init_nodes: Vec<String> = ports.iter().zip(1..).map(|(node, id)| format!("{id}@{}", node.peer)).collect();
         let secret = format!("{:032x}", u128::from_be_bytes(random()));
         let mut hosts = Vec::new();
@@ -81,27 +86,27 @@ impl LocalServer {
                 ("WK_CLUSTER_SECRET", secret.clone()),
                 ("WK_EXTERNAL_TCPADDR", node.tcp.to_string()),
             ];
-            hosts.push(LocalServer::spawn(start, node, if start.nodes > 1 { &cluster } else { &[] })?);
+            hosts.push(LocalServer::spawn(options, node, if options.nodes > 1 { &cluster } else { &[] })?);
         }
         hosts.iter_mut().try_for_each(LocalServer::wait_until_ready)?;
         Ok(hosts)
     }
 
-    fn spawn(start: &StartOptions<'_>, ports: Ports, env: &[(&str, String)]) -> Result<LocalServer, String> {
+    fn spawn(options: &StartOptions<'_>, ports: Ports, env: &[(&str, String)]) -> Result<LocalServer, String> {
         let Ports { tcp, ws, http, .. } = ports;
-        let program = match start.program {
+        let program = match options.program {
             Some(program) => program.to_owned(),
             None => std::env::current_exe().map_err(|e| format!("cannot find the current executable: {e}"))?,
         };
-        let new_dir = || start.parent.join(format!("wukongim-bench-{:08x}", u32::from_be_bytes(random())));
-        let dir = start.store.map_or_else(new_dir, Path::to_owned);
+        let new_dir = || options.parent.join(format!("wukongim-bench-{:08x}", u32::from_be_bytes(random())));
+        let dir = options.store.map_or_else(new_dir, Path::to_owned);
         let write_error =
             |e: io::Error| format!("cannot write to {} (choose another with --data-dir): {e}", dir.display());
         fs::create_dir_all(&dir).map_err(write_error)?;
         let log = File::create(dir.join("server.log")).map_err(write_error)?;
 
         let mut command = Command::new(&program);
-        command.arg("run").args(start.args).args(start.search.then_some("--search"));
+        command.arg("run").args(options.args).args(options.search.then_some("--search"));
         for (name, _) in std::env::vars_os() {
             // Do not inherit settings that are meant for another server.
             if name.to_string_lossy().starts_with("WK_") {
@@ -115,7 +120,7 @@ impl LocalServer {
             .env("WK_MANAGER_ON", "false")
             .env("WK_WSADDR", format!("ws://{ws}"))
             .env("WK_HTTPADDR", http.to_string())
-            .env("WK_TOKENAUTHON", start.token_auth.to_string())
+            .env("WK_TOKENAUTHON", options.token_auth.to_string())
             .env("WK_LOG", "warn")
             .envs(env.iter().cloned())
             .stdin(Stdio::null())
@@ -127,13 +132,16 @@ impl LocalServer {
                 command.env(format!("WK_LIMITS_{limit}PERUSER"), "0");
             }
         }
-        let child = launch(&mut command, start.cpu)?;
-        let keep = start.store.is_some();
-        Ok(LocalServer { child, command, cpu: start.cpu, dir, keep, _ports: ports, tcp, ws, http })
+        let child = launch(&mut command, options.cpu)?;
+        let keep_dir = options.store.is_some();
+        Ok(LocalServer { child, command, cpu: options.cpu, dir, keep_dir, _ports: ports, tcp, ws, http })
     }
 
-    /// Stops the server (with SIGKILL if `kill`, else SIGTERM), restarts it with the same ports and data, and waits
-    /// until it is ready. Then pins the calling thread to `pin_cpu`, if set. Returns the time of the new launch.
+    /// Stops the server (with SIGKILL if `kill`, otherwise with SIGTERM), restarts it with the same ports and data, and
+    /// waits until it is ready. Returns the time at which the new process was started.
+    ///
+    /// Starting a pinned server moves the calling thread to the server's CPU, so the thread is pinned to `pin_cpu`
+    /// afterwards, if that is set.
     ///
     /// # Errors
     /// Fails if the server does not stop cleanly or does not become ready, or if the thread cannot be pinned.
@@ -169,6 +177,7 @@ impl LocalServer {
                 return Err(format!("the server exited during startup ({status}). Server log:\n{}", self.log_tail()));
             }
             let ready = match api.get("/readyz") {
+                // Fall back to `/health` for servers that have no `/readyz`.
                 Err(ApiError::Status(404, _)) => api.get("/health").is_ok(),
                 response => response.is_ok(),
             };
@@ -207,7 +216,7 @@ impl LocalServer {
 
     /// Prevents the removal of the server's directory on drop, and returns its path.
     pub fn keep(&mut self) -> &Path {
-        self.keep = true;
+        self.keep_dir = true;
         &self.dir
     }
 
@@ -248,13 +257,14 @@ impl Drop for LocalServer {
             let _ = self.child.kill();
             let _ = self.child.wait();
         }
-        if !self.keep {
+        if !self.keep_dir {
             let _ = fs::remove_dir_all(&self.dir);
         }
     }
 }
 
-/// Spawns `command`. If `cpu` is set, first pins the calling thread, so that all threads of the child inherit the CPU.
+/// Spawns `command`. If `cpu` is set, first pins the calling thread to it, so that all threads of the child process
+/// inherit the affinity. The calling thread stays pinned.
 fn launch(command: &mut Command, cpu: Option<usize>) -> Result<Child, String> {
     if let Some(cpu) = cpu {
         pin_to_cpu(cpu)?;
@@ -279,7 +289,8 @@ pub fn pin_to_cpu(cpu: usize) -> Result<(), String> {
 pub fn raise_fd_limit() -> u64 {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
-    // Try at least 1,048,576, which needs root if it exceeds the hard limit. Fall back to the hard limit.
+    // First try a limit of at least 1,048,576, which needs root if it exceeds the hard limit. If that fails, use the
+    // hard limit.
     for maximum in [Some(1_048_576), limit.maximum] {
         let new_limit = maximum.max(limit.maximum);
         if setrlimit(Resource::Nofile, Rlimit { current: new_limit, maximum: new_limit }).is_ok() {
@@ -294,14 +305,16 @@ struct Ports {
     tcp: SocketAddr,
     ws: SocketAddr,
     http: SocketAddr,
+    /// The address for connections from the other nodes of the cluster.
     peer: SocketAddr,
     reservations: Vec<Socket>,
 }
 
 /// Reserves distinct ports for each node with sockets that are bound but do not listen.
 ///
-/// Linux assigns such a port neither to a bind to port 0 nor to an outgoing connection. The server can still listen on
-/// it, because both sockets set `SO_REUSEADDR`. Other systems reject the second bind, so there the ports are released.
+/// Linux never chooses a reserved port for another socket that binds to port 0, or for an outgoing connection. The
+/// server can still listen on the port, because both sockets set `SO_REUSEADDR`. Other systems would reject the
+/// server's bind, so on those systems the reservations are released before returning.
 fn reserve_ports(nodes: usize) -> io::Result<Vec<Ports>> {
     let mut ports = Vec::new();
     for _ in 0..nodes {
@@ -331,6 +344,7 @@ fn disk_bytes(dir: &Path) -> u64 {
         .flatten()
         .map(|entry| match entry.metadata() {
             Ok(meta) if meta.is_dir() => disk_bytes(&entry.path()),
+            // `blocks` counts in units of 512 bytes on every file system.
             Ok(meta) => meta.blocks() * 512,
             Err(_) => 0,
         })

@@ -45,7 +45,7 @@ impl Process {
         Process::from_pids([std::process::id()])
     }
 
-    /// Returns the user and system CPU time of all threads, including exited ones, in seconds.
+    /// Returns the CPU time (user plus system) of all threads, including exited ones, in seconds.
     ///
     /// # Errors
     /// Fails if the process has exited.
@@ -53,7 +53,7 @@ impl Process {
         self.sum("stat", parse_cpu_seconds)
     }
 
-    /// Returns the user and system CPU time of the running threads in seconds, summed by thread name.
+    /// Returns the CPU time (user plus system) of the threads that still exist, in seconds, summed by thread name.
     ///
     /// # Errors
     /// Fails if the process has exited.
@@ -97,6 +97,7 @@ impl Process {
 fn parse_cpu_seconds(stat: &str) -> io::Result<f64> {
     // Split after the last `)`, because the command name in parentheses may contain any character.
     let fields: Vec<&str> = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().collect();
+    // After the command name, `utime` and `stime` are at indexes 11 and 12 (see proc(5)).
     match (fields.get(11).and_then(|f| f.parse::<f64>().ok()), fields.get(12).and_then(|f| f.parse::<f64>().ok())) {
         (Some(user), Some(system)) => Ok((user + system) / TICKS_PER_SECOND),
         _ => Err(io::Error::new(io::ErrorKind::InvalidData, "/proc/PID/stat has no CPU times")),
@@ -114,6 +115,7 @@ pub fn kernel_socket_bytes() -> Option<u64> {
     let slab = parse_kib(&fs::read_to_string("/proc/meminfo").ok()?, "Slab:")? * 1024;
     let sockets = fs::read_to_string("/proc/net/sockstat").ok()?;
     let tcp = sockets.lines().find(|line| line.starts_with("TCP:"))?;
+    // The last field of the line is the size of the TCP buffers in pages.
     let pages: u64 = tcp.split_whitespace().last()?.parse().ok()?;
     Some(slab + pages * 4096)
 }

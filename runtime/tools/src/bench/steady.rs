@@ -1,4 +1,7 @@
 //! Runs the constant-rate workloads: `pairs`, `hot-channel`, `many-channels`, `fan-out` and `slow-readers`.
+//!
+//! A phase is a warm-up followed by a measurement window at the same send rate. A receiver is a client connection that
+//! receives the messages of a channel.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -31,7 +34,7 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) 
     let mut report = Report::new(&workload_name(args.workload));
     report.add_row("clients", clients);
     let metrics = target.metrics();
-    let before = metrics.as_deref().and_then(Counters::read);
+    let counters_before = metrics.as_deref().and_then(Counters::read);
     let threads_before = target.process.and_then(|p| p.cpu_by_thread().ok());
     let accepted_before = channels.accepted();
     let mut short_run_rate = None;
@@ -63,14 +66,14 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) 
         results = report.add_phase(phase);
     }
     if let Some(overload) = overload {
-        let (due, acked) = (overload.rate, overload.acked_in_window as f64 / overload.seconds);
+        let (offered, acked) = (overload.rate, overload.acked_in_window as f64 / overload.seconds);
         let text = format!(
-            "{acked:.0}/s acked at {due:.0}/s offered, without a latency limit: {}",
+            "{acked:.0}/s acked at {offered:.0}/s offered, without a latency limit: {}",
             report::latency_row(&overload.ack)
         );
         report.add_row("bare throughput", text);
         results["bare_throughput"] =
-            json!({"rate_offered": due, "rate_acked": acked, "send_ack": report::latency_json(&overload.ack)});
+            json!({"rate_offered": offered, "rate_acked": acked, "send_ack": report::latency_json(&overload.ack)});
     }
     if let Some(short_run_rate) = short_run_rate {
         results["highest_rate_for_three_seconds"] = json!(short_run_rate);
@@ -79,7 +82,7 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) 
         results["server_threads"] = report_threads(&mut report, &before, &after, accepted);
     }
     results["resident_bytes"] = json!(report.add_memory(target.process));
-    if let (Some(before), Some(after)) = (before, metrics.as_deref().and_then(Counters::read)) {
+    if let (Some(before), Some(after)) = (counters_before, metrics.as_deref().and_then(Counters::read)) {
         if let Some(nodes) = &target.nodes {
             results["cluster"] = nodes.report(&mut report, &after.since(&before), accepted);
         }
@@ -107,7 +110,8 @@ pub fn run_slow_readers(args: &Args, target: &Target, messages: &MessageFactory,
     let mut memory = vec![resident()];
     let baseline = run_at_fixed_rate(args, target, &mut channels)?;
     if channels.outstanding() > 0 {
-        // The baseline phase failed, so there is nothing to compare with.
+        // Some SENDACKs or deliveries of the baseline phase never arrived, so there is no valid baseline to compare
+        // with.
         finish(args, target, messages, channels, &mut report)?;
         return Ok(report);
     }
@@ -168,6 +172,7 @@ fn workload_name(workload: Workload) -> String {
     format!("{workload:?}").to_lowercase()
 }
 
+/// Logs in the users of `plan`, activates its channels, and prints a summary of the load.
 fn start(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) -> Result<ChannelLoad, String> {
     let (connections, channel_count) = (plan.uids.len(), plan.channels.len());
     let channels = ChannelLoad::start(target, messages.clone(), plan, args.payload)?;
@@ -202,7 +207,8 @@ fn finish(
     Ok(())
 }
 
-/// Runs one phase at `--rate`, then waits for late SENDACKs and deliveries for as long as some keep arriving.
+/// Runs one phase at `--rate`. Then waits for late SENDACKs and deliveries until all have arrived, or until none
+/// arrives for 15 s.
 fn run_at_fixed_rate(args: &Args, target: &Target, channels: &mut ChannelLoad) -> Result<PhaseStats, String> {
     let (warmup, measured) = (Duration::from_secs(args.warmup), Duration::from_secs(args.seconds));
     channels.run(args.rate(), warmup, measured, target.process, &mut |tick| {
@@ -210,7 +216,7 @@ fn run_at_fixed_rate(args: &Args, target: &Target, channels: &mut ChannelLoad) -
         ControlFlow::Continue(())
     })?;
     let mut before = channels.outstanding();
-    // Each wait is longer than the server's own timeout for pending acks.
+    // 15 s is longer than the server's `SEND_TIMEOUT`, after which the server responds to a pending SEND with an error.
     while !channels.drain(Duration::from_secs(15))? && channels.outstanding() < before {
         before = channels.outstanding();
         eprintln!("waiting for {before} late SENDACKs and deliveries");
@@ -218,7 +224,8 @@ fn run_at_fixed_rate(args: &Args, target: &Target, channels: &mut ChannelLoad) -
     Ok(channels.last_phase())
 }
 
-/// Adds a row with the server's CPU time per message by thread name. Returns the CPU seconds by thread name as JSON.
+/// Adds a row that shows, for each thread name, the server's CPU time per message. Returns the CPU seconds of each
+/// thread name as JSON.
 fn report_threads(
     report: &mut Report,
     before: &BTreeMap<String, f64>,
@@ -228,11 +235,12 @@ fn report_threads(
     let cpu_used = |name: &String, after: f64| after - before.get(name).unwrap_or(&0.0);
     let mut cpu_used: Vec<(&String, f64)> = after.iter().map(|(name, after)| (name, cpu_used(name, *after))).collect();
     cpu_used.sort_by(|a, b| b.1.total_cmp(&a.1));
-    let per_message = 1e6 / messages.max(1) as f64;
+    let micros_per_message_factor = 1e6 / messages.max(1) as f64;
     let entries: Vec<String> = cpu_used
         .iter()
-        .filter(|(_, s)| s * per_message >= 0.05)
-        .map(|(name, s)| format!("{name} {:.1}", s * per_message))
+        // Omit threads whose value would be printed as 0.0.
+        .filter(|(_, s)| s * micros_per_message_factor >= 0.05)
+        .map(|(name, s)| format!("{name} {:.1}", s * micros_per_message_factor))
         .collect();
     report.add_row("server threads", format!("µs per message over the whole run: {}", entries.join(", ")));
     cpu_used.iter().map(|(name, s)| ((*name).clone(), json!(s))).collect()

@@ -16,12 +16,14 @@ use super::thresholds;
 /// The maximum number of concurrent logins if no rate is given.
 const LOGINS_IN_FLIGHT_MAX: usize = 256;
 
-/// Logs in `count` users at `rate` logins per second (open loop), or as fast as possible if `rate` is `None`. Then
-/// checks that every logged-in connection gets a PONG.
+/// Logs in `count` users, and then checks that every logged-in connection gets a PONG in response to a PING.
+///
+/// Logins start at `rate` per second, regardless of how fast the server responds (open loop). If `rate` is `None`, a
+/// new login starts whenever fewer than `LOGINS_IN_FLIGHT_MAX` are in flight (closed loop).
 ///
 /// # Errors
-/// Fails if the tokens cannot be set, polling fails, or the server has encryption disabled. Failed logins are only
-/// counted in the report.
+/// Fails if the tokens cannot be set, polling fails, or the server has encryption disabled. A failed login is not an
+/// error: it is counted in the report.
 pub fn run(target: &Target, messages: &MessageFactory, count: usize, rate: Option<f64>) -> Result<Report, String> {
     let uids: Vec<String> = (0..count).map(|i| format!("c{}u{i:06}", messages.run_id())).collect();
     let token = target.set_tokens(&uids)?;

@@ -12,8 +12,8 @@ use super::net::ConnPool;
 use super::nodes::Nodes;
 use super::server::Process;
 
-/// The maximum number of connections per source IP. Ports are limited to 16 bits, so further loopback connections use
-/// the next address in 127.0.0.x.
+/// The maximum number of loopback connections per source IP address. One address has a limited number of ports, so
+/// further connections use the next address in 127.0.0.x.
 const CONNS_PER_SOURCE_IP: usize = 20_000;
 
 /// The number of concurrent HTTP API requests during setup.
@@ -56,7 +56,7 @@ impl Target {
         addrs.next().ok_or_else(|| format!("--addr {text} resolves to no address"))
     }
 
-    /// Returns an HTTP API client. `purpose` names the feature that needs the API in the error message.
+    /// Returns an HTTP API client. `purpose` names the feature that needs the API, and is used in the error message.
     ///
     /// # Errors
     /// Fails if the API address was not given.
@@ -75,8 +75,8 @@ impl Target {
         })
     }
 
-    /// Sets the same random token for all `uids` through the HTTP API, and returns it. Returns an empty string without
-    /// any request if `token_auth` is `false`.
+    /// Generates one random token, sets it for all `uids` through the HTTP API, and returns it. If `token_auth` is
+    /// `false`, sends no request and returns an empty string.
     ///
     /// # Errors
     /// Fails if the API address is unknown or a request fails.
@@ -134,7 +134,8 @@ impl Target {
         self.http.as_deref().unwrap_or("?")
     }
 
-    /// Returns the TCP or WebSocket client address from `GET /route` on the API at `http`.
+    /// Asks the HTTP API at `http` for the address that clients connect to (`GET /route`). Returns the WebSocket
+    /// address if `ws` is `true`, and otherwise the TCP address.
     ///
     /// # Errors
     /// Fails if the request fails or the response has no usable address.
@@ -150,7 +151,7 @@ impl Target {
         Target::resolve(addr.rsplit_once("//").map_or(addr, |(_, addr)| addr))
     }
 
-    /// Returns a `Login` for each of `uids`, with one app device per user.
+    /// Returns a `Login` for each of `uids`. Each user has a single device.
     pub fn logins<'a>(&self, uids: &'a [String], token: &'a str) -> impl Iterator<Item = Login> + 'a {
         let version = self.version;
         uids.iter().map(move |uid| Login {
@@ -161,7 +162,8 @@ impl Target {
         })
     }
 
-    /// Sets tokens for `uids` if required, and logs the users in, in order.
+    /// Sets tokens for `uids` if `token_auth` is `true`, and logs in all users. The connections have the same order as
+    /// `uids`.
     ///
     /// # Errors
     /// Fails if a token cannot be set or a login fails.

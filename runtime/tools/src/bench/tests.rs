@@ -31,7 +31,8 @@ fn twenty_pairs(fault: Fault) -> ChannelLoad {
     ChannelLoad::start(&target(fault), messages, plan, 100).unwrap()
 }
 
-/// Runs 20 pairs with 200 measured messages. Returns the phase statistics and the kinds of violations found.
+/// Runs the `pairs` workload with 20 pairs of users and 200 messages in the measurement window. Returns the phase
+/// statistics and the kinds of violations found.
 fn run_pairs(fault: Fault) -> (PhaseStats, Vec<&'static str>) {
     let mut pairs = twenty_pairs(fault);
     let mut on_tick = |_: &ProgressTick| ControlFlow::Continue(());
@@ -59,7 +60,8 @@ fn correct_server_produces_results() {
 #[test]
 fn messages_due_during_generator_pause_are_sent_after_phase_end() {
     let mut pairs = twenty_pairs(Fault::None);
-    // The callback runs after one second. When it returns, the phase is over and more than one burst is overdue.
+    // The callback first runs after one second and pauses the generator until the phase is over. By then, more messages
+    // are overdue than the generator sends in one iteration of its loop.
     let mut pause = |_: &ProgressTick| {
         std::thread::sleep(Duration::from_millis(500));
         ControlFlow::Continue(())

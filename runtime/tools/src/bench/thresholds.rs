@@ -7,8 +7,8 @@ use super::args::{Args, Workload};
 use super::phase::{Latency, PhaseStats};
 use super::report::{Report, Threshold::AtLeast, Threshold::AtMost};
 
-/// The fraction of a target rate that must arrive within the measurement window. It is below 1 because the last
-/// messages of the window are acknowledged and delivered after the window ends.
+/// The fraction of a target rate that the measured rate must reach. It is below 1 because the last messages of the
+/// measurement window are acknowledged and delivered after the window ends.
 const RATE_TOLERANCE: f64 = 0.98;
 
 fn p99_ms(latency: &Latency) -> f64 {
@@ -24,6 +24,7 @@ pub fn check_steady(report: &mut Report, args: &Args, phase: &PhaseStats) {
             report.add_target("pairs on three nodes", acked, AtLeast(7_000.0 * RATE_TOLERANCE), "messages/s");
             report.add_target("pairs on three nodes, SENDACK P99", p99_ms(&phase.ack), AtMost(50.0), "ms");
         }
+        // No other targets are defined for clusters.
         _ if args.nodes > 1 => {}
         Workload::Pairs => {
             if args.saturate {
@@ -33,7 +34,8 @@ pub fn check_steady(report: &mut Report, args: &Args, phase: &PhaseStats) {
                 report.add_target("pairs at 5,000/s, SENDACK P50", p50, AtMost(2.0), "ms");
                 report.add_target("pairs at 5,000/s, SENDACK P99", p99_ms(&phase.ack), AtMost(10.0), "ms");
             }
-            // The CPU target applies only at high rates, where many messages share each wake-up and sync.
+            // The CPU target applies only at high rates, where the cost of each thread wake-up and disk sync is shared
+            // by many messages.
             let busy = (args.saturate || phase.rate >= 4_500.0) && phase.acked_in_window > 0;
             if let (Some(cpu), true) = (phase.server_cpu, busy) {
                 let cost = cpu * 1e6 / phase.acked_in_window as f64;
@@ -79,7 +81,8 @@ pub fn check_storm(report: &mut Report, rate: Option<f64>, logins_per_second: f6
     }
 }
 
-/// Checks the sync latency and paging time targets of the `offline-sync` workload.
+/// Checks the targets of the `offline-sync` workload. `sync` is the latency of conversation syncs, and `paged_seconds`
+/// is the time taken to read a long channel page by page.
 pub fn check_offline_sync(report: &mut Report, args: &Args, sync: &Latency, paged_seconds: f64) {
     if args.channels() >= 500 {
         report.add_target("offline-sync, 500 conversations, P99", p99_ms(sync), AtMost(50.0), "ms");
@@ -96,14 +99,16 @@ pub fn check_restart(report: &mut Report, messages: u64, slowest_seconds: f64) {
     }
 }
 
-/// Checks how much the RECV P99 of the other receivers grew in the `slow-readers` workload.
+/// Checks the target of the `slow-readers` workload. `growth_percent` is the increase in P99 RECV latency for the
+/// clients that kept reading while others stopped.
 pub fn check_slow_readers(report: &mut Report, growth_percent: f64) {
     report.add_target("slow-readers, RECV P99 increase for other receivers", growth_percent, AtMost(20.0), "%");
 }
 
 /// Reports disk usage and write amplification, and checks their targets.
 ///
-/// `bytes` is the size of the store after shutdown. `written` is the number of bytes written until just before it.
+/// `bytes` is the size of the server's data on disk after shutdown. `written` is the total number of bytes that the
+/// server wrote to disk, measured just before shutdown. `payload` is the payload size of one message in bytes.
 pub fn check_disk(report: &mut Report, messages: u64, bytes: u64, written: Option<u64>, payload: usize) {
     let per_message = bytes as f64 / messages as f64;
     report.add_row("disk", format!("{per_message:.0} bytes per message after shutdown ({bytes} in total)"));
@@ -122,6 +127,7 @@ pub fn check_disk(report: &mut Report, messages: u64, bytes: u64, written: Optio
     if messages < 100_000 {
         return;
     }
+    // The target allows 20% more than the payload, plus 160 bytes of overhead per message.
     let bytes_max = 1.2 * payload as f64 + 160.0;
     report.add_target("disk, bytes per message", per_message, AtMost(bytes_max.round()), "bytes");
     if let Some(written) = written {

@@ -1,5 +1,8 @@
-//! Reads channels back through `POST /channel/messagesync`, and checks that each accepted message is stored exactly
-//! once and that the seqs have no gaps.
+//! Reads the stored messages of each channel through `POST /channel/messagesync`. Checks that each accepted message is
+//! stored exactly once and that the seqs have no gaps.
+//!
+//! The `client_msg_no` of each message encodes its channel index and its message number, which counts the messages sent
+//! to the channel from 0.
 
 use serde_json::{Value, json};
 use wukong_client::blocking::Api;
@@ -20,15 +23,17 @@ pub struct ExpectedChannel {
     /// The channel ID as seen by `reader`. In a person channel, this is the uid of the other user.
     channel: Text,
     channel_type: u8,
+    /// The uid on whose behalf the channel is read.
     reader: Text,
-    /// The name that identifies the channel in violations.
+    /// The channel's name in violation reports.
     name: String,
     /// The number of messages sent.
     sent: u64,
     /// The number of messages that the server accepted.
     accepted: u64,
-    /// The number of rejected messages that may have been stored anyway.
+    /// The number of messages that were rejected with an error that does not say whether they were stored.
     uncertain: u64,
+    /// The number of senders. They take turns, so sender `no % senders` sent message number `no`.
     senders: u64,
 }
 
@@ -155,6 +160,7 @@ struct ChannelVerifier<'a> {
     next_seq: u64,
     /// For each sender, the lowest message number that its next stored message may have.
     next_no: Vec<u64>,
+    /// The number of messages read so far.
     count: u64,
 }
 
@@ -165,11 +171,12 @@ impl ChannelVerifier<'_> {
 
     fn on_row(&mut self, row: &Value, messages: &MessageFactory, violations: &mut Violations) {
         let expected = self.expected;
-        let (name, seq) = (row["client_msg_no"].as_str().unwrap_or(""), row["message_seq"].as_u64().unwrap_or(0));
+        let (client_msg_no, seq) =
+            (row["client_msg_no"].as_str().unwrap_or(""), row["message_seq"].as_u64().unwrap_or(0));
         if seq != self.next_seq {
             violations.add("stored: gap", || format!("{}: got seq {seq}, expected {}", expected.name, self.next_seq));
         }
-        match messages.parse_client_msg_no(name.as_bytes()) {
+        match messages.parse_client_msg_no(client_msg_no.as_bytes()) {
             Some((index, no)) if index == expected.index && no < expected.sent => {
                 let next_no = &mut self.next_no[(no % expected.senders) as usize];
                 if no < *next_no {
@@ -178,7 +185,9 @@ impl ChannelVerifier<'_> {
                 }
                 *next_no = (*next_no).max(no + 1);
             }
-            _ => violations.add("stored: foreign message", || format!("{}: '{name}', seq {seq}", expected.name)),
+            _ => {
+                violations.add("stored: foreign message", || format!("{}: '{client_msg_no}', seq {seq}", expected.name))
+            }
         }
         self.next_seq = seq.max(self.next_seq) + 1;
         self.count += 1;

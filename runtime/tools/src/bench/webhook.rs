@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 /// How long to wait without a new notification before assuming that the server will send no more.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often the received count is checked while waiting.
+/// How often `wait_for` checks the number of received messages.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// An address that refuses connections. Port 1 has no listener and is never assigned as an ephemeral port.
 const UNREACHABLE_ADDR: &str = "127.0.0.1:1";
@@ -38,8 +38,8 @@ pub struct WebhookReceiver {
 
 impl WebhookReceiver {
     /// Creates a receiver. With `WebhookMode::Accepting`, binds a free loopback port.
-    pub fn bind(kind: WebhookMode) -> io::Result<Self> {
-        let listener = (kind == WebhookMode::Accepting).then(|| TcpListener::bind("127.0.0.1:0")).transpose()?;
+    pub fn bind(mode: WebhookMode) -> io::Result<Self> {
+        let listener = (mode == WebhookMode::Accepting).then(|| TcpListener::bind("127.0.0.1:0")).transpose()?;
         let addr = listener.as_ref().map(TcpListener::local_addr).transpose()?;
         let addr = addr.map_or_else(|| UNREACHABLE_ADDR.to_owned(), |addr| addr.to_string());
         Ok(Self { addr, listener: listener.map(Arc::new), received: Arc::default() })
@@ -61,7 +61,8 @@ impl WebhookReceiver {
         });
     }
 
-    /// Waits until the total received reaches `messages`, or nothing arrives for `IDLE_TIMEOUT`. Returns the total.
+    /// Waits until a total of `messages` messages have been received, or until nothing arrives for `IDLE_TIMEOUT`.
+    /// Returns the total received. With `WebhookMode::Dead`, returns 0 immediately.
     pub fn wait_for(&self, messages: u64) -> u64 {
         let (mut received, mut last_progress_at) = (self.received.load(Ordering::Relaxed), Instant::now());
         while self.listener.is_some() && received < messages && last_progress_at.elapsed() < IDLE_TIMEOUT {
@@ -73,7 +74,8 @@ impl WebhookReceiver {
         received
     }
 
-    /// Waits for pending notifications, and adds the received count to `report`. Missing messages are a violation.
+    /// Waits for the remaining notifications, and adds the number of received messages to `report`. Records a violation
+    /// if fewer messages were received than the server accepted, except with `WebhookMode::Dead`.
     pub fn report(&self, report: &mut Report) {
         if self.listener.is_none() {
             report.add_row("webhook", "dead");

@@ -16,21 +16,23 @@ pub async fn fetch_page(args: &Args, channel: &Channel, range: HistoryRange, lim
     api.history(&args.uid, channel, range, limit).await
 }
 
-/// The seqs of the conversation that the chat has already handled.
+/// The seqs of the conversation that the chat has already shown or skipped. They prevent duplicate output, and
+/// determine where to start fetching missed messages.
 #[derive(Debug, Default)]
 pub struct SeenSeqs {
-    /// All seqs up to and including this one have been handled.
+    /// All seqs up to and including this one have been seen.
     pub watermark: u64,
-    /// The handled seqs that follow a gap after the watermark.
+    /// The seen seqs above `watermark`. They are kept until the gap before them is filled.
     above_watermark: BTreeSet<u64>,
 }
 
 impl SeenSeqs {
     /// Marks `seq` as seen. Returns `false` if it was already seen.
     ///
-    /// Messages that are not stored have seq 0 and always count as new.
+    /// A message that the server does not store has seq 0 and always counts as new.
     pub fn insert(&mut self, seq: u64) -> bool {
         let is_new = seq == 0 || (seq > self.watermark && self.above_watermark.insert(seq));
+        // Move the watermark forward if `seq` has filled a gap.
         self.advance_to(self.watermark);
         is_new
     }
@@ -45,7 +47,8 @@ impl SeenSeqs {
     }
 }
 
-/// Returns the `content` field of a JSON payload, or else the whole payload as text. The result is safe to print.
+/// Returns the `content` field of a JSON payload, or the whole payload as text if there is no such field. Control
+/// characters are replaced, so the result is safe to print.
 #[must_use]
 pub fn payload_text(payload: &[u8]) -> String {
     let text = match serde_json::from_slice::<Value>(payload) {

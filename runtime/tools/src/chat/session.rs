@@ -1,5 +1,7 @@
 //! The chat's event loop: sends the lines that the user types and prints incoming messages. The client library handles
 //! reconnecting and resending.
+//!
+//! A sent message is unconfirmed until the server responds with a SENDACK (the confirmation).
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -40,12 +42,14 @@ pub struct ChatSession<'a, W> {
     client: Client,
     inbox: Inbox,
     connected: bool,
-    /// The `client_msg_no` and text of each unconfirmed message, by input line number.
+    /// The `client_msg_no` and text of each unconfirmed message. The key counts the messages that the user has typed,
+    /// from 1.
     pending: BTreeMap<u64, (String, String)>,
-    /// `None` if the conversation's last seq could not be fetched at startup.
+    /// The seqs that have been shown or skipped. `None` if the conversation's last seq could not be fetched at startup,
+    /// in which case missed messages cannot be fetched either.
     seen: Option<SeenSeqs>,
     /// The sends in flight. Each task returns its key in `pending` and its result.
-    results: JoinSet<(u64, Result<Receipt, SendError>)>,
+    send_tasks: JoinSet<(u64, Result<Receipt, SendError>)>,
     typed_count: u64,
 }
 
@@ -70,7 +74,7 @@ impl<'a, W: Write> ChatSession<'a, W> {
             connected: true,
             pending: BTreeMap::new(),
             seen: None,
-            results: JoinSet::new(),
+            send_tasks: JoinSet::new(),
             typed_count: 0,
         };
         session.print_intro().await;
@@ -84,13 +88,15 @@ impl<'a, W: Write> ChatSession<'a, W> {
             "-- you are {uid}, talking to {to} via {addr} ({encryption}); type /quit or press Ctrl-D to exit; times \
              are in UTC"
         ));
-        let last = history::fetch_page(self.args, &self.channel, HistoryRange::Newest, self.args.history.max(1)).await;
-        if let Ok(page) = &last {
+        // Fetch one message even with `--history 0`, to learn the conversation's last seq.
+        let newest_page =
+            history::fetch_page(self.args, &self.channel, HistoryRange::Newest, self.args.history.max(1)).await;
+        if let Ok(page) = &newest_page {
             self.seen
                 .insert(SeenSeqs::default())
                 .advance_to(page.messages.last().map_or(0, |message| message.message_seq));
         }
-        match last.map(|page| page.messages) {
+        match newest_page.map(|page| page.messages) {
             _ if self.args.history == 0 => {}
             Ok(messages) if messages.is_empty() => self.print_line("-- no messages yet"),
             Ok(messages) => {
@@ -108,7 +114,7 @@ impl<'a, W: Write> ChatSession<'a, W> {
     }
 
     fn print_line(&mut self, line: &str) {
-        // Ignore write errors: if the reader of a pipe has exited, the shell reports that.
+        // Ignore write errors, so that the chat continues if its output is a pipe that has been closed.
         let _ = writeln!(self.out, "{line}");
         let _ = self.out.flush();
     }
@@ -131,7 +137,7 @@ impl<'a, W: Write> ChatSession<'a, W> {
                     Some(InputLine::Text(text)) => self.on_text(text),
                     Some(InputLine::End) | None => input_ended_at = Some(Instant::now()),
                 },
-                Some(Ok((no, result))) = self.results.join_next() => self.on_result(no, result),
+                Some(Ok((no, result))) = self.send_tasks.join_next() => self.on_result(no, result),
                 notification = self.inbox.next() => self.on_notification(notification).await?,
                 () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {}
             }
@@ -154,11 +160,11 @@ impl<'a, W: Write> ChatSession<'a, W> {
         self.typed_count += 1;
         let (no, client, draft) = (self.typed_count, self.client.clone(), Draft::text(&self.channel, &text));
         self.pending.insert(no, (draft.client_msg_no.clone(), text));
-        self.results.spawn(async move { (no, client.send(draft).await) });
+        self.send_tasks.spawn(async move { (no, client.send(draft).await) });
     }
 
     fn on_result(&mut self, no: u64, result: Result<Receipt, SendError>) {
-        // A `Notification::Ended` follows and reports the reason.
+        // The session has ended. A `Notification::Ended` follows and reports the reason.
         if matches!(result, Err(SendError::Ended(_))) {
             return;
         }
@@ -202,7 +208,8 @@ impl<'a, W: Write> ChatSession<'a, W> {
         Ok(())
     }
 
-    /// Fetches and prints missed messages. The server pushes messages only to connected clients.
+    /// Fetches and prints the messages that the chat has missed. The server does not push messages that arrived while
+    /// the client was disconnected.
     async fn catch_up(&mut self) {
         let notice = "-- cannot fetch missed messages";
         while let Some(from) = self.seen.as_ref().map(|seen| seen.watermark + 1) {
@@ -212,7 +219,7 @@ impl<'a, W: Write> ChatSession<'a, W> {
             };
             for message in &page.messages {
                 // The user's own pending messages are printed when they are confirmed.
-                if !self.pending.values().any(|(no, _)| *no == message.client_msg_no) {
+                if !self.pending.values().any(|(client_msg_no, _)| *client_msg_no == message.client_msg_no) {
                     self.on_message(message);
                 }
             }
@@ -233,8 +240,9 @@ impl<'a, W: Write> ChatSession<'a, W> {
         let from = if message.from.is_empty() { "system" } else { &message.from };
         let is_current_channel = message.channel == self.channel;
         let is_shown = match message.is_command {
-            // Commands have their own seqs, and the client already drops duplicates by message ID. Commands that are
-            // not stored (seq 0), such as typing indicators, are hidden.
+            // Commands are numbered separately from the conversation, so `seen` does not apply. The client library
+            // already drops duplicates by message ID. Commands that the server does not store (seq 0), such as typing
+            // indicators, are hidden.
             true => message.message_seq > 0,
             false => !is_current_channel || self.mark_seen(message.message_seq),
         };

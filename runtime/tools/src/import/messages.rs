@@ -1,4 +1,5 @@
-//! Copies the messages of one channel to the target server and compares them with the source.
+//! Copies the messages of one channel from the source server to the target server, and compares the copies with the
+//! originals.
 
 use super::limits;
 use super::model::{Channel, Message};
@@ -29,12 +30,13 @@ impl Worker<'_> {
         if last == 0 {
             return Ok(0);
         }
-        let (old, new) = (
+        let (original, copy) = (
             channel.read_messages(&self.source.0, last, 1)?.pop(),
             channel.read_messages(&self.target, last, 1)?.pop(),
         );
-        // The target hides expired messages, so an expired message cannot be compared.
-        if old.is_some_and(|old| new.is_none_or(|new| new.message_id == old.message_id)) {
+        // The target hides expired messages. If it returns nothing, there is no ID to compare, so assume that the
+        // message was copied and has expired.
+        if original.is_some_and(|original| copy.is_none_or(|copy| copy.message_id == original.message_id)) {
             return Ok(last);
         }
         Err(Error::Unimportable(format!(
@@ -53,12 +55,14 @@ impl Worker<'_> {
                 return Ok(last);
             }
             let (mut batch, mut bytes) = (Vec::new(), 0);
-            for old in page {
-                // Copy the events first, because a later run resumes after the last stored message.
-                self.copy_events(channel, &old)?;
-                for seq in last + 1..=old.message_seq {
-                    let is_importable = seq == old.message_seq && old.is_within_limits();
-                    let message = if is_importable { old.clone() } else { Message::placeholder(seq, &old) };
+            for original in page {
+                // Copy the streamed content before the message. A resumed import skips stored messages, so it would not
+                // copy content that is still missing.
+                self.copy_events(channel, &original)?;
+                // Fill gaps in the seqs with placeholders, and also use one in place of a message that is too large.
+                for seq in last + 1..=original.message_seq {
+                    let is_importable = seq == original.message_seq && original.is_within_limits();
+                    let message = if is_importable { original.clone() } else { Message::placeholder(seq, &original) };
                     if batch.len() == IMPORT_MESSAGES_MAX || bytes + message.payload_bytes() > IMPORT_BYTES_MAX {
                         self.append(channel, &std::mem::take(&mut batch))?;
                         bytes = 0;
@@ -66,7 +70,7 @@ impl Worker<'_> {
                     bytes += message.payload_bytes();
                     batch.push(message);
                 }
-                last = old.message_seq;
+                last = original.message_seq;
             }
             self.append(channel, &batch)?;
         }
@@ -74,7 +78,8 @@ impl Worker<'_> {
 
     /// Copies the streamed content of a message. If the target rejects it, records a problem and continues.
     fn copy_events(&mut self, channel: &Channel, message: &Message) -> Result<()> {
-        match message.events(channel).iter().try_for_each(|event| self.target.post_ok("/message/event", event)) {
+        match message.event_requests(channel).iter().try_for_each(|event| self.target.post_ok("/message/event", event))
+        {
             Err(Error::Refused(reason) | Error::Unimportable(reason)) => {
                 self.add_problem(format!(
                     "failed to copy the streamed content of message {}: {reason}",
@@ -86,17 +91,20 @@ impl Worker<'_> {
         }
     }
 
-    /// Copies a message's stream again, because the stream may have ended after the first copy. Returns `true` if the
-    /// message is now equal on both servers.
-    fn catch_up_stream(&mut self, channel: &Channel, old: &Message) -> Result<bool> {
-        if !old.is_streamed() {
+    /// Copies the streamed content of a message again, because the stream may have continued after the first copy.
+    /// Returns `true` if the message is then equal on both servers, and `false` if it still differs or is not streamed.
+    fn catch_up_stream(&mut self, channel: &Channel, original: &Message) -> Result<bool> {
+        if !original.is_streamed() {
             return Ok(false);
         }
-        self.copy_events(channel, old)?;
-        Ok(channel.read_messages(&self.target, old.message_seq, 1)?.iter().any(|new| new.content() == old.content()))
+        self.copy_events(channel, original)?;
+        Ok(channel
+            .read_messages(&self.target, original.message_seq, 1)?
+            .iter()
+            .any(|copy| copy.comparable_content() == original.comparable_content()))
     }
 
-    /// Appends a batch of messages on the target, with retries.
+    /// Appends a batch of messages to the channel on the target, with retries.
     ///
     /// A failed attempt may have stored the first messages of the batch, or may still store them later. A retry skips
     /// the stored messages, and the target accepts each seq only once, so no duplicates are created.
@@ -118,27 +126,32 @@ impl Worker<'_> {
         let (target_last, mut last) = (self.target_last_seq(channel)?, 0);
         let mut copies = BTreeMap::new();
         while let page @ [_, ..] = &self.source.messages(channel, last)?[..] {
-            for old in page {
-                self.progress.add(old.message_seq - last);
-                last = old.message_seq;
+            for original in page {
+                self.progress.add(original.message_seq - last);
+                last = original.message_seq;
                 if last > target_last {
                     self.add_problem(format!(
                         "the source server has new messages after seq {target_last}; run the import again"
                     ));
                     return Ok(());
                 }
-                if has_expired(old) {
+                if has_expired(original) {
                     continue;
                 }
+                // Read the next page from the target if the current page ends before this message.
                 if copies.range(last..).next().is_none() {
                     let page = channel.read_messages(&self.target, last, IMPORT_MESSAGES_MAX)?;
                     copies = page.into_iter().map(|m| (m.message_seq, m)).collect();
                 }
                 let problem = match copies.get(&last) {
-                    Some(new) if new.content() == old.content() => continue,
-                    Some(new) if new.message_id == old.message_id && self.catch_up_stream(channel, old)? => continue,
+                    Some(copy) if copy.comparable_content() == original.comparable_content() => continue,
+                    Some(copy)
+                        if copy.message_id == original.message_id && self.catch_up_stream(channel, original)? =>
+                    {
+                        continue;
+                    }
                     Some(_) => "differs between the servers",
-                    None if old.is_within_limits() => "is missing on the target server",
+                    None if original.is_within_limits() => "is missing on the target server",
                     None => {
                         "was skipped: its payload, from_uid, client_msg_no or topic is too long for the target server"
                     }

@@ -1,8 +1,12 @@
 //! `wukongim import`: copies the data of a running upstream WuKongIM v2 server (the source) to this server (the
 //! target), through the HTTP APIs of both (docs/operations/import.md).
 //!
-//! The import has three stages: it discovers all users and channels, copies them, and then compares both servers. The
-//! `worker` module defines the order of operations within each stage.
+//! The import has three stages: it discovers all users and channels, copies them, and then compares both servers.
+//! Discovery starts from the source's listings, which are paginated lists of users, devices and channels. The `worker`
+//! module defines the order of operations within each stage.
+//!
+//! A problem is a difference between the servers, or data that cannot be imported. Problems do not stop the import, and
+//! are printed at the end.
 
 mod limits;
 mod messages;
@@ -115,14 +119,15 @@ fn print_line(line: impl std::fmt::Display) {
 /// Runs all stages and returns the number of problems found.
 fn import(args: &Args) -> Result<u64> {
     let listings = check_servers(args)?;
-    // SQLite treats an empty path as a temporary database.
+    // A dry run must not change the state file. SQLite treats an empty path as a temporary database.
     let state = State::open(if args.dry_run { "".as_ref() } else { &args.state })?;
     print_line(NOT_IMPORTED_TEXT);
+    // The state file contains an interrupted run.
     if state.listed_servers()?.is_some() {
         discover(args, &state, &listings)?;
         run_stage(args, &state, "Copying", Stage::Copy)?;
-        // The saved state may be days old, but the final check must cover the source's current data. Finish copying the
-        // interrupted run, and then start a complete new one.
+        // The saved state may be days old, but the final check must cover the source's current data. So after finishing
+        // the copy stage of the interrupted run, start a complete new run.
         print_line("Finished copying the interrupted run. Now importing the changes since it started.");
         state.clear()?;
     }
@@ -154,8 +159,8 @@ fn run_stage(args: &Args, state: &State, action: &str, stage: Stage) -> Result<(
     Ok(())
 }
 
-/// Checks both servers without retries, so that a wrong address is reported immediately. Returns the paths of the
-/// source server's listings.
+/// Checks that both servers are reachable and have the required API. Requests are not retried, so that a wrong address
+/// is reported immediately. Returns the URL paths of the source server's listings.
 fn check_servers(args: &Args) -> Result<Vec<String>> {
     let with_remedy = |error, remedy| match error {
         Error::Unimportable(message) => Error::Fatal(format!("{message}: {remedy}")),
@@ -208,6 +213,7 @@ fn discover(args: &Args, state: &State, listings: &[String]) -> Result<()> {
     }
     let progress = Progress::new("Discovering users and channels", None);
     let [channels, users] = [false, true].map(|users| WorkFilter { stage: Stage::Discover, users });
+    // A channel can reveal more users, and a user can reveal more channels. Repeat until nothing new is found.
     while state.count(channels)?.0 + state.count(users)?.0 > 0 {
         worker::run(args, state, channels, &progress)?;
         worker::run(args, state, users, &progress)?;

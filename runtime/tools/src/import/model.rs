@@ -1,4 +1,4 @@
-//! Channels and messages in the JSON format that the APIs of both servers share.
+//! Channels and messages in the JSON format that the APIs of the source and target servers share.
 
 use super::server_api::{Result, ServerApi, url_encode};
 use serde::{Deserialize, Serialize};
@@ -8,9 +8,11 @@ use std::fmt;
 use wukong_api::ids::{ChannelKey, channel, channel_type};
 use wukong_api::limits;
 
-/// A channel, identified by its internal ID and type, or a user.
+/// A channel or a user. A channel is identified by its type and its internal ID, which is `uid1@uid2` for a person
+/// channel.
 ///
-/// A user is represented by the channel that holds the user's flags and lists (http-api 6).
+/// A user is represented by the channel that holds the user's flags and lists. That channel has the person type, and
+/// its ID is the uid (http-api 6).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub struct Channel {
     #[serde(rename = "channel_id")]
@@ -58,10 +60,12 @@ impl Channel {
         fields
     }
 
-    /// Returns a uid that can read all messages of the channel, and the channel ID that this user must request.
+    /// Returns the uid of a user who can read all messages of the channel, and the channel ID that this user must put
+    /// in requests.
     pub fn reader(&self) -> (&str, &str) {
-        // Read a person channel as its second user. If both uids have the same CRC, the source server builds the
-        // internal ID with the reader second.
+        // Read a person channel as the second user in its internal ID. The source server normally orders the two uids
+        // by CRC, but puts the reader second if the CRCs are equal. Reading as the second user gives the right ID in
+        // both cases.
         let pair = channel::split(&self.id).filter(|_| self.kind == channel_type::PERSON);
         pair.map_or((channel::SYSTEM_UID, &self.id), |(first, second)| (second, first))
     }
@@ -107,8 +111,10 @@ pub struct Message {
     /// The payload, encoded as Base64.
     #[serde(deserialize_with = "text_or_null")]
     payload: String,
+    /// The streamed content of the `main` lane, encoded as Base64.
     #[serde(default, skip_serializing)]
     stream_data: String,
+    /// The state of the lanes of a streamed message, or `null` if the message is not streamed.
     #[serde(default, skip_serializing)]
     event_meta: Value,
 }
@@ -123,7 +129,7 @@ fn text_or_null<'de, D: serde::Deserializer<'de>>(deserializer: D) -> std::resul
     Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
-/// The fields that hold the final state of a stream lane.
+/// The JSON fields that hold the final state of a lane (one stream of updates to a message).
 const LANE_FIELDS: [&str; 3] = ["snapshot", "end_reason", "error"];
 
 /// Returns the type of the event that ended a lane, or `None` if the lane is still open.
@@ -139,7 +145,8 @@ fn end_event_type(lane: &Value) -> Option<&'static str> {
 impl Message {
     /// Returns a placeholder for a seq that has no importable message, so that later messages keep their seqs.
     ///
-    /// The placeholder expires before the timestamp of `next`, so clients never see it.
+    /// `next` is the source message at this seq, or the first one after it. The placeholder has already expired at the
+    /// timestamp of `next`, so clients never see it.
     pub fn placeholder(message_seq: u64, next: &Self) -> Self {
         Self { message_seq, timestamp: next.timestamp.saturating_sub(2), expire: 1, ..Self::default() }
     }
@@ -162,12 +169,12 @@ impl Message {
     }
 
     /// Returns the fields that must be equal in the original message and its copy.
-    pub fn content(&self) -> impl PartialEq {
+    pub fn comparable_content(&self) -> impl PartialEq {
         let texts = [&self.from_uid, &self.client_msg_no, &self.topic, &self.payload, &self.stream_data];
         let completed = self.event_meta["completed"] == true;
         let lanes = self.lanes().map(|lane| {
-            // Only the target server closes the lanes that are still open when a stream finishes, so treat them as
-            // closed on both servers.
+            // When a stream finishes, the target server closes the lanes that are still open, but the source server
+            // does not. Treat such lanes as closed on both servers.
             let end_event = end_event_type(lane).or(completed.then_some("stream.close"));
             (lane["event_key"].as_str(), (end_event, LANE_FIELDS.map(|name| &lane[name])))
         });
@@ -175,13 +182,16 @@ impl Message {
         (self.message_seq, self.message_id, self.timestamp, self.expire, self.setting, &self.header, texts, stream)
     }
 
+    /// Returns the lanes of a streamed message. `__finish__` is not a real lane: it only marks the message as completed
+    /// (http-api 5.1).
     fn lanes(&self) -> impl Iterator<Item = &Value> {
         self.event_meta["events"].as_array().into_iter().flatten().filter(|lane| lane["event_key"] != "__finish__")
     }
 
     /// Returns the `/message/event` request bodies that recreate the current state of each lane of a streamed message
     /// (http-api 5.1, 5.4).
-    pub fn events(&self, channel: &Channel) -> Vec<Value> {
+    pub fn event_requests(&self, channel: &Channel) -> Vec<Value> {
+        // In a person channel, the request names the sender in `from_uid` and the other user in `channel_id`.
         let (from_uid, id) = match channel.reader() {
             (reader, peer) if channel.kind == channel_type::PERSON && peer != self.from_uid => (reader, peer),
             (reader, peer) if channel.kind == channel_type::PERSON => (peer, reader),

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Shows a progress bar on a terminal, and otherwise prints a progress line periodically.
 pub struct Progress {
     bar: ProgressBar,
-    lines_printed: AtomicU64,
+    /// The number of `PROGRESS_LINE_INTERVAL`s that had passed when the last progress line was printed.
+    last_printed_interval: AtomicU64,
 }
 
 impl Progress {
@@ -20,13 +21,14 @@ impl Progress {
         let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
         let bar = bar.with_style(style).with_message(label.to_owned()).with_finish(ProgressFinish::AndClear);
         bar.tick();
-        Self { bar, lines_printed: AtomicU64::new(0) }
+        Self { bar, last_printed_interval: AtomicU64::new(0) }
     }
 
+    /// Advances the progress by `count`. Without a terminal, also prints a progress line if one is due.
     pub fn add(&self, count: u64) {
         self.bar.inc(count);
-        let due = self.bar.elapsed().as_secs() / limits::PROGRESS_LINE_INTERVAL.as_secs();
-        if self.bar.is_hidden() && self.lines_printed.fetch_max(due, Ordering::Relaxed) < due {
+        let interval = self.bar.elapsed().as_secs() / limits::PROGRESS_LINE_INTERVAL.as_secs();
+        if self.bar.is_hidden() && self.last_printed_interval.fetch_max(interval, Ordering::Relaxed) < interval {
             let total = self.bar.length().map(|total| format!(" of {total}")).unwrap_or_default();
             print_line(format!("{}: {}{total}", self.bar.message(), self.bar.position()));
         }

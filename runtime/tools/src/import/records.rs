@@ -1,4 +1,7 @@
-//! Copies and compares the flags and lists of channels and users (http-api 6), and the system accounts.
+//! Copies the records and lists of channels and users (http-api 6) and the system accounts from the source server to
+//! the target server, and compares them.
+//!
+//! A record holds the flags of a channel or user, such as `ban`. The lists are the member, deny and allow lists.
 
 use super::limits;
 use super::model::Channel;
@@ -12,7 +15,7 @@ use std::collections::BTreeSet;
 use wukong_api::ids::{channel, channel_type, kind};
 use wukong_api::limits::UID_MAX;
 
-/// The API names of a member, deny or allow list.
+/// The names that the HTTP APIs use for a member, deny or allow list.
 #[derive(PartialEq, Eq)]
 pub struct UidList {
     /// The name of the list in the source server's read route.
@@ -49,12 +52,12 @@ impl UidList {
 /// Accounts that exist only on the target are reported but not removed, because the operator may have added them on
 /// purpose.
 pub fn copy_system_uids(source: &Source, target: &ServerApi, state: &State) -> Result<()> {
-    let (old, new) = (source.system_uids()?, target.get::<BTreeSet<String>>("/user/systemuids")?);
-    for uid in new.difference(&old) {
+    let (on_source, on_target) = (source.system_uids()?, target.get::<BTreeSet<String>>("/user/systemuids")?);
+    for uid in on_target.difference(&on_source) {
         let remedy = "remove it with POST /user/systemuids_remove if it is not needed";
         state.add_problem(&format!("user {uid:?}: is a system account only on the target server; {remedy}"))?;
     }
-    let mut missing = old.difference(&new).filter(|uid| channel::check_uid(uid).is_ok());
+    let mut missing = on_source.difference(&on_target).filter(|uid| channel::check_uid(uid).is_ok());
     missing.try_for_each(|uid| target.post_ok("/user/systemuids_add", &json!({"uids": [uid]})))
 }
 
@@ -64,18 +67,18 @@ impl Worker<'_> {
     }
 
     /// Copies the flags that are set on the source, but never clears a flag on the target. Returns `true` if the
-    /// channel or user is banned or disbanded afterwards.
+    /// channel or user is banned or disbanded on the target afterwards.
     pub fn copy_flags(&self, channel: &Channel) -> Result<bool> {
         let before = self.target_record(channel)?;
-        let mut new = before.clone();
-        if let Some(old) = self.source.record(channel)? {
-            let flags = [("exists", 1), ("ban", old.ban), ("disband", old.disband)];
-            flags.into_iter().filter(|(_, set)| *set == 1).for_each(|(name, _)| new[name] = json!(1));
+        let mut updated = before.clone();
+        if let Some(on_source) = self.source.record(channel)? {
+            let flags = [("exists", 1), ("ban", on_source.ban), ("disband", on_source.disband)];
+            flags.into_iter().filter(|(_, set)| *set == 1).for_each(|(name, _)| updated[name] = json!(1));
         }
-        if new != before {
-            self.target.post_ok("/channel/info", &channel.request_body(new.clone()))?;
+        if updated != before {
+            self.target.post_ok("/channel/info", &channel.request_body(updated.clone()))?;
         }
-        Ok(new["ban"] == 1 || new["disband"] == 1)
+        Ok(updated["ban"] == 1 || updated["disband"] == 1)
     }
 
     pub fn source_list(&self, channel: &Channel, list: &UidList) -> Result<BTreeSet<String>> {
@@ -102,14 +105,14 @@ impl Worker<'_> {
         Ok(uids)
     }
 
-    /// Makes the target's list equal to the source's list, and returns that list.
+    /// Makes the target's list equal to the source's list, and returns the source's uids.
     ///
-    /// Only the differences are applied, so a uid that is on both lists is never removed, even briefly.
+    /// Only the differences are applied, so a uid that is in the list on both servers is never removed, even briefly.
     pub fn copy_list(&self, channel: &Channel, list: &UidList) -> Result<BTreeSet<String>> {
-        let (old, new) = (self.source_list(channel, list)?, self.target_list(channel, list)?);
-        self.change_list(channel, list, "add", old.difference(&new))?;
-        self.change_list(channel, list, "remove", new.difference(&old))?;
-        Ok(old)
+        let (on_source, on_target) = (self.source_list(channel, list)?, self.target_list(channel, list)?);
+        self.change_list(channel, list, "add", on_source.difference(&on_target))?;
+        self.change_list(channel, list, "remove", on_target.difference(&on_source))?;
+        Ok(on_source)
     }
 
     /// Adds uids to a list on the target, or removes them. `verb` is `"add"` or `"remove"`.
@@ -127,18 +130,19 @@ impl Worker<'_> {
             .try_for_each(|uids| self.target.post_ok(&path, &channel.request_body(json!({list.uids_field: uids}))))
     }
 
-    /// Compares the flags and lists on both servers and records the differences.
+    /// Compares the flags and lists on both servers, and reports each difference as a problem.
     pub fn check_record(&mut self, channel: &Channel) -> Result<()> {
-        let (old, new) = (self.source.record(channel)?, self.target_record(channel)?);
-        if old.is_some() && new["exists"] != 1 {
+        let (on_source, on_target) = (self.source.record(channel)?, self.target_record(channel)?);
+        if on_source.is_some() && on_target["exists"] != 1 {
             self.add_problem("its record is missing on the target server".to_owned());
         }
-        let old = old.unwrap_or_default();
-        for (flag, old) in [("ban", old.ban), ("disband", old.disband)] {
-            if new[flag] != old {
+        let on_source = on_source.unwrap_or_default();
+        for (flag, on_source) in [("ban", on_source.ban), ("disband", on_source.disband)] {
+            if on_target[flag] != on_source {
                 self.add_problem(format!(
-                    "{flag} is {} on the target server but {old} on the source; change it with POST /channel/info",
-                    new[flag]
+                    "{flag} is {} on the target server but {on_source} on the source; change it with POST \
+                     /channel/info",
+                    on_target[flag]
                 ));
             }
         }

@@ -1,4 +1,4 @@
-//! A blocking HTTP client for the source or target server that retries temporary failures.
+//! A blocking HTTP client for the source or target server of an import. It retries requests that fail temporarily.
 
 use super::limits;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -14,7 +14,8 @@ use wukong_client::blocking::Api;
 pub enum Error {
     /// The import cannot continue.
     Fatal(String),
-    /// A healthy server kept rejecting a request until the retry timeout.
+    /// A healthy server kept rejecting a request until the retry timeout. The import skips this user or channel, and
+    /// stops if that happens too many times in a row.
     Refused(String),
     /// This user or channel cannot be imported, but the import can continue with others.
     Unimportable(String),
@@ -68,7 +69,8 @@ impl ServerApi {
 
     /// Calls `attempt` with exponential backoff until it succeeds, fails permanently, or the retry timeout expires.
     ///
-    /// Only the inner `ApiError` of an attempt can be retried. An outer error is returned immediately.
+    /// `attempt` returns a nested result. `Ok(Err(_))` is retried if the `ApiError` is temporary. `Err(_)` is returned
+    /// immediately.
     pub fn with_retries<T>(
         &self,
         path: &str,
@@ -80,7 +82,8 @@ impl ServerApi {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
-            // Both servers also respond with 400 while they have no leader (http-api 2.1).
+            // Status 400 counts as temporary, because both servers also use it while they have no leader (http-api
+            // 2.1).
             let is_transient = matches!(error, ApiError::Unreachable(_) | ApiError::Status(400 | 408 | 429 | 500.., _));
             let message = self.error_message(path, &error);
             match error {

@@ -1,5 +1,7 @@
-//! Reads users, channels and messages from the source server (http-api 16). The source may return `null` instead of an
-//! empty list.
+//! Reads users, channels and messages from the source server (http-api 16).
+//!
+//! A listing is a route that returns all users, devices or channels in pages, newest first. The source may return
+//! `null` instead of an empty JSON array.
 
 use super::limits;
 use super::model::{Channel, Message};
@@ -96,8 +98,11 @@ impl Source {
             let rows = page.data.unwrap_or_default();
             visit(&rows)?;
             let Some(last) = rows.last().filter(|_| page.more == 1) else { return Ok(()) };
-            // The bound is exclusive, and the next rows may have the same creation time as the last row.
+            // `offset_created_at` is an exclusive upper bound. Add 1 to it, because the next rows may have the same
+            // creation time as the last row.
             let next = last.created_at.saturating_add(1);
+            // If the bound would not decrease, the whole page has one creation time. Request a larger page in that
+            // case.
             (before, limit) =
                 if before == 0 || next < before { (next.max(1), limits::PAGE_ROWS) } else { (before, 2 * limit) };
         }
@@ -106,14 +111,14 @@ impl Source {
         )))
     }
 
-    /// Returns the record with a channel's flags, or `None` if it has no record. In that case, the source returns a row
-    /// with an empty ID.
+    /// Returns the row that holds the flags of a channel or user, or `None` if the source has no such row. The source
+    /// indicates a missing row by returning one with an empty ID.
     pub fn record(&self, channel: &Channel) -> Result<Option<Row>> {
         let rows: Vec<Row> = self.rows(&format!("/cluster/channels?{}", channel.query()))?;
         Ok(rows.into_iter().find(|row| row.subject() == *channel))
     }
 
-    /// Returns the uids on a channel's list. `list` is the source server's name for the list.
+    /// Returns the uids in a channel's member, deny or allow list. `list` is the source server's name for the list.
     pub fn uids(&self, channel: &Channel, list: &str) -> Result<BTreeSet<String>> {
         self.fetch_uids(&format!("/cluster/channels/{}/{}/{list}", url_encode(&channel.id), channel.kind))
     }
@@ -133,7 +138,7 @@ impl Source {
         Ok(rows.into_iter().filter(|device| device.uid == uid).collect())
     }
 
-    /// Returns a user's read seq in each conversation.
+    /// Returns, for each conversation of a user, the seq up to which the user has read.
     pub fn positions(&self, uid: &str) -> Result<BTreeMap<Channel, u64>> {
         let mut all = BTreeMap::new();
         for page in 1.. {
@@ -158,7 +163,8 @@ impl Source {
         let mut limit = IMPORT_MESSAGES_MAX;
         let page = loop {
             match channel.read_messages(&self.0, after_seq.saturating_add(1), limit) {
-                // The source does not limit the response size, but this client does. Retry with a smaller page.
+                // The response may have been too large: the source does not limit its size, but this client does. Retry
+                // with a smaller page.
                 Err(Error::Unimportable(_)) if limit > 1 => limit = limit.div_ceil(8),
                 page => break page?,
             }

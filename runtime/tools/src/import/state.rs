@@ -1,7 +1,7 @@
 //! The import's state file: an SQLite database of all users and channels ("subjects") and the next stage for each.
 //!
-//! The file only avoids repeated work, so losing it is harmless. Every stage is idempotent, and the import asks the
-//! target server how many messages of a channel are already copied.
+//! The only purpose of the file is to avoid repeating work, so losing it is harmless. Every stage is idempotent, and
+//! the import asks the target server how many messages of a channel are already copied.
 
 use super::model::Channel;
 use super::server_api::{Error, Result};
@@ -10,8 +10,11 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Opens the database with an exclusive lock, which keeps a second import out until this process exits, and creates the
-/// tables.
+/// SQL that takes an exclusive lock on the database and creates the tables. The lock prevents a second import from
+/// using the file until this process exits.
+///
+/// In `subjects`, `person` is 1 for a user and 0 for a channel, `step` is the next `Stage`, and `messages` is the
+/// channel's last known seq.
 const SCHEMA: &str = "
     PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
     BEGIN EXCLUSIVE;
@@ -71,12 +74,13 @@ impl State {
         Ok(transaction.commit()?)
     }
 
-    /// Returns the `--from` and `--to` arguments of an unfinished run that has read the listings, or `None` if there is
-    /// no such run.
+    /// Returns the `--from` and `--to` arguments of an unfinished run that has read all of the source server's listings
+    /// of users and channels. Returns `None` if there is no such run.
     pub fn listed_servers(&self) -> Result<Option<String>> {
         Ok(self.db().query_row("SELECT servers FROM listed", [], |row| row.get(0)).optional()?)
     }
 
+    /// Records that the listings have been read completely. `servers` holds the `--from` and `--to` arguments.
     pub fn set_listed_servers(&self, servers: &str) -> Result<()> {
         self.write(|db| db.execute("INSERT INTO listed VALUES (?)", [servers]).map(drop))
     }
@@ -101,8 +105,8 @@ impl State {
         })
     }
 
-    /// Records users. A uid that contains `@` is reported as a problem, because it would be mistaken for the person
-    /// channel of two other users.
+    /// Records users. A uid that contains `@` is skipped and reported as a problem, because it would be mistaken for
+    /// the ID of a person channel (`uid1@uid2`).
     pub fn add_users<'a>(&self, uids: impl Iterator<Item = &'a str>) -> Result<()> {
         let (users, invalid): (Vec<_>, Vec<_>) = uids.map(Channel::user).partition(Channel::is_user);
         for Channel { id, .. } in invalid {
@@ -111,12 +115,14 @@ impl State {
         self.add_subjects(users.into_iter().map(|user| (user, 0)))
     }
 
-    /// Records a problem that is not tied to the completion of a stage.
+    /// Records a problem for the final report. Problems that a worker finds for a subject are recorded by
+    /// [`Self::advance`] instead.
     pub fn add_problem(&self, problem: &str) -> Result<()> {
         self.write(|db| db.execute("INSERT OR IGNORE INTO problems VALUES (?)", [problem]).map(drop))
     }
 
-    /// Returns the last seq of a channel. Until the channel is copied, this is the value from the listings.
+    /// Returns the last seq of a channel. Until the channel is copied, this is the value from the source's listings, or
+    /// 0 if the channel was not listed.
     pub fn last_seq(&self, channel: &Channel) -> Result<u64> {
         let sql = "SELECT messages FROM subjects WHERE id = ? AND kind = ?";
         Ok(self.db().query_row(sql, params![channel.id, channel.kind], |row| row.get(0))?)
@@ -150,7 +156,8 @@ impl State {
         })
     }
 
-    /// Records that a channel is copied up to seq `last`. `members` are its members who are not on the deny list.
+    /// Records that a channel is copied up to seq `last`. `members` are the channel's members, excluding those on its
+    /// deny list.
     pub fn set_copied<'a>(
         &self,
         channel: &Channel,

@@ -1,4 +1,5 @@
-//! Copies the device tokens and read positions of users, and compares the read positions.
+//! Copies the device tokens and read positions of users from the source server to the target server, and compares the
+//! read positions. A read position is the seq up to which a user has read a channel.
 
 use super::limits;
 use super::model::Channel;
@@ -24,7 +25,8 @@ impl Worker<'_> {
                 // Remove any token that an earlier run copied.
                 self.target.post_ok("/user/device_quit", &json!({"uid": uid, "device_flag": device_flag}))?;
             } else if token.contains("***") {
-                // If the masked value became the token, an attacker could guess it and log in.
+                // The source returned a masked value instead of the real token. Do not import it, because an attacker
+                // could guess it and log in.
                 self.add_problem(format!(
                     "the source server masks the token for device flag {device_flag}; set it with POST /user/token"
                 ));
@@ -39,8 +41,8 @@ impl Worker<'_> {
 
     /// Returns the user's read positions to import.
     ///
-    /// Channels that the user has left are excluded. The source keeps conversations for some former members, and
-    /// setting a position would show them the group again.
+    /// Channels that the user has left are excluded. The source keeps the conversations of some former members, and
+    /// importing such a position would make the group appear in the user's conversation list again.
     fn positions(&self, uid: &str) -> Result<Vec<ReadPosition>> {
         let mut positions = Vec::new();
         for (channel, read_seq) in self.source.positions(uid)? {
@@ -58,6 +60,7 @@ impl Worker<'_> {
         Ok(positions)
     }
 
+    /// Sets the user's read positions on the target, by setting the unread count of each conversation.
     pub fn copy_positions(&self, uid: &str) -> Result<()> {
         self.positions(uid)?.into_iter().try_for_each(|ReadPosition { channel, read_seq, last_seq }| {
             self.target.post_ok(
@@ -67,19 +70,22 @@ impl Worker<'_> {
         })
     }
 
+    /// Compares the user's read positions on both servers, and reports each difference as a problem.
     pub fn check_positions(&mut self, uid: &str) -> Result<()> {
         for positions in self.positions(uid)?.chunks(limits::POSITIONS_PER_CALL) {
             let channels: Vec<Value> = positions.iter().map(|p| p.channel.request_body(json!({}))).collect();
             let body = json!({"uid": uid, "channels": channels, "msg_count": 1});
             let conversations: Value = self.target.post("/conversation/syncByChannels", &body)?;
             for (index, ReadPosition { channel, read_seq, .. }) in positions.iter().enumerate() {
-                let new = conversations[index]["readed_to_msg_seq"].as_u64().unwrap_or(0);
-                // A user's own messages count as read (http-api 7.1).
-                let is_own_message =
-                    new > *read_seq && channel.read_messages(&self.source.0, new, 1)?.iter().any(|m| m.from_uid == uid);
-                if new != *read_seq && !is_own_message {
+                let target_read_seq = conversations[index]["readed_to_msg_seq"].as_u64().unwrap_or(0);
+                // A user's own messages count as read (http-api 7.1), so the target's position may be ahead if it is at
+                // one of them.
+                let is_own_message = target_read_seq > *read_seq
+                    && channel.read_messages(&self.source.0, target_read_seq, 1)?.iter().any(|m| m.from_uid == uid);
+                if target_read_seq != *read_seq && !is_own_message {
                     self.add_problem(format!(
-                        "the read position in {channel} is {new} on the target server but {read_seq} on the source"
+                        "the read position in {channel} is {target_read_seq} on the target server but {read_seq} on \
+                         the source"
                     ));
                 }
             }

@@ -1,5 +1,5 @@
 //! Runs one import stage for all users or all channels on several threads, and defines the order of operations for each
-//! user or channel.
+//! subject. A subject is a user or a channel.
 
 use super::model::Channel;
 use super::progress::Progress;
@@ -18,15 +18,16 @@ pub struct Worker<'a> {
     pub target: ServerApi,
     pub state: &'a State,
     pub progress: &'a Progress,
-    /// The problems of the current user or channel.
+    /// The problems found for the current subject, such as differences between the servers.
     problems: Vec<String>,
 }
 
 /// The state that all workers of a stage share.
 #[derive(Default)]
 struct SharedState {
-    /// The row ID of the last subject that a worker took.
+    /// The row ID, in the state file, of the last subject that a worker took.
     cursor: Mutex<i64>,
+    /// The number of subjects that failed with `Error::Refused` since the last success.
     consecutive_refusals: AtomicUsize,
     /// The first error that stops the import.
     fatal: OnceLock<Error>,
@@ -59,6 +60,7 @@ impl Worker<'_> {
         match self.problems.len() {
             ..limits::PROBLEMS_MAX => self.problems.push(text),
             limits::PROBLEMS_MAX => self.problems.push("more problems were found but are not listed".to_owned()),
+            // Further problems are dropped. The last entry already says that the list is incomplete.
             _ => {}
         }
     }
@@ -90,10 +92,10 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// Records the channels of a user, or the users of a channel.
+    /// Adds the channels of a user, or the users of a channel, to the state file as further subjects.
     ///
-    /// The listings omit users without a token, and groups that were created by adding members. Following these links
-    /// in both directions finds them.
+    /// The source server's listings omit users without a token, and groups that were created only by adding members.
+    /// This step finds such users through their channels, and such groups through their users' conversations.
     fn discover(&self, subject: &Channel) -> Result<()> {
         if !subject.is_valid() {
             return Err(Error::Unimportable(
@@ -112,7 +114,8 @@ impl Worker<'_> {
 
     /// Copies a channel's messages, flags and lists.
     ///
-    /// Restrictions are copied before permissions, so that an interrupted run never gives a user additional rights.
+    /// Flags and the deny list are copied before the allow list and the members, so that an interrupted run never gives
+    /// a user additional rights.
     fn copy_channel(&mut self, channel: &Channel) -> Result<()> {
         let (listed, last) = (self.state.last_seq(channel)?, self.copy_messages(channel)?);
         if last < listed {
@@ -124,13 +127,14 @@ impl Worker<'_> {
         let denied = self.copy_list(channel, &DENIED)?;
         self.copy_list(channel, &ALLOWED)?;
         let members = self.copy_list(channel, &MEMBERS)?;
-        // Adding a member creates the member's conversation. Add denied members to the deny list again, which removes
-        // it (http-api 6.7).
+        // Adding a member creates a conversation for that member, but denied members must not have one. Adding them to
+        // the deny list again removes their conversations (http-api 6.7).
         self.change_list(channel, &DENIED, "add", members.intersection(&denied))?;
         self.state.set_copied(channel, last, members.difference(&denied))
     }
 
-    /// Copies a user's flags, lists, tokens and read positions. As for channels, restrictions are copied first.
+    /// Copies a user's flags, lists, tokens and read positions. As in `copy_channel`, the flags and the deny list are
+    /// copied first.
     fn copy_user(&mut self, user: &Channel) -> Result<()> {
         let banned = self.copy_flags(user)?;
         self.copy_list(user, &DENIED)?;

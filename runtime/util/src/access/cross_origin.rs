@@ -1,9 +1,12 @@
 //! Protection of the HTTP API against cross-origin requests and DNS rebinding.
 //!
-//! Any web page can make a browser send requests to localhost and to the local network. Without a manager token,
-//! nothing else stops such a page from reading and sending messages. Two headers distinguish these requests from those
-//! of a backend. The browser sends the page's origin in `Origin`. In a DNS rebinding attack, the attacker's domain
-//! resolves to this server so that the request looks same-origin, but `Host` then contains that domain.
+//! Any web page can make a browser send requests to localhost and to the local network. Without a manager token, only
+//! the checks in this module stop such a page from reading and sending messages. Two headers distinguish a web page's
+//! request from a backend's request:
+//!
+//! - `Origin` contains the origin of the page. The browser sets it.
+//! - `Host` reveals DNS rebinding. In this attack, the attacker's domain resolves to this server, so the request looks
+//!   same-origin. However, `Host` contains the attacker's domain.
 
 use super::{Host, Origin, Origins};
 use std::fmt;
@@ -19,18 +22,22 @@ pub const INVALID_HEADER: &str = "?";
 pub struct OriginHeaders<'a> {
     /// The names by which the request addresses the server: the `Host` headers and the authority of an absolute URI.
     pub hosts: Vec<&'a str>,
-    /// The `Origin` headers. Browsers send one with every request except a plain GET.
+    /// The `Origin` headers. Browsers send one with every request, except for some GET and HEAD requests, such as those
+    /// that load an image.
     pub origins: Vec<&'a str>,
-    /// Whether the request has `Sec-Fetch-Site: cross-site`, which browsers also send for images and forms.
+    /// Whether the request has `Sec-Fetch-Site: cross-site`. Browsers send this header even when they omit `Origin`,
+    /// for example when they load an image from another site.
     pub cross_site: bool,
 }
 
 /// The origins and host names that may use the HTTP API when no manager token is configured.
 #[derive(Clone, Debug, Default)]
 pub struct CrossOriginPolicy {
-    /// The allowed origins, in addition to loopback origins and origins on the requested host.
+    /// The allowed origins. Loopback origins, and origins whose host is the one that the request addresses, are always
+    /// allowed.
     pub origins: Origins,
-    /// The public DNS names that belong to this server. IP addresses and private names are always allowed.
+    /// The public DNS names that belong to this server. IP addresses and names that cannot be registered in public DNS
+    /// are always allowed.
     pub hosts: Vec<Host>,
 }
 

@@ -43,8 +43,8 @@ impl Host {
         (name.len() <= NAME_MAX && name.split('.').all(is_valid_label)).then(|| Self::Name(name.to_ascii_lowercase()))
     }
 
-    /// Extracts the host from the value of an `external.*` setting, which is `host`, `host:port` or a URL. Returns
-    /// `None` if there is no valid host.
+    /// Extracts the host from a server address, such as the value of an `external.*` setting. The address is `host`,
+    /// `host:port` or a URL. Returns `None` if there is no valid host.
     #[must_use]
     pub fn from_address(text: &str) -> Option<Self> {
         let rest = text.split_once("://").map_or(text, |(_, rest)| rest);
@@ -65,8 +65,9 @@ impl Host {
 
     /// Returns `true` if the host is a name that could be registered in public DNS.
     ///
-    /// Such a name can be used for DNS rebinding. Its owner can point it at any address, including one that only the
-    /// victim's browser can reach. The browser then treats this server as part of the attacker's site.
+    /// An attacker who owns such a name can use it for DNS rebinding. The attacker points the name at this server's
+    /// address, which may be a private address that only the victim's browser can reach. The browser then treats this
+    /// server as part of the attacker's site.
     #[must_use]
     pub fn is_public_dns_name(&self) -> bool {
         match self {

@@ -12,8 +12,8 @@ pub use proxies::{Subnet, TrustedProxies};
 
 /// HTTP headers that show that a request came through a proxy.
 ///
-/// A proxy on the same host forwards requests from remote clients, so a request with one of these headers must not be
-/// treated as local.
+/// If a proxy runs on the same host as the server, requests from remote clients arrive from a loopback address. A
+/// request with one of these headers must therefore not be treated as local.
 pub const PROXY_HEADERS: [&str; 6] =
     ["forwarded", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip", "via"];
 
@@ -23,9 +23,9 @@ pub struct AccessConfig {
     /// The proxies that are trusted to report a client's IP address.
     pub proxies: TrustedProxies,
     /// The origins, such as `https://chat.example.com`, that may use the HTTP API without a manager token. If the list
-    /// is not empty, only these origins may open a WebSocket.
+    /// is not empty, it also restricts which web pages may open a WebSocket.
     pub allowed_origins: Origins,
-    /// The host names under which the HTTP API may be called without a manager token, in addition to those in
-    /// `external.*`.
+    /// The host names under which the HTTP API may be called without a manager token. The host names in the
+    /// `external.*` settings are allowed too.
     pub allowed_hosts: Vec<Host>,
 }

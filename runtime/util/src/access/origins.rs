@@ -17,7 +17,8 @@ pub struct Origin {
 impl Origin {
     /// Parses the value of an `Origin` header.
     ///
-    /// Returns `None` if the value is invalid or is `null`, which browsers send for pages with an opaque origin.
+    /// Returns `None` if the value is invalid or is the text `null`. Browsers send `null` for a page that has no origin
+    /// of its own, such as a local file or a sandboxed frame.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (scheme, rest) = text.split_once("://")?;

@@ -1,4 +1,4 @@
-//! The proxies that are trusted to report a client's IP address, and the subnets that describe them.
+//! The proxies that are trusted to report a client's IP address. They are configured as a list of subnets.
 
 use std::fmt;
 use std::net::IpAddr;

@@ -1,14 +1,15 @@
-//! Prepares a history in which channels were deleted and recreated for the oracles.
+//! Adapts the history of a run that deletes and recreates channels, so that the oracles can check it.
 //!
-//! Each ended generation becomes a separate channel in the history, and each read is assigned to one generation. The
-//! oracles can then check every generation like an ordinary channel.
+//! Deleting a channel ends its current *generation*. If the channel is recreated, a new generation starts with an empty
+//! log. This module turns each ended generation into a separate channel of the history, and assigns each read to one
+//! generation. The oracles can then check every generation like an ordinary channel.
 
 use crate::history::{Call, ChannelIx, Event, History};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::store::Record;
 
-/// A channel generation whose deletion was proposed.
+/// A channel generation that ended because the deletion of the channel was proposed to the slot's Raft group.
 #[derive(Clone, Debug)]
 pub struct EndedGeneration {
     /// The channel that the generation belongs to.
@@ -49,8 +50,10 @@ pub fn split(h: &mut History, logs: &mut Vec<Vec<Record>>, ended: Vec<EndedGener
     }
 }
 
-/// Returns the intents that were deleted with their channel before they were acknowledged, and then stored again by a
-/// retry.
+/// Returns the intents (messages that a client wanted to send) that were stored in two generations before a SENDACK.
+///
+/// This happens if a message is stored, its channel is deleted before the SENDACK, and a retry stores the message
+/// again.
 #[must_use]
 pub fn stored_again(h: &History) -> BTreeSet<u32> {
     let (mut deleted, mut acked, mut again) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
@@ -74,7 +77,7 @@ pub fn stored_again(h: &History) -> BTreeSet<u32> {
 
 /// Returns the start time of the earliest call that may have caused the deletion proposed at time `proposed`.
 ///
-/// Calls that returned an error are included, because they may still take effect.
+/// Calls that returned an error count too, because such a call may take effect after its response.
 fn earliest_delete_start(h: &History, channel: ChannelIx, proposed: u64) -> u64 {
     let id = &h.channels[channel as usize].key.id;
     let deletes = |c: &&Call| matches!(&c.request, ApiRequest::DeleteChannel { channel_id, .. } if channel_id == id);
@@ -82,7 +85,7 @@ fn earliest_delete_start(h: &History, channel: ChannelIx, proposed: u64) -> u64 
     h.calls.iter().filter(deletes).filter(|c| !was_done(c)).map(|c| c.started).fold(proposed, u64::min)
 }
 
-/// Returns the acknowledgments of each deleted channel, sorted by time.
+/// Returns the message acknowledgments of each channel that was deleted at least once, sorted by time.
 fn acks_by_channel(h: &History) -> BTreeMap<ChannelIx, Vec<Ack>> {
     let mut all: BTreeMap<ChannelIx, Vec<Ack>> = h.deleted.iter().map(|c| (*c, Vec::new())).collect();
     let to_clients = h.events.iter().filter_map(|(at, event)| match *event {
@@ -103,10 +106,14 @@ fn acks_by_channel(h: &History) -> BTreeMap<ChannelIx, Vec<Ack>> {
     all
 }
 
-/// Computes the entry of [`Call::bounds`] for a deleted channel.
+/// Computes the entry of [`Call::bounds`] for a channel that was deleted at least once.
 ///
-/// If a read returned messages, they identify the generation. Otherwise this uses the generation of the last
-/// acknowledgment before the call or, if there is none, the first generation that outlasts the call.
+/// The bounds refer to one generation, which is chosen by the first of these rules that applies:
+///
+/// 1. The generation of the messages that the call returned.
+/// 2. The generation of the last acknowledgment before the call. Generations that still exist when the call ends are
+///    preferred.
+/// 3. The oldest generation that still exists when the call ends.
 fn resolve_bounds(
     h: &History,
     logs: &[Vec<Record>],
@@ -131,11 +138,13 @@ fn resolve_bounds(
     let ended = || h.generation_ends.keys().copied().filter(|e| h.channel_of_generation(*e) == channel);
     let first_outlasting = || ended().filter(|e| outlasts_call(*e)).min_by_key(|e| h.generation_ends[e]);
     let generation = returned.or(acked).or_else(first_outlasting).unwrap_or(channel);
-    // A call that is concurrent with a deletion may return nothing.
+    // An acknowledged message need not be visible if the call returned nothing and its generation may have been deleted
+    // before the call ended.
     let required =
         before.iter().filter(|ack| ack.generation == generation && (returned.is_some() || outlasts_call(generation)));
     let low = required.map(|ack| ack.seq).max().unwrap_or(0);
-    // The messages that the call read may have been deleted from the disks before the response was sent.
+    // `high` was taken from the disks when the response was sent. A deletion may have removed the messages that the
+    // call read before that, so raise `high` to the length of the deleted log.
     let deleted = ended().filter(|e| !outlasts_call(*e) && (*e == generation || !is_read));
     let high = deleted.map(|e| logs[e as usize].len() as u64).fold(high, u64::max);
     (if is_read { generation } else { channel }, low, high)

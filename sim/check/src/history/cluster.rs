@@ -1,4 +1,5 @@
-//! The cluster-specific part of a history: partitions, leadership gaps and messages between nodes.
+//! The cluster-specific part of a simulation run's history: network partitions, periods without a slot leader, and
+//! messages between nodes.
 
 use crate::history::{ChannelIx, ConnIx, IntentIx};
 use std::collections::BTreeMap;
@@ -32,8 +33,8 @@ impl Intervals {
         self.since(from).next().is_some_and(|(started, _)| started <= to)
     }
 
-    /// Returns the end of the first period after `at` that lasts `within` nanoseconds and in which the condition does
-    /// not hold.
+    /// Returns the earliest time by which the condition has been false for `within` nanoseconds without interruption,
+    /// counting from `at`.
     #[must_use]
     pub fn deadline(&self, at: u64, within: u64) -> u64 {
         let mut since = at;
@@ -62,8 +63,10 @@ impl FromIterator<(u64, u64)> for Intervals {
     }
 }
 
-/// Identifies one attempt to forward a send window (semantics 4.4.7): the address of the owner shard, the window number
-/// and the attempt number.
+/// Identifies one attempt to forward a *send window*, which is a sequence of SENDs that an owner shard forwards in
+/// order (semantics 4.4.7).
+///
+/// Holds the address of the owner shard, the window number and the attempt number.
 pub type SendAttempt = (u64, u64, u32);
 
 /// A SEND that one node forwarded to another.
@@ -71,9 +74,9 @@ pub type SendAttempt = (u64, u64, u32);
 pub struct ForwardedSend {
     /// Time at which the SEND was forwarded, in nanoseconds.
     pub at: u64,
-    /// The message ID that the owner assigned when it read the SEND.
+    /// The message ID that the owner shard assigned when it read the SEND.
     pub id: i64,
-    /// The intent named by the payload's tag, or `None` if the payload has no valid tag.
+    /// The index in `History::intents` that the payload starts with, or `None` if the payload has no valid index.
     pub intent: Option<IntentIx>,
     /// The forwarding attempt that carried the SEND.
     pub attempt: SendAttempt,
@@ -81,20 +84,19 @@ pub struct ForwardedSend {
     pub position: u64,
     /// Index of the node that has the sender's connection or API call.
     pub owner: usize,
-    /// Index of the sending node.
+    /// Index of the node that forwarded the SEND.
     pub from: usize,
-    /// Index of the receiving node.
+    /// Index of the node that the SEND was forwarded to.
     pub to: usize,
 }
 
 /// The cluster-specific records of a run. Empty for a standalone node.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterHistory {
-    /// Intervals in which two running nodes had no link, or a majority of the nodes or of a slot's replicas was
-    /// unavailable.
+    /// Intervals in which two running nodes had no link, or in which the cluster or a slot had no running majority.
     pub partitioned: Intervals,
-    /// Intervals in which a process was starting or stopping, a peer had not yet noticed its exit, or a slot did not
-    /// have exactly one leader.
+    /// Intervals in which a process was starting or stopping, a node had not yet noticed the exit of a peer, or a slot
+    /// did not have exactly one leader.
     pub unstable: Intervals,
     /// Per node, the intervals in which all its shards knew that the node was not linked to a majority.
     pub minority: Vec<Intervals>,
@@ -106,9 +108,10 @@ pub struct ClusterHistory {
     pub not_accepted: BTreeMap<(SendAttempt, u64), SendOutcome>,
     /// Times at which a node learned that its link to a still running process was down, as `(time, node, peer node)`.
     pub link_drops: Vec<(u64, u8, u8)>,
-    /// Per connection, the times at which another node sent a kick for it.
+    /// Per connection, the times at which another node sent a kick (a request to close the connection).
     pub kicks: BTreeMap<ConnIx, Vec<u64>>,
-    /// Number of log entries that a majority of the replicas had when the final reads started.
+    /// Per channel, the number of log entries that a majority of the replicas had when the reads at the end of the run
+    /// started.
     ///
     /// Recorded only if anti-entropy is disabled, and only for channels whose last entries may be unacknowledged.
     pub majority_log_len: BTreeMap<ChannelIx, usize>,

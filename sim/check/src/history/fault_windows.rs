@@ -1,15 +1,17 @@
-//! Fault windows: the periods of a run in which the server may have been unable to make progress.
+//! Fault windows: the periods of a simulation run in which the server may have been unable to make progress.
 //!
-//! Oracles that check a time limit use these windows to extend their deadlines.
+//! Oracles that check a time limit use these windows to extend their deadlines. Some windows are *outages*, in which a
+//! running node could not work or could not reach its peers. The others are plain failovers and restarts.
 
 use crate::clock::SEC;
 use crate::history::cluster::Intervals;
 use crate::history::{Event, History};
 use crate::scenario::fault::FaultKind;
 
-/// Time by which a fault window in a cluster outlasts its cause, in nanoseconds.
+/// Time for which a fault window in a cluster continues after its cause has ended, in nanoseconds.
 ///
-/// A presence resync can take this long, and lost requests are retried within this time.
+/// Within this time, a new slot leader rebuilds its list of connections (presence resync), and lost requests are
+/// retried.
 pub const RECOVERY_MARGIN: u64 = 2 * SEC;
 
 /// The periods in which a shard, its disk or a link may not have worked. All oracles share this definition.
@@ -17,7 +19,7 @@ pub const RECOVERY_MARGIN: u64 = 2 * SEC;
 pub struct FaultWindows {
     /// All fault windows.
     all: Intervals,
-    /// The windows that are worse than a plain failover. `None` for a standalone node.
+    /// The fault windows that are outages. `None` for a standalone node.
     outages: Option<Intervals>,
 }
 
@@ -37,11 +39,13 @@ pub fn outages(h: &History) -> impl Iterator<Item = (u64, u64)> {
 }
 
 impl FaultWindows {
+    /// Computes the fault windows of the run that `h` records.
     pub fn new(h: &History) -> Self {
         if !h.is_cluster() {
             return Self::standalone(h);
         }
-        // A node that is down stops counting as a fault once its peers have noticed and taken over its slots.
+        // A node that is down causes a fault window only while the cluster is `unstable`, that is, until its peers have
+        // noticed and taken over its slots.
         let extend = |(from, to): (u64, u64)| (from, to.saturating_add(RECOVERY_MARGIN));
         let all = outages(h).chain(h.cluster.unstable.since(0)).map(extend).collect();
         Self { all, outages: Some(outages(h).map(extend).collect()) }
@@ -49,6 +53,7 @@ impl FaultWindows {
 
     fn standalone(h: &History) -> Self {
         let mut all: Vec<(u64, u64)> = outages(h).collect();
+        // A window lasts from the start of the run, a crash, a shutdown or a failed write until the node is ready.
         let mut since = h.events.iter().any(|(_, e)| *e == Event::Ready).then_some(0);
         for (at, event) in &h.events {
             match event {
@@ -84,9 +89,10 @@ impl FaultWindows {
         self.outages.is_some() && self.all.overlaps(from, to)
     }
 
-    /// Returns whether a cluster had an outage in `from..=to`. A plain failover is not an outage.
+    /// Returns whether a cluster had an outage in `from..=to`. A plain failover is not an outage. Always `false` for a
+    /// standalone node.
     ///
-    /// During an outage a running node may be unreachable, so that its peers do not know about its connections.
+    /// During an outage a running node may be unreachable, so its peers may not know which clients are connected to it.
     pub fn has_outage(&self, from: u64, to: u64) -> bool {
         self.outages.as_ref().is_some_and(|all| all.overlaps(from, to))
     }

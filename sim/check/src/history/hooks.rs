@@ -1,4 +1,8 @@
-//! The calls that hook receivers and interceptors saw in a run, and the dead letters that the operator saw.
+//! The hook-related part of a simulation run's history: the calls from the server to hook receivers and interceptors,
+//! and the dead letters that the simulated operator saw.
+//!
+//! A call of a feed carries a batch of *items* (events). A *poison item* is an item that the simulated receiver always
+//! fails on, until the operator repairs the receiver near the end of the run.
 
 use crate::clock::MS;
 use crate::history::{ConnInfo, ConnIx, IntentIx};
@@ -24,9 +28,10 @@ pub struct HookExchange {
     pub call: HookCall,
     /// Whether the receiver accepted the items, even if the shard never learned that.
     pub accepted: bool,
-    /// Indexes of the items that the receiver cannot process.
+    /// Indexes of the poison items in the call.
     pub poison: Vec<usize>,
-    /// The time at which the shard read the first result, and that result. `None` if it read none.
+    /// The first result that the shard read for this call, and the time at which it was read. `None` if the shard read
+    /// no result.
     pub result: Option<(u64, HookResult)>,
 }
 
@@ -43,7 +48,7 @@ impl HookExchange {
         self.at + self.call.timeout.as_nanos() as u64 / 1000 * 999
     }
 
-    /// Returns the result if the shard read it before the deadline. The shard must honor such a result.
+    /// Returns the result if the shard read it before the deadline. The shard must not treat such a call as timed out.
     #[must_use]
     pub fn timely_result(&self) -> Option<&HookResult> {
         self.result.as_ref().filter(|(at, _)| *at < self.deadline()).map(|(_, result)| result)
@@ -55,7 +60,8 @@ impl HookExchange {
         self.result.as_ref().map_or(u64::MAX, |(at, _)| *at).min(self.deadline())
     }
 
-    /// Returns whether the shard received an acceptance or an interceptor's decision before the deadline.
+    /// Returns whether the shard learned before the deadline that the receiver accepted the items, or what the
+    /// interceptor decided.
     #[must_use]
     pub fn succeeded(&self) -> bool {
         !matches!(self.timely_result(), None | Some(HookResult::Failed(_) | HookResult::Unavailable(_)))
@@ -67,7 +73,7 @@ impl HookExchange {
         if let HookPayload::Notify { items, .. } = &self.call.payload { items } else { &[] }
     }
 
-    /// Returns the message to check if this is an interceptor call.
+    /// Returns the message that the interceptor is asked to check, or `None` if this is not an interceptor call.
     #[must_use]
     pub fn send_check(&self) -> Option<&SendCheck> {
         if let HookPayload::CheckSend(check) = &self.call.payload { Some(check) } else { None }
@@ -79,7 +85,7 @@ impl HookExchange {
 pub struct DeadLetterRecord {
     /// The dead letter as the server reported it.
     pub dead_letter: DeadLetter,
-    /// Upper bound on the creation time, in nanoseconds.
+    /// Latest time at which the dead letter may have been created, in nanoseconds.
     pub created_by: u64,
     /// Time at which the operator requested a retry, if any. The operator sends at most one retry or drop request per
     /// dead letter.
@@ -90,7 +96,7 @@ pub struct DeadLetterRecord {
     pub done: bool,
 }
 
-/// A message at the time it was first stored or written to a client, which is after it passed the interceptors.
+/// A message that has passed the interceptors, as it was first stored or written to a client.
 #[derive(Clone, Debug)]
 pub struct PassedMessage {
     /// Time at which the message was first seen, in nanoseconds.
@@ -112,7 +118,8 @@ pub struct HookHistory {
     pub token_check: bool,
     /// Whether latencies are low and page sizes have their defaults, so that oracles can check tight time limits.
     pub normal_speed: bool,
-    /// Maximum time until the acceptance of a call is recorded durably if no fault delays it, in nanoseconds.
+    /// Maximum time from a receiver accepting a call until the server has recorded this durably, in nanoseconds. Faults
+    /// can add to this time.
     pub durable_within: u64,
     /// All hook calls, in the order in which they were made.
     pub exchanges: Vec<HookExchange>,
@@ -120,8 +127,8 @@ pub struct HookHistory {
     pub in_flight: BTreeMap<(u64, u8, HookId), usize>,
     /// The first observation of each message, by message ID. Recorded only if the run has feeds or interceptors.
     pub passed: BTreeMap<i64, PassedMessage>,
-    /// Messages that were retried at another leader whose interceptors produced a different payload, by message ID and
-    /// payload.
+    /// Messages that were seen with a different payload than in `passed`, by message ID and payload. This happens in a
+    /// cluster if a message is retried at another leader, which calls the interceptors again.
     pub passed_again: BTreeMap<(i64, Bytes), PassedMessage>,
     /// All replacement payloads that interceptors returned.
     pub rewritten_payloads: BTreeSet<Bytes>,
@@ -131,10 +138,11 @@ pub struct HookHistory {
     pub dead_letters: BTreeMap<DeadLetterId, DeadLetterRecord>,
     /// The dead letters in the operator's final listing.
     pub remaining_dead_letters: BTreeSet<DeadLetterId>,
-    /// Per feed, the number of lost items that the processes running at the end reported.
+    /// Per feed, the number of items that the server reported as lost. Only the processes that are running at the end
+    /// of the run contribute.
     pub lost: BTreeMap<ids::Feed, u64>,
-    /// Time from which receivers accept poison items too. For a long period before it, they had been sent only poison
-    /// items.
+    /// Time at which the operator repaired the receivers, so that they accept poison items too. The operator first
+    /// waits until the receivers have been sent nothing but poison items for a long time.
     pub repaired_at: Option<u64>,
     /// Time at which the operator's final listing of dead letters completed.
     pub final_listing_at: Option<u64>,

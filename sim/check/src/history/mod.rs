@@ -1,8 +1,12 @@
-//! The history of a run, which the simulator records and the oracles check.
+//! The history of a simulation run, which the simulator records and the oracles check.
 //!
-//! A history holds the messages that clients intended to send, the frames and API calls that entered and left the
-//! shards, and the results of comparing them with the disks at that moment. Unless stated otherwise, times are
-//! nanoseconds since the start of the run.
+//! A history holds:
+//!
+//! - the messages that clients and backends intended to send (*intents*);
+//! - the frames and API calls that entered and left the shards;
+//! - the results of comparing each outgoing frame or response with the simulated disks at the moment it was sent.
+//!
+//! Unless stated otherwise, times are nanoseconds since the start of the run.
 
 pub mod cluster;
 pub(crate) mod fault_windows;
@@ -55,13 +59,13 @@ pub struct Intent {
     pub flags: Flags,
     /// Message lifetime in seconds. 0 means that the message does not expire.
     pub expire: u32,
-    /// The exact set of recipients. Empty if the message is for the whole channel.
+    /// The users to whom the sender restricts the message. Empty if the message is for the whole channel.
     pub audience: Vec<UserIx>,
     /// Whether the backend asked the server to check the sender's permissions.
     pub check_permissions: bool,
     /// On the first intent of a batch send, the number of consecutive intents in the batch. 0 on all other intents.
     ///
-    /// All messages of a batch share one payload, which carries the tag of the first intent.
+    /// All messages of a batch share one payload. Its tag (see [`payloads`]) is the index of the first intent.
     pub batch: u32,
 }
 
@@ -107,7 +111,8 @@ pub struct ConnInfo {
     pub device_id: Text,
     /// The token sent in CONNECT, or `None` if the client sent no CONNECT.
     pub token: Option<Text>,
-    /// Peak size of the output buffer as the shard saw it: bytes written but not yet reported as drained.
+    /// Peak size of the output buffer as the shard saw it, in bytes. A byte counts from when the shard writes it until
+    /// the runtime reports it as sent.
     pub peak_buffered: u64,
     /// Time at which the shard wrote the oldest byte that the client or the kernel has not accepted yet.
     pub buffered_since: u64,
@@ -128,7 +133,7 @@ impl ConnInfo {
 pub struct Channel {
     /// The stored channel ID and the channel type.
     pub key: ChannelKey,
-    /// Both participants of a person or agent channel, or the visitor of a visitors or customer service channel. Empty
+    /// For a person or agent channel, both participants. For a visitors or customer service channel, the visitor. Empty
     /// for other types.
     pub users: Vec<UserIx>,
     /// The parent channel if this is a command channel, otherwise `None`.
@@ -158,8 +163,10 @@ pub struct Call {
     pub ended: Option<u64>,
     /// The response, or `None` if there was none.
     pub response: Option<ApiResponse>,
-    /// One entry per channel that the call may read: `(channel, last acknowledged seq at the start, last written seq at
-    /// the end)`.
+    /// One `(channel, low, high)` entry per channel that the call may read. The last seq that the call sees must be in
+    /// `low..=high`.
+    ///
+    /// `low` is the last acknowledged seq when the call started. `high` is the last written seq when the call ended.
     pub bounds: Vec<(ChannelIx, u64, u64)>,
     /// Whether all returned messages were durable at the time of the response.
     pub durable: bool,
@@ -169,7 +176,7 @@ pub struct Call {
     pub intent: Option<IntentIx>,
     /// Earliest and latest wall-clock time during the call, in Unix milliseconds.
     pub wall: (u64, u64),
-    /// The checks that failed when the server responded to a send call.
+    /// For a call that sends a message, the checks that failed when the server responded.
     pub violations: ViolationFlags,
 }
 
@@ -201,13 +208,16 @@ impl Call {
 }
 
 /// A bit set of the checks that failed when a frame or an API response left a shard.
+///
+/// The simulator compares the message in the frame or response with the original SEND and with its row in the log on
+/// disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ViolationFlags(pub u16);
 
 impl ViolationFlags {
     /// The disk has no log row for this channel and seq.
     pub const ABSENT: u16 = 1;
-    /// A crash at this moment could lose the row.
+    /// The log row is not synced, so a crash at this moment could lose it.
     pub const NOT_DURABLE: u16 = 1 << 1;
     /// The stored row or the frame does not match the message that was sent.
     pub const ROW_MISMATCH: u16 = 1 << 2;
@@ -282,7 +292,7 @@ pub enum Event {
         /// The reason code. 1 means success.
         reason: u8,
     },
-    /// All shards now know that disk space is low, or the first shard learned that it is no longer low.
+    /// Either all shards now know that disk space is low, or the first of them has learned that it is no longer low.
     DiskSpace {
         /// Whether disk space is low.
         low: bool,
@@ -326,14 +336,15 @@ pub enum Event {
         /// The checks that failed when the frame was written.
         violations: ViolationFlags,
     },
-    /// In the turn that just ended, a shard sent RECVs from the log to connections that had missed those messages.
+    /// In the turn that just ended, a shard read messages from the log and sent them to connections that had missed
+    /// them.
     CaughtUp {
         /// The shard, encoded like [`ConnInfo::shard`].
         shard: u8,
         /// Number of such RECVs.
         messages: u64,
     },
-    /// The server wrote an EVENT.
+    /// The server wrote an EVENT frame.
     EventOut {
         /// The recipient's connection.
         conn: ConnIx,
@@ -443,7 +454,7 @@ pub enum Event {
         /// A description of the invalid row.
         reason: &'static str,
     },
-    /// A head row marks messages as distributed although the push of one of them is still in flight.
+    /// A head row's `distributed` watermark covers a message whose push is still in flight.
     EarlyDistributed {
         /// The channel of the head row.
         channel: ChannelIx,
@@ -464,10 +475,10 @@ pub enum Event {
         /// The new process, encoded like [`ConnInfo::incarnation`].
         incarnation: u64,
     },
-    /// A process is about to exit after a graceful shutdown and has nothing to redeliver after the restart.
+    /// A graceful shutdown has completed all pending work, so the server has nothing to redeliver after the restart.
     Drained,
-    /// The last shard of a process became ready. Before this, ready shards may have to reject requests that need the
-    /// other shards.
+    /// All shards of all running nodes are now ready. Before this, a ready shard may have to reject requests that need
+    /// the other shards.
     Ready,
     /// A process was told to shut down.
     Stopping {
@@ -511,7 +522,7 @@ impl Event {
     }
 }
 
-/// Input delay from which a shard counts as overloaded, in nanoseconds.
+/// A shard counts as overloaded if its inputs wait at least this long, in nanoseconds.
 ///
 /// The first SEND to a channel needs about 20 consecutive shard turns. If each turn is delayed this long, the SEND
 /// times out.
@@ -530,7 +541,8 @@ pub struct History {
     pub channels_by_party: BTreeMap<Option<UserIx>, Vec<ChannelIx>>,
     /// Index of `channels` by stored channel ID. Ended generations are not included.
     pub channel_by_id: BTreeMap<Text, ChannelIx>,
-    /// Maps the ID of each message committed in an ended generation to that generation (see [`crate::generations`]).
+    /// Maps the ID of each message that was committed in an ended generation to that generation's index in `channels`
+    /// (see [`crate::generations`]).
     pub generation_by_message: BTreeMap<i64, ChannelIx>,
     /// Per ended generation, the earliest time at which it may have been deleted.
     pub generation_ends: BTreeMap<ChannelIx, u64>,
@@ -546,14 +558,16 @@ pub struct History {
     pub events: Vec<(u64, Event)>,
     /// The injected faults as `(kind, start, end)`.
     pub faults: Vec<(FaultKind, u64, u64)>,
-    /// Upper bound on the time for which a shard was paused. Oracles add it to their time limits.
+    /// Sum of the durations of all shard pauses, which is an upper bound on how long a shard was paused. Oracles add it
+    /// to their time limits.
     pub pause_max: u64,
-    /// Upper bound on the time for which the disk completed no sync. No outbox entry completes during such a stall.
+    /// Sum of the durations of all disk stalls, during which a disk completes no sync. Oracles add it to their time
+    /// limits for outbox entries, which cannot complete without a sync.
     pub stall_max: u64,
     /// Maximum latency of a message between two shards when there is no fault.
     pub shard_msg_latency_max: u64,
-    /// Output buffer limits of one connection, in bytes: the size at which it may be marked as lagging, and the size
-    /// above which it may be closed.
+    /// The two output buffer limits of one connection, in bytes. At the first limit, the connection may be marked as
+    /// lagging. Above the second, it may be closed.
     pub output_buffer_limits: (u64, u64),
     /// The page sizes of the shards, which limit how much work they do in one step.
     pub page_sizes: PageSizes,
@@ -566,17 +580,17 @@ pub struct History {
     pub shard_output_buffer_max: u64,
     /// The per-user rate limits.
     pub rate_limits: UserLimits,
-    /// Whether the run has no faults, apart from hook faults.
+    /// Whether the run has no faults and no shard with a delayed start. Faults of hook receivers do not count.
     pub fault_free: bool,
     /// Whether the scenario deletes channels.
     pub has_deletes: bool,
     /// Number of messages rejected because a queue was full or the disk was too slow.
     pub overload_refusals: u64,
-    /// Sorted, disjoint intervals of CPU overload, in which inputs waited for at least [`OVERLOAD_THRESHOLD`] although
-    /// their shard was never idle.
+    /// Sorted, disjoint intervals of CPU overload. In these intervals, a shard was so busy that its inputs waited for
+    /// at least [`OVERLOAD_THRESHOLD`].
     pub overloaded: Vec<(u64, u64)>,
-    /// Intervals in which one shard was continuously at a scenario's reduced limit of loads in flight. See
-    /// [`History::record_throttled`].
+    /// Intervals in which one shard continuously had the maximum number of loads in flight, because the scenario
+    /// reduced that maximum. See [`History::record_throttled`].
     pub throttled: Vec<(u64, u64)>,
     /// Number of nodes. 0 is treated as 1.
     pub nodes: usize,
@@ -622,9 +636,9 @@ impl History {
             .map(|(at, _, node, on)| (*at, *node, *on))
     }
 
-    /// Records that a shard read at time `now` an input that arrived at time `arrived`.
+    /// Records that an input arrived at a shard at time `arrived`, and that the shard read it at time `now`.
     ///
-    /// A delay of at least [`OVERLOAD_THRESHOLD`] is added to [`History::overloaded`].
+    /// If the delay is at least [`OVERLOAD_THRESHOLD`], the interval is added to [`History::overloaded`].
     pub fn record_input_delay(&mut self, arrived: u64, now: u64) {
         if now - arrived < OVERLOAD_THRESHOLD {
             return;
@@ -642,12 +656,14 @@ impl History {
         self.overloaded.iter().map(|(a, b)| (*b).min(to).saturating_sub((*a).max(from))).sum()
     }
 
-    /// Records that a shard had `PageSizes::loads` loads in flight without interruption from `from` to `to`.
+    /// Records that a shard was at its limit of loads in flight (`PageSizes::loads`) without interruption from `from`
+    /// to `to`. Oracles accept such an interval as a reason for a timeout.
     ///
-    /// With `page_size=2`, a shard reads at most 4 rows or ranges at a time instead of about a million, and an ordinary
-    /// workload can saturate that limit. Saturation of the production limit is not recorded, so oracles do not accept
-    /// it as a reason for a timeout. Saturation in a cluster is not recorded either, because one saturated node would
-    /// justify the timeouts of all others.
+    /// With the scenario setting `page_size=2`, a shard reads at most 4 rows or ranges at a time instead of about a
+    /// million, so an ordinary workload can reach the limit.
+    ///
+    /// Nothing is recorded if the limit has its production value, because that limit must not cause timeouts. Nothing
+    /// is recorded in a cluster either, because one throttled node would justify the timeouts of all other nodes.
     pub fn record_throttled(&mut self, from: u64, to: u64) {
         if self.nodes <= 1 && self.page_sizes.loads < PageSizes::default().loads && to - from >= OVERLOAD_THRESHOLD {
             self.throttled.push((from, to));
@@ -661,7 +677,8 @@ impl History {
         self.throttled.iter().any(|(a, b)| (*b).min(to).saturating_sub((*a).max(from)) > (to - from) / 2)
     }
 
-    /// Returns the model of the possible states of channels, lists and tokens over time.
+    /// Returns the model of the possible states of channels, their member, deny and allow lists, and login tokens over
+    /// time.
     ///
     /// The model is built on the first call and then cached, so call this only after the run has finished.
     pub fn model(&self) -> &Model {
@@ -731,8 +748,8 @@ impl History {
         self.channels[channel as usize].origin.unwrap_or(channel)
     }
 
-    /// Returns the channel ID that `user` sends and receives. In a person or agent channel, this is the uid of the
-    /// other participant.
+    /// Returns the ID of `channel` as it appears in the SENDs and RECVs of `user`. In a person or agent channel, this
+    /// is the uid of the other participant.
     #[must_use]
     pub fn client_channel_id(&self, channel: ChannelIx, user: UserIx) -> Text {
         let c = &self.channels[self.origin(channel) as usize];
@@ -744,10 +761,10 @@ impl History {
         }
     }
 
-    /// Returns the intent of a stored or delivered payload that has the given `tag`, or `None` if there is no such
-    /// intent.
+    /// Returns the intent of a stored or delivered payload that has the given `tag` (see [`payloads`]), or `None` if
+    /// there is no such intent.
     ///
-    /// The intents of a batch share one tag, so `channel` selects among them.
+    /// The intents of a batch send share one tag, so `channel` selects among them.
     #[must_use]
     pub fn intent_of(&self, tag: IntentIx, channel: Option<ChannelIx>) -> Option<IntentIx> {
         let first = self.intents.get(tag as usize)?;
@@ -777,7 +794,8 @@ impl History {
         self.channel_by_id.get(&self.channels[generation as usize].key.id).copied().unwrap_or(generation)
     }
 
-    /// Returns whether the output buffer of `conn` ever exceeded the lag threshold.
+    /// Returns whether the output buffer of `conn` ever exceeded the size at which a connection may be marked as
+    /// lagging.
     #[must_use]
     pub fn may_have_lagged(&self, conn: ConnIx) -> bool {
         self.conns[conn as usize].peak_buffered > self.output_buffer_limits.0

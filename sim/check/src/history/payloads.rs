@@ -1,4 +1,7 @@
-//! Payloads of simulated messages. Each payload identifies the intent that produced it.
+//! Payloads of simulated messages.
+//!
+//! Each payload starts with a *tag*: the index of the [`Intent`](super::Intent) that produced it. The tag lets an
+//! oracle trace a stored or delivered message back to its sender.
 
 use super::IntentIx;
 

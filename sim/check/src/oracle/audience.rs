@@ -1,8 +1,9 @@
 //! Checks INV-15 for reads: a message is stored with the audience that it was sent to, and no read returns it to a user
-//! outside that audience.
+//! outside that audience. The *audience* is the set of users to whom the sender restricts a group message.
 //!
-//! The `recipients` and `stream_events` oracles check pushes. The `message_sync`, `message_lookup` and
-//! `conversation_sync` oracles check that pages and unread counts are correct when messages are hidden.
+//! The `recipients` and `stream_events` oracles check the same rule for pushed messages. The `message_sync`,
+//! `message_lookup` and `conversation_sync` oracles check that pages of messages and unread counts are correct when
+//! messages are hidden.
 
 use super::{Logs, violation};
 use crate::history::payloads::tag;
@@ -13,9 +14,9 @@ use wukong_api::ids::channel::SYSTEM_UID;
 use wukong_api::store::Record;
 use wukong_proto::Text;
 
-/// Returns whether a read for `uid` may return the message.
+/// Returns whether a read for `uid` may return the message `r`.
 ///
-/// A message with an audience is also visible to its sender, to the system uid and to reads without a uid.
+/// A message with an audience is visible to that audience, to its sender, to the system uid and to reads without a uid.
 pub(super) fn is_visible_to(uid: &Text, r: &Record) -> bool {
     r.audience().is_empty() || r.audience().contains(uid) || ["", SYSTEM_UID, &r.from_uid].contains(&uid.as_str())
 }

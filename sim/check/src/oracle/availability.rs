@@ -1,5 +1,7 @@
-//! Checks AVAILABILITY: without faults, no node of a cluster rejects a SEND, API call or login as busy or unavailable,
-//! unless a queue is full. During a rolling restart, no SEND that can be retried fails with SystemError or RateLimit.
+//! Checks AVAILABILITY, which consists of two rules:
+//!
+//! - Without faults, no node rejects a SEND, API call or login as busy or unavailable, unless a queue is full.
+//! - During a rolling restart, no SEND that the server can retry fails with SystemError or RateLimit.
 //!
 //! The `send_progress` oracle checks that no SEND fails with SystemError in a run without faults.
 
@@ -35,7 +37,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         .iter()
         .filter(|c| h.overload_refusals == 0 && matches!(c.response, Some(ApiResponse::Refused(Refusal::Busy))))
     {
-        // A standalone node also returns `Busy` when two of these requests conflict.
+        // For these requests, `Busy` can also mean a conflict with a concurrent request, even on a standalone node.
         let may_race = matches!(call.request, ApiRequest::ChangeList { .. } | ApiRequest::AppendEvent(_));
         let at = call.ended.unwrap_or(call.started);
         if !may_race && !overlaps_command_sync(h, call) && !fault_windows.is_disrupted(call.started, at) {
@@ -46,6 +48,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             );
         }
     }
+    // If a hook checks the login tokens, a login can fail because of that hook, so logins are not checked.
     for (at, event) in h.events.iter().filter(|_| !h.hooks.token_check) {
         if let Event::CloseOut { conn, reason: CloseReason::ConnectUnavailable | CloseReason::AuthTimeout } = *event
             && !fault_windows.is_disrupted(h.conns[conn as usize].opened, *at)
@@ -56,7 +59,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// Returns whether `ack` is a command ack that overlaps a command sync of the same user (semantics 6.5.2).
+/// Returns whether `ack` is a `CommandAck` call that overlaps a `CommandSync` call of the same user. The server may
+/// reject such an ack as busy (semantics 6.5.2).
 fn overlaps_command_sync(h: &History, ack: &Call) -> bool {
     let ApiRequest::CommandAck { uid } = &ack.request else { return false };
     let syncs = h
@@ -66,7 +70,8 @@ fn overlaps_command_sync(h: &History, ack: &Call) -> bool {
     syncs.filter(|c| Some(c.started) <= ack.ended).any(|c| c.ended.is_none_or(|at| ack.started <= at))
 }
 
-/// Checks a run whose only fault is a rolling restart of three or more nodes.
+/// Checks a run whose only fault is a rolling restart of three or more nodes. Other runs, and runs with interceptors,
+/// are skipped.
 ///
 /// Only messages that the server can retry are checked: persistent messages with a `client_msg_no`, sent to a node that
 /// was not shutting down.

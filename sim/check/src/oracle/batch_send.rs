@@ -1,5 +1,7 @@
-//! Checks INV-4 for batch sends: the message is stored exactly once for every recipient that the response does not list
-//! as failed. It is not stored for a failed recipient, unless the outcome is unknown.
+//! Checks INV-4 for batch sends, in which one API call sends the same message to several users.
+//!
+//! The message is stored exactly once for every recipient that the response does not list as failed. It is not stored
+//! for a failed recipient, unless the reason is SystemError, which means that the outcome is unknown.
 
 use super::{Logs, violation};
 use crate::history::payloads::tag;

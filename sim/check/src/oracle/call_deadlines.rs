@@ -1,5 +1,5 @@
-//! Checks CALL: every accepted API call gets a response by its deadline, even if the server is otherwise idle. The
-//! response is a timeout only if a fault or overload delayed the call.
+//! Checks CALL: every API call that a shard has read gets a response by its deadline, even if no other input wakes the
+//! server. The response may be a timeout error only if a fault or overload delayed the call.
 
 use super::{Logs, violation};
 use crate::clock::SEC;
@@ -8,13 +8,13 @@ use crate::history::{Call, Event, History, Violation};
 use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::error::Refusal;
 
-/// The call timeout plus a margin for slow clocks.
+/// The call timeout plus a margin for slow clocks, in nanoseconds.
 const RESPONSE_TIMEOUT: u64 = wukong_api::limits::CALL_TIMEOUT.as_nanos() as u64 + SEC;
-/// The call timeout as measured by a clock that runs slightly fast, in nanoseconds.
+/// The earliest time after which a call may time out, in nanoseconds. It allows for a server clock that runs 0.1% fast.
 const EARLIEST_TIMEOUT: u64 = wukong_api::limits::CALL_TIMEOUT.as_nanos() as u64 / 1000 * 999;
-/// Upper bound on the duration of a call that no fault delays.
+/// Upper bound on the duration of a call that no fault delays, in nanoseconds.
 const CALL_DURATION_MAX: u64 = 6 * SEC;
-/// Time that the slowest simulated disk needs to read and write one stream event.
+/// Time that the slowest simulated disk needs to execute one `AppendEvent` call, in nanoseconds.
 const EVENT_DURATION_MAX: u64 = SEC / 10;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
@@ -25,7 +25,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     };
     let crashes: Vec<(u64, usize)> = h.events.iter().filter_map(crash).collect();
     let fault_windows = FaultWindows::new(h);
-    // Any backlog that the faults left must be gone by `recovered`, as for SENDs in `send_progress`.
+    // Throttling justifies a timeout only for calls accepted before `recovered`. By that time, any backlog that the
+    // faults left must be gone. The `send_progress` oracle has the same rule for SENDs.
     let recovery_start = h.events.iter().find(|(_, event)| *event == Event::RecoveryStarted);
     let recovered = recovery_start.map_or(u64::MAX, |(at, _)| at + CALL_DURATION_MAX + h.pause_max);
     let mut checked = 0;
@@ -65,9 +66,9 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// Returns how many earlier events of the same message were still pending when `call` was accepted.
+/// Returns how many earlier `AppendEvent` calls for the same message were still pending when `call` was accepted.
 ///
-/// The events of a message are stored one at a time, so a fault can leave a queue of them. Returns 0 if `call` does not
+/// The events of a message are stored one at a time, so they queue up during a fault. Returns 0 if `call` does not
 /// append an event, or was not accepted in a fault window.
 fn events_queued_ahead(h: &History, fault_windows: &FaultWindows, call: &Call, accepted_at: u64) -> u64 {
     let ApiRequest::AppendEvent(own) = &call.request else { return 0 };

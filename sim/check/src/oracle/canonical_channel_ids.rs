@@ -1,5 +1,6 @@
-//! Checks INV-43: two users have exactly one person channel, regardless of which of them sends first. A channel id and
-//! the id of its command channel can be converted into each other.
+//! Checks INV-43: two users have at most one person channel, regardless of which of them sends first.
+//!
+//! Also checks that the id of a channel and the id of its command channel can be converted into each other.
 
 use super::{Logs, violation};
 use crate::history::{History, Violation};

@@ -1,5 +1,9 @@
 //! Checks INV-37: command sync returns a user's stored command until an acknowledgment covers it. An acknowledgment for
 //! one channel does not affect the commands of another channel.
+//!
+//! A *sync* (`CommandSync` call) returns the user's pending commands, and the server remembers the last returned seq of
+//! each channel. An *ack* (`CommandAck` call) names no seqs. It acknowledges the commands that the user's last sync
+//! returned.
 
 use super::membership_rows::OutboxLag;
 use super::{Logs, kick, violation};
@@ -74,7 +78,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                         }
                     }
                 }
-                // If two syncs overlap, it is unknown which one stored its positions for the next ack.
+                // If two syncs overlap, it is unknown which of the two results the next ack covers.
                 let busy_until = busy_until.entry(user).or_default();
                 let is_exclusive = *busy_until < call.started;
                 *busy_until = (*busy_until).max(completion_time(h, call));
@@ -86,7 +90,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 if let Some(ApiResponse::Commands(list, _)) = &sync.response
                     && sync.ended.is_some_and(|e| e < call.started)
                     && !may_be_overtaken(h, &syncs[user as usize], call)
-                    && !was_restarted(h, sync.started, call.ended.unwrap_or(u64::MAX))
+                    && !was_state_reset(h, sync.started, call.ended.unwrap_or(u64::MAX))
                 {
                     for (channel, seqs) in by_channel(h, list.iter().map(|(key, r)| (&key.id, r.seq))) {
                         let last = seqs.last().copied().unwrap_or(0);
@@ -114,7 +118,8 @@ fn completion_time(h: &History, call: &Call) -> u64 {
     op.map(|op| op.ended).or(call.ended).unwrap_or(u64::MAX)
 }
 
-/// Returns whether a sync that started after `ack`, on another node, may have been executed before `ack`.
+/// Returns whether one of `syncs` started while `ack` was in flight. In a cluster, such a sync may go through another
+/// node and be executed before `ack`.
 fn may_be_overtaken(h: &History, syncs: &[&Call], ack: &Call) -> bool {
     let ack_span = ack.started..ack.ended.unwrap_or(u64::MAX);
     h.is_cluster() && syncs.iter().any(|c| ack_span.contains(&c.started))
@@ -134,12 +139,13 @@ fn syncs_by_user(h: &History) -> Vec<Vec<&Call>> {
 }
 
 /// Returns whether a restart or leader change reset in-memory state between `from` and `to`.
-fn was_restarted(h: &History, from: u64, to: u64) -> bool {
+fn was_state_reset(h: &History, from: u64, to: u64) -> bool {
     let at = h.events.partition_point(|(at, _)| *at < from);
     h.events[at..].iter().take_while(|(at, _)| *at <= to).any(|(_, e)| e.resets_volatile_state())
 }
 
-/// Groups seqs by command channel. An id in `list` can name either the command channel or its base channel.
+/// Groups seqs by command channel. An id in `list` can name either the command channel or the channel that it belongs
+/// to.
 fn by_channel<'a>(h: &History, list: impl Iterator<Item = (&'a Text, u64)>) -> BTreeMap<ChannelIx, Vec<u64>> {
     let mut out: BTreeMap<ChannelIx, Vec<u64>> = BTreeMap::new();
     for (name, seq) in list {
@@ -150,9 +156,10 @@ fn by_channel<'a>(h: &History, list: impl Iterator<Item = (&'a Text, u64)>) -> B
     out
 }
 
-/// Returns the commands that were stored during `sync` in channels that are not in its `bounds`.
+/// Returns the commands that were stored during `sync`, up to time `until`, in channels that are not in `sync.bounds`.
 ///
-/// These channels were not known to belong to the user when the sync started.
+/// When the sync started, the simulator did not know that these channels belong to the user. The sync may still have
+/// returned their commands.
 fn commands_in_new_channels<'a>(h: &'a History, sync: &'a Call, until: u64) -> impl Iterator<Item = (ChannelIx, u64)> {
     let (first, until) = (h.events.partition_point(|(at, _)| *at < sync.started), completion_time(h, sync).min(until));
     let is_new = |c: ChannelIx| h.channels[c as usize].origin.is_some() && sync.bounds.iter().all(|b| b.0 != c);
@@ -164,8 +171,8 @@ fn commands_in_new_channels<'a>(h: &'a History, sync: &'a Call, until: u64) -> i
 
 /// Returns the commands that may have been acknowledged.
 ///
-/// An ack call may cover the result of every sync that started before the call completed. A RECVACK from a master
-/// device also acknowledges a command.
+/// An ack may cover the result of any sync that started before the ack completed. A RECVACK from a device with the
+/// master device level also acknowledges a command.
 fn possibly_acked_seqs(h: &History, syncs: &[Vec<&Call>]) -> AckedSeqs {
     let mut acked = AckedSeqs::new();
     let acks = h
@@ -238,7 +245,8 @@ fn start_seq(h: &History, outbox_lag: &OutboxLag, commands: ChannelIx, user: Use
         t::PERSON | t::AGENT => c.users.contains(&user).then_some(0),
         t::LIVE => None,
         t::TEMP => {
-            // The first command to the user creates a membership row, with the same delay as for any new member.
+            // In a temporary channel, the first command to the user creates the user's membership row. As for any new
+            // member, the row appears after a delay, so the command must have been sent by `since`.
             let is_for_user = |i: &Intent| i.channel == Some(commands) && i.audience.contains(&user);
             let was_sent =
                 |c: &Call| matches!(c.response, Some(ApiResponse::Sent(_))) && c.ended.is_some_and(|e| e <= since);

@@ -1,7 +1,11 @@
 //! Checks INV-32 and INV-36: a conversation sync lists every channel of the user that has messages, with its newest
 //! messages and the correct unread count.
 //!
-//! If the user has more conversations than fit in one response, the response holds those with the newest messages.
+//! If the user has more conversations than fit in one response, the response holds the conversations with the newest
+//! messages.
+//!
+//! The expected result depends on the user's *membership row* for each channel. This row records whether the user is
+//! still a member and how far the user has read.
 
 use super::audience::is_visible_to;
 use super::membership_rows::{OutboxLag, has_rows};
@@ -70,15 +74,15 @@ pub(super) fn may_exceed_limit(
 ) -> bool {
     let log = |c: ChannelIx| logs.get(c as usize).map(Vec::as_slice).unwrap_or_default();
     let ApiRequest::ConversationSync(q) = &call.request else { return false };
-    // A conversation can be selected and then dropped, because its messages expired or were deleted before they were
-    // read. A full response can therefore be shorter than the limit.
+    // The server can select a conversation and then omit it, because its messages expired or were deleted before the
+    // server read them. A response that hit the limit can therefore have fewer conversations than the limit.
     let is_deleted = |c| h.generation_ends.get(&c).is_some_and(|end| call.ended >= Some(*end));
     let expiring = call.bounds.iter().filter(|(c, ..)| is_deleted(*c) || log(*c).iter().any(|r| r.expire > 0)).count();
     if h.conversations_max.is_none_or(|limit| list.len() + expiring < limit) {
         return false;
     }
-    // Order keys of the messages that may have been the newest in channel `c` during the call. The range starts at
-    // `shown_seq` if that is lower.
+    // Returns the order keys of the messages that may have been the newest in channel `c` during the call. `shown_seq`
+    // is the newest seq that the response shows. It is included even if it is older than expected.
     let order_keys = |c: ChannelIx, shown_seq: u64| {
         let (_, low, high) = call.bounds.iter().find(|(b, ..)| *b == c).copied().unwrap_or((c, 0, u64::MAX));
         let visible = log(c).iter().filter(|r| is_visible_to(&q.uid, r));
@@ -109,10 +113,10 @@ fn row_state(
     match c.key.kind {
         // If person channels use allow lists, the user's row depends on the allow list.
         t::PERSON if h.person_whitelist => None,
-        // A deny list may have ended the row of one of the two parties.
+        // A deny list may have ended the row of one of the two participants.
         t::AGENT if h.model().may_have_ended(&c.key, &q.uid, to) => None,
         t::PERSON | t::AGENT => is_party.then(|| h.model().pair_row(&c.key, &q.uid, completion, from, to)),
-        // The visitor may also have been added as a member.
+        // The visitor may also have been added as a member, so the state of the visitor's row is unknown.
         t::CUSTOMER_SERVICE if is_party => None,
         _ => Some(h.model().row(&c.key, &q.uid, completion, from, to)),
     }
@@ -131,9 +135,10 @@ fn first_shown_seq(h: &History, channel: ChannelIx, q: &ConversationSync, state:
     (low.max(state.hidden_up_to.low + 1), high.max(state.hidden_up_to.high.saturating_add(1)))
 }
 
-/// Returns whether the response must include `channel`, if the limit allows it.
+/// Returns whether the response must include `channel`, if the limit on conversations per response allows it.
 ///
-/// Row changes up to the time `since` have been applied. `low` is the last seq that was acknowledged before the call.
+/// Changes made up to the time `since` have reached the membership rows. `low` is the last seq that was acknowledged
+/// before the call.
 fn must_be_listed(
     h: &History,
     logs: &Logs,
@@ -159,11 +164,12 @@ fn must_be_listed(
     };
     let (_, from) = first_shown_seq(h, channel, q, &state);
     let log = logs.get(channel as usize).map(Vec::as_slice).unwrap_or_default();
-    // The server omits the channel if all messages of its newest page have expired.
+    // The server omits the channel if its newest `msg_count` messages have all expired. The channel is therefore
+    // required only if none of these messages can expire.
     let log: Vec<&Record> = log.iter().filter(|r| is_visible_to(&q.uid, r)).collect();
     let older = log.partition_point(|r| r.seq <= low).saturating_sub(q.msg_count as usize);
-    let hidden = log[older..].iter().any(|r| r.expire > 0);
-    state.live.is_certain() && !hidden && log.iter().any(|r| r.seq <= low && r.seq >= from && r.expire == 0)
+    let may_expire = log[older..].iter().any(|r| r.expire > 0);
+    state.live.is_certain() && !may_expire && log.iter().any(|r| r.seq <= low && r.seq >= from && r.expire == 0)
 }
 
 /// Checks the ids, recent messages and unread count of one conversation in a response.
@@ -189,7 +195,7 @@ fn check_conversation(
     let (_, low, high) = call.bounds.iter().find(|(b, _, _)| *b == channel).copied().unwrap_or((channel, 0, u64::MAX));
     let log = logs.get(channel as usize).map(Vec::as_slice).unwrap_or_default();
     let last = c.recents.first().ok_or("no recent messages")?.seq;
-    // A message with an expiry may have expired, regardless of its seq.
+    // A message that can expire may be missing, even if it is newer than the returned messages.
     let missed = log.iter().find(|r| r.seq > last && r.seq <= low && r.expire == 0 && is_visible_to(&q.uid, r));
     if last > high || missed.is_some() {
         return Err(format!("newest message is seq {last}, but the log ended between {low} and {high}"));
@@ -202,7 +208,7 @@ fn check_conversation(
     }
     let (from, from_max) = first_shown_seq(h, channel, q, &state);
     let lowest = c.recents.last().map_or(0, |r| r.seq);
-    // If messages can expire, the length of the page is unpredictable.
+    // If messages can expire, the number of recent messages is unpredictable, so it is not checked.
     let short = (c.recents.len() as i64) < q.msg_count && log.iter().all(|r| r.expire == 0);
     if short && log.iter().any(|r| (from_max..lowest).contains(&r.seq) && is_visible_to(&q.uid, r)) {
         return Err(format!("recent messages start at seq {lowest}, but more from seq {from_max} on would fit"));
@@ -236,7 +242,7 @@ fn check_recents(log: &[Record], recents: &[Record], q: &ConversationSync) -> Re
 
 /// Checks the unread count and read position of `c`.
 ///
-/// `last` is the seq of its newest message. `high` is the last seq that was written when the call ended.
+/// `last` is the seq of the newest message in `c`. `high` is the last seq that was written when the call ended.
 fn check_unread(
     log: &[Record],
     q: &ConversationSync,
@@ -245,7 +251,8 @@ fn check_unread(
     last: u64,
     high: u64,
 ) -> Result<(), String> {
-    // The unread count runs to the end of the log. Expired messages can hide that end, so check only an upper bound.
+    // The server counts unread messages up to the end of the log. If the last messages may have expired, the response
+    // does not show where the log ended, so check only an upper bound.
     if log.iter().any(|r| r.seq > last && r.expire > 0) || log.get(last as usize - 1).is_some_and(|r| r.expire > 0) {
         return if c.unread <= high {
             Ok(())
@@ -261,7 +268,8 @@ fn check_unread(
         last + log[prefix.len()..].iter().take_while(|r| r.seq <= high && !is_visible_to(&q.uid, r)).count() as u64;
     let read_max = own_last_seq.max(state.read.high).max(state.hidden_up_to.high).min(end);
     let unread = prefix.iter().filter(|r| r.seq > c.read_to && is_visible_to(&q.uid, r)).count() as u64;
-    // The user's own message may have been in flight during the call. If it counts as written, nothing is unread.
+    // A message from this user may have been in flight during the call. Sending a message marks the conversation as
+    // read, so the unread count may already be 0.
     let own_in_flight = high > end && c.unread == 0 && (last..=end).contains(&c.read_to);
     if own_in_flight || (c.unread == unread && (low..=read_max).contains(&c.read_to)) {
         return Ok(());
@@ -376,7 +384,8 @@ mod tests {
         assert_passes(check, &synced_history(vec![row.clone()], None), &logs);
         assert_violates(check, &synced_history(vec![], None), &logs, "INV-36");
         assert_violates(check, &synced_history(vec![row.clone()], Some((17, 18))), &logs, "INV-32");
-        // A slow removal may respond before the member's row has ended, because the call waits only a limited time.
+        // A slow removal may return before the member's row has ended, because the call waits for the row update only
+        // for a limited time.
         assert_passes(check, &synced_history(vec![row.clone()], Some((16, 18))), &logs);
         assert_violates(check, &synced_history(vec![row], Some((12, 14))), &logs, "INV-32");
     }

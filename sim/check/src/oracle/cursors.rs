@@ -1,5 +1,6 @@
-//! Checks INV-33: the cursors of a live membership row never decrease, except when the backend marks messages as
-//! unread. A read position never points beyond the last message.
+//! Checks INV-33: the cursors in the row that links a member to a channel (the *membership row*) never decrease during
+//! the membership, except when the backend marks messages as unread. A read position never points beyond the last
+//! message.
 
 use super::{Logs, violation};
 use crate::history::{ChannelIx, Event, History, Violation};
@@ -8,8 +9,8 @@ use wukong_api::api::{ApiRequest, CursorMove};
 
 /// Returns the highest seq in any generation of `channel` that was deleted by `at`, or 0 if there is none.
 ///
-/// A read position may be this high. Rows keep their cursors when the channel is deleted, and a call may have read the
-/// last seq before the deletion.
+/// A read position may be this high even if the current log is shorter. Membership rows keep their cursors when the
+/// channel is deleted, and a call that moves a cursor may have read the last seq before the deletion.
 fn deleted_last_seq(h: &History, logs: &Logs, channel: ChannelIx, at: u64) -> u64 {
     let deleted = h
         .generation_ends
@@ -33,7 +34,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             Event::CursorsChanged { user, channel, old, new, last } => {
                 checked += 1;
                 let excused = marked_unread_at.get(&(user, channel)).is_some_and(|started| started <= at);
-                // The row may have ended and been recreated since its previous write.
+                // The user may have left and rejoined since the previous write of the row. Rejoining resets the
+                // cursors.
                 let ended = h.model().may_have_ended(&h.channels[channel as usize].key, &h.users[user as usize], *at);
                 let recreated = (new.live && !old.live) || ended;
                 let regressed = new.join < old.join || new.deleted < old.deleted || (new.read < old.read && !excused);
@@ -48,7 +50,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             }
             Event::CommandCursorChanged { user, channel, old, new } => {
                 checked += 1;
-                // Rejoining is no exception here: it never moves the command cursor backward.
+                // Unlike the other cursors, the command cursor must not decrease even when the user rejoins.
                 if new >= old {
                     continue;
                 }

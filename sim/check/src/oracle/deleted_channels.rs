@@ -1,5 +1,5 @@
-//! Checks cluster-and-raft S80: after a channel is deleted, no read returns its old messages, and no later SEND is
-//! acknowledged with the id of an old message.
+//! Checks S80 of `docs/spec/cluster-and-raft.md`: after a channel is deleted, no read returns its old messages, and no
+//! later SEND is acknowledged with the id of an old message.
 
 use super::{Logs, ObservedSend, observed_sends, violation};
 use crate::history::{ChannelIx, Event, History, Violation};
@@ -25,7 +25,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             stored.entry(*id).or_insert(*at);
         }
     }
-    // Whether the message was stored before a deletion that completed before `requested_at`.
+    // Returns whether message `id` was stored before a deletion of `channel` started, and that deletion completed
+    // before `requested_at`.
     let was_deleted = |channel: ChannelIx, id: i64, requested_at: u64| {
         let at = stored.get(&id).copied().unwrap_or(u64::MAX);
         deletions.iter().any(|(deleted_channel, started, ended)| {

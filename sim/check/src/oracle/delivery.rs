@@ -1,5 +1,6 @@
-//! Checks INV-14: every stored message is written to every connection of its recipients that stayed open from before
-//! the message was stored to the end of the run.
+//! Checks INV-14: every stored message is written to every connection of its recipients, except the connection that
+//! sent it. Only connections that logged in before the message was stored and stayed open to the end of the run are
+//! checked.
 //!
 //! A `no_persist` message must be delivered too, but only in a run without faults. The `delivery_latency` oracle checks
 //! the timing.
@@ -10,7 +11,7 @@ use crate::history::fault_windows::FaultWindows;
 use crate::history::{ConnIx, Event, History, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum time to deliver a message after faults have stopped.
+/// Maximum time to deliver a message after faults have stopped, in nanoseconds.
 const DELIVERY_TIMEOUT: u64 = 5 * SEC;
 
 /// A message that must have been delivered to its recipients.
@@ -31,7 +32,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut stored: BTreeMap<(u32, u64), (u64, u32)> = BTreeMap::new();
     let mut no_persist: Vec<(u64, u32)> = Vec::new();
     let mut received: BTreeSet<(ConnIx, u32)> = BTreeSet::new();
-    let mut origins: BTreeSet<(ConnIx, u32)> = BTreeSet::new();
+    let mut sender_conns: BTreeSet<(ConnIx, u32)> = BTreeSet::new();
     let mut recovery_start = None;
     let is_in_log = |channel: u32, seq: u64, id: i64| {
         let row = logs.get(channel as usize).and_then(|log| log.get(seq as usize - 1));
@@ -39,7 +40,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     };
     for (at, event) in &h.events {
         match *event {
-            // A partitioned leader also writes rows, which are truncated later. Count only rows in the final log.
+            // A partitioned leader can write log rows that are truncated later. Count only the rows in the final log.
             Event::Stored { channel, seq, intent, id, .. } if is_in_log(channel, seq, id) => {
                 stored.entry((channel, seq)).or_insert((*at, intent));
             }
@@ -50,7 +51,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
                 received.insert((conn, intent));
             }
             Event::SendIn { conn, intent } => {
-                origins.insert((conn, intent));
+                sender_conns.insert((conn, intent));
             }
             Event::RecoveryStarted => recovery_start = Some(*at),
             _ => {}
@@ -76,7 +77,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         let from = first_read_at[expected.intent as usize].min(expected.at);
         let open =
             conns.candidates(h, expected.intent).into_iter().filter(|conn| lifetimes.ended[*conn as usize].is_none());
-        for conn in open.filter(|conn| !origins.contains(&(*conn, expected.intent))) {
+        for conn in open.filter(|conn| !sender_conns.contains(&(*conn, expected.intent))) {
             if !must_receive(h, &lifetimes, &expected, conn, from, end) {
                 continue;
             }
@@ -100,8 +101,10 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
 /// Returns whether `conn` must receive the message.
 ///
 /// The connection must have logged in before the message was stored, and its user must be a recipient during all of
-/// `from..=end`. For a `no_persist` message, the connection must have logged in before the message was sent and must
-/// not have lagged. A lagging connection still gets all stored messages later, unless it is closed.
+/// `from..=end`.
+///
+/// For a `no_persist` message, the connection must have logged in before the message was sent, and must never have
+/// lagged. A lagging connection catches up from the log, which does not contain `no_persist` messages.
 fn must_receive(
     h: &History,
     lifetimes: &ConnLifetimes,

@@ -1,9 +1,9 @@
 //! Checks the timing of INV-14: a stored message is written to each connected recipient within five seconds, counted
-//! from the end of any fault that delayed it.
+//! from the end of any fault that delayed it. The deadline is extended while the server is still writing older
+//! messages, because the message may be queued behind them.
 //!
-//! The `delivery` oracle is not enough, because a later message can trigger the delivery of one that the server had
-//! missed. The deadline is extended while older messages are still being written, because the message may be queued
-//! behind them.
+//! The `delivery` oracle checks only that a message arrives eventually. That is not enough: if the server misses a
+//! message, a later message can trigger its delivery and hide the bug.
 
 use super::{ConnsByUser, Logs, conn_lifetimes, first_read_times, is_recipient, violation};
 use crate::clock::SEC;
@@ -12,13 +12,16 @@ use crate::history::{ConnIx, Event, History, Violation};
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Maximum time from storing a message to writing it to a connection if no fault delays it, in nanoseconds.
 const DELIVERY_TIMEOUT: u64 = 5 * SEC;
-/// A queue that writes nothing for this long counts as stalled, and no longer extends a deadline.
+/// If the server writes no older message for this many nanoseconds, the delivery queue counts as stalled and no longer
+/// extends a deadline.
 const QUEUE_STALL_TIMEOUT: u64 = 2 * SEC;
 
 /// Returns the delivery deadline of a message stored at `at`, extended while older messages are still being written.
 ///
-/// `writes` has one sorted entry per message and connection: `(time of the first write, time the message was sent)`.
+/// `writes` is sorted and has one entry per message and connection: `(time of the first RECV, time at which the server
+/// first received the message)`.
 fn queued_deadline(fault_windows: &FaultWindows, writes: &[(u64, u64)], at: u64) -> u64 {
     let mut deadline = fault_windows.deadline(at, DELIVERY_TIMEOUT);
     for (written, sent_at) in &writes[writes.partition_point(|(written, _)| *written < at)..] {
@@ -38,7 +41,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let fault_windows = FaultWindows::new(h);
     let end = h.events.last().map_or(0, |(at, _)| *at);
     let mut written: BTreeMap<(ConnIx, u32), u64> = BTreeMap::new();
-    let mut origins: BTreeSet<(ConnIx, u32)> = BTreeSet::new();
+    let mut sender_conns: BTreeSet<(ConnIx, u32)> = BTreeSet::new();
     // The server pushes nothing to a connection after its DISCONNECT.
     let mut disconnects: BTreeMap<ConnIx, u64> = BTreeMap::new();
     for (at, event) in &h.events {
@@ -50,7 +53,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
                 disconnects.entry(conn).or_insert(*at);
             }
             Event::SendIn { conn, intent } => {
-                origins.insert((conn, intent));
+                sender_conns.insert((conn, intent));
             }
             _ => {}
         }
@@ -80,7 +83,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
                 lifetimes.ended[*conn as usize].into_iter().chain(disconnects.get(conn).copied()).min().unwrap_or(end);
             // A client that stops reading, or reads too slowly, may get the message later.
             let is_reading = !lifetimes.frozen[*conn as usize] && !h.may_have_lagged(*conn);
-            if ended_at <= deadline || !is_reading || origins.contains(&(*conn, intent)) {
+            if ended_at <= deadline || !is_reading || sender_conns.contains(&(*conn, intent)) {
                 continue;
             }
             checked += 1;

@@ -1,5 +1,5 @@
-//! Checks INV-45: a message that is sent after the disband call has returned is accepted neither by the disbanded
-//! channel nor by its command channel.
+//! Checks INV-45: after the API call that disbands a channel has returned, the channel accepts no new message. The same
+//! applies to its command channel, which stores the channel's `sync_once` messages.
 
 use super::{Logs, observed_sends, violation};
 use crate::history::{History, Violation};
@@ -10,6 +10,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     for send in observed_sends(h).into_iter().filter(|send| send.reason.is_some()) {
         let Some(channel) = h.intents[send.intent as usize].channel else { continue };
         let key = &h.channels[h.origin(channel) as usize].key;
+        // The server ignores the disband flag for these channel types.
         let can_disband = !matches!(key.kind, t::CUSTOMER_SERVICE | t::INFO | t::VISITORS | t::AGENT);
         if !can_disband || !h.model().flag(key, |f| f.disband, send.from, send.to).is_certain() {
             continue;

@@ -1,7 +1,5 @@
-//! Checks INV-3, INV-4, INV-5 and INV-49: a message is durable when the server acknowledges or delivers it, and it
-//! stays in the log with the same seq and id.
-//!
-//! Also checks the part of INV-34 that requires the participants' membership rows to exist at that time.
+//! Also checks a part of INV-34: the participants of a channel have durable membership rows when the server
+//! acknowledges a message. A membership row links a user to a channel.
 
 use super::{Logs, violation};
 use crate::history::{Event, History, Violation, ViolationFlags};

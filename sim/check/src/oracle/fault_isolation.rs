@@ -1,5 +1,5 @@
-//! Checks FAULT-ISOLATION: while one node is stalled or isolated and there is no other fault, a SEND that does not
-//! depend on that node is acknowledged within one second and delivered promptly.
+//! Checks FAULT-ISOLATION: while one node is stalled (paused or isolated) and there is no other fault, a SEND that does
+//! not depend on that node is acknowledged within one second and delivered promptly.
 
 use super::{Logs, ObservedSend, conn_lifetimes, is_open_at, is_recipient, observed_sends, violation};
 use crate::clock::SEC;
@@ -12,8 +12,8 @@ use wukong_proto::ReasonCode;
 
 const INVARIANT: &str = "FAULT-ISOLATION";
 const ACK_TIMEOUT: u64 = SEC;
-/// Delivery timeout for groups. The push may also wait for the presence resync of a slot that the stalled node has
-/// lost.
+/// Delivery timeout for all channels except person channels. A member's slot may just have moved away from the stalled
+/// node. The push then waits until the slot's new leader has rebuilt its list of connections (presence resync).
 const DELIVERY_TIMEOUT: u64 = ACK_TIMEOUT + RECOVERY_MARGIN;
 
 /// A period in which one stalled or isolated node is the only fault.
@@ -24,7 +24,7 @@ struct NodeStall {
 }
 
 impl NodeStall {
-    /// Returns the part of `h.faults[fault]` that precedes any other fault, crash or shutdown.
+    /// Returns the part of the stall `h.faults[fault]` that precedes any other fault, crash or shutdown.
     ///
     /// Returns `None` if that part is empty, or if the cluster was already disrupted when the stall started.
     fn new(h: &History, fault_windows: &FaultWindows, (fault, node): (usize, u8)) -> Option<Self> {
@@ -32,13 +32,14 @@ impl NodeStall {
         let shutdowns = h.events.iter().filter(|(_, e)| matches!(e, Event::Crash { .. } | Event::Stopping { .. }));
         let faults = h.faults.iter().enumerate().filter(|(i, f)| *i != fault && f.0 != FaultKind::Hang && f.2 >= from);
         let to = faults.map(|(_, f)| f.1).chain(shutdowns.map(|(at, _)| *at)).fold(to, u64::min);
-        // Look slightly before the stall, because the delay of an input is recorded from its arrival.
+        // Test for disruption slightly before the stall. The stall itself delays inputs, and such a delay is recorded
+        // as a fault window that starts when the input arrived.
         let before = from.saturating_sub(SEC / 100);
         (from < to && !fault_windows.is_disrupted(before, before)).then_some(Self { node, from, to })
     }
 
-    /// Returns whether the stalled node never led `slot` or its channels, and the slot's leader did not change during
-    /// the stall.
+    /// Returns whether the stalled node did not lead `slot` at any time before the end of the stall, and the slot's
+    /// leader did not change during the stall.
     fn is_slot_unaffected(&self, h: &History, slot: u16) -> bool {
         h.leader_changes_of(slot).all(|(at, node, _)| at >= self.to || (node != self.node && at < self.from))
     }
@@ -75,14 +76,15 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
 
 fn check_stall(h: &History, stall: &NodeStall) -> Result<u64, Violation> {
     let (lifetimes, sends) = (conn_lifetimes(h), observed_sends(h));
-    let (mut send_counts, mut written) = (BTreeMap::<u32, u32>::new(), BTreeMap::new());
+    let (mut send_counts, mut first_recv_at) = (BTreeMap::<u32, u32>::new(), BTreeMap::new());
     sends.iter().for_each(|send| *send_counts.entry(send.intent).or_default() += 1);
     for (at, event) in &h.events {
         if let Event::RecvOut { conn, intent, .. } = *event {
-            written.entry((conn, intent)).or_insert(*at);
+            first_recv_at.entry((conn, intent)).or_insert(*at);
         }
     }
-    // A kicked connection is no longer served for some time before it closes, so require it to stay open longer.
+    // The server stops serving a kicked connection some time before it closes the connection. To exclude kicked
+    // connections, require that the connection stays open for that long after the delivery deadline.
     let is_listening = |conn: ConnIx, from: u64| {
         let (ix, open_until) =
             (conn as usize, from + DELIVERY_TIMEOUT + wukong_api::limits::TOKEN_KICK_CLOSE_DELAY.as_nanos() as u64);
@@ -116,13 +118,14 @@ fn check_stall(h: &History, stall: &NodeStall) -> Result<u64, Violation> {
         {
             return fail(origin, &format!("got a late or failed SENDACK: {:?} at {} ns", send.reason, send.to));
         }
-        let is_pair = h.intents[send.intent as usize].channel.is_some_and(|c| h.channels[c as usize].key.kind == 1);
-        let deadline = send.to + if is_pair { ACK_TIMEOUT } else { DELIVERY_TIMEOUT };
+        let is_person_channel =
+            h.intents[send.intent as usize].channel.is_some_and(|c| h.channels[c as usize].key.kind == 1);
+        let deadline = send.to + if is_person_channel { ACK_TIMEOUT } else { DELIVERY_TIMEOUT };
         if send.seq == 0 || deadline >= stall.to || h.intents[send.intent as usize].expire > 0 {
             continue;
         }
         for (conn, info) in (0..).zip(&h.conns).filter(|(conn, _)| *conn != origin && is_listening(*conn, send.from)) {
-            let late = written.get(&(conn, send.intent)).is_none_or(|at| *at > deadline);
+            let late = first_recv_at.get(&(conn, send.intent)).is_none_or(|at| *at > deadline);
             if late
                 && is_recipient(h, send.intent, info.user, send.from, deadline).is_certain()
                 && stall.is_slot_unaffected(h, h.slot(&h.users[info.user as usize]))

@@ -1,8 +1,9 @@
 //! Checks FORWARD: only the node that received a SEND forwards it to the channel's authority, and at most once per
 //! attempt.
 //!
-//! The node forwards the SEND again, in a new attempt, only after a fault or if the authority returned it as out of
-//! order. The authority does that when it did not accept an earlier SEND of the same attempt (semantics 4.4.7).
+//! An *attempt* is a sequence of forwarded SENDs that the authority must accept in order. If the authority does not
+//! accept one of them, the sequence has a *gap*, and the authority returns the later SENDs as out of order (semantics
+//! 4.4.7). The node may forward a SEND again, in a new attempt, only after such a gap or after a fault.
 
 use super::{Logs, violation};
 use crate::history::cluster::ForwardedSend;
@@ -27,8 +28,9 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         }
         let Some(previous) = last.insert(forward.id, forward) else { continue };
         let after_gap = previous.to == forward.to && was_after_gap(h, previous, forward.at);
-        // A leader that transfers its slot returns SENDs during the last two steps of the drain, before the fault
-        // window starts.
+        // A leader that transfers its slot returns SENDs as `Moved` during the last two phases of the drain, which is
+        // before the fault window starts. For such a SEND, also accept a fault window that starts shortly after the
+        // retry.
         let moved = h.cluster.not_accepted.get(&(previous.attempt, previous.position)) == Some(&SendOutcome::Moved);
         let until = forward.at
             + if moved { (2 * TRANSFER_DRAIN_TIMEOUT + TRANSFER_ELECTION_TIMEOUT).as_nanos() as u64 } else { 0 };
@@ -49,8 +51,9 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
 /// returned.
 fn was_after_gap(h: &History, forward: &ForwardedSend, returned_at: u64) -> bool {
     let (outcomes, own) = (&h.cluster.not_accepted, (forward.attempt, forward.position));
-    // A client's resend shares the outcome of its original if both are at the authority at the same time. This also
-    // holds if the original is behind a gap in another attempt.
+    // If a client's resend and the original SEND are at the authority at the same time, they get the same outcome. If
+    // the original is behind a gap in another attempt, the resend is therefore returned too, and starts a gap in its
+    // own attempt.
     let starts_gap = |f: &ForwardedSend| {
         f.attempt == forward.attempt
             && f.position <= forward.position
@@ -64,8 +67,9 @@ fn was_after_gap(h: &History, forward: &ForwardedSend, returned_at: u64) -> bool
 
 /// Returns whether the client had sent the message of `forward` more than once by `returned_at`.
 fn is_resend(h: &History, forward: &ForwardedSend, returned_at: u64) -> bool {
-    let is_read = |event: &Event| matches!(*event, Event::SendIn { intent, .. } if Some(intent) == forward.intent);
-    h.events.iter().filter(|(at, event)| *at <= returned_at && is_read(event)).count() > 1
+    let is_send_of_intent =
+        |event: &Event| matches!(*event, Event::SendIn { intent, .. } if Some(intent) == forward.intent);
+    h.events.iter().filter(|(at, event)| *at <= returned_at && is_send_of_intent(event)).count() > 1
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Checks INV-36: a client that reconnects without local data, lists its conversations and pages through their channels
-//! gets every message that is stored for its user.
+//! Checks INV-36: a client without local data can fetch every message that is stored for its user. To do so, the client
+//! lists its conversations (conversation sync) and reads each channel page by page (message sync).
 
 use super::audience::is_visible_to;
 use super::membership_rows::has_rows;
@@ -59,9 +59,11 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// Returns the log of `channel` without the entries that only a minority of the replicas had.
+/// Returns the log of `channel` without the entries that only a minority of the replicas had when the final reads
+/// started.
 ///
-/// A final read may trigger the election that commits these entries, after other reads have already returned.
+/// One final read may trigger the election that commits these entries. Other final reads may have returned before that,
+/// so the oracle cannot require the entries.
 fn majority_log<'a>(h: &History, logs: &'a Logs, channel: u32) -> &'a [Record] {
     let log = logs.get(channel as usize).map(Vec::as_slice).unwrap_or_default();
     h.cluster.majority_log_len.get(&channel).and_then(|end| log.get(..*end)).unwrap_or(log)
@@ -94,7 +96,8 @@ fn check_conversations_listed(h: &History, logs: &Logs, call: &Call, rows: &[Con
         let c = &h.channels[*channel as usize];
         let log = majority_log(h, logs, h.channel_of_generation(*channel));
         let log: Vec<_> = log.iter().filter(|r| is_visible_to(&q.uid, r)).collect();
-        // The server omits the channel if all messages of its newest page have expired.
+        // The server omits the channel if all of its newest `msg_count` messages have expired. If any of them can
+        // expire, `last` is 0 and the channel is skipped.
         let shown = log.last().filter(|_| log.iter().rev().take(q.msg_count.max(1) as usize).all(|r| r.expire == 0));
         let last = shown.map_or(0, |r| r.seq);
         let is_party = c.users.iter().any(|u| h.users[*u as usize] == q.uid);
@@ -109,9 +112,9 @@ fn check_conversations_listed(h: &History, logs: &Logs, call: &Call, rows: &[Con
                 .row(&c.key, &q.uid, Completion::Response, call.started.saturating_sub(OUTBOX_DELAY_MAX), at)
                 .live
                 .is_certain();
-        let denied = is_party && h.model().may_have_ended(&c.key, &q.uid, at);
-        let row_is_uncertain =
-            denied || is_party && h.person_whitelist && c.key.kind == wukong_api::ids::channel_type::PERSON;
+        let membership_may_have_ended = is_party && h.model().may_have_ended(&c.key, &q.uid, at);
+        let row_is_uncertain = membership_may_have_ended
+            || is_party && h.person_whitelist && c.key.kind == wukong_api::ids::channel_type::PERSON;
         let kind = c.key.kind;
         let is_visitor =
             is_party && !matches!(kind, wukong_api::ids::channel_type::PERSON | wukong_api::ids::channel_type::AGENT);

@@ -1,5 +1,5 @@
-//! Checks SHUTDOWN: after a shutdown request, a process sends its pending SENDACKs and API responses, unless the grace
-//! period ends first, and then exits in time.
+//! Checks SHUTDOWN: after a shutdown request, a process sends its pending SENDACKs and API responses, and then exits in
+//! time. It may omit responses only if the shutdown grace period ends first.
 
 use super::{Logs, violation};
 use crate::clock::{MS, SEC};
@@ -19,7 +19,8 @@ const STALLED_DISK_EXIT_TIMEOUT: u64 = 9 * SEC;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let end = h.events.last().map_or(0, |(at, _)| *at);
-    // By node: the time of the shutdown request, and the time at which the previous process ended.
+    // By node: `stopping_since` is the time of the shutdown request, and `crashed_at` is the time at which the previous
+    // process ended.
     let mut stopping_since: BTreeMap<u8, u64> = BTreeMap::new();
     let mut crashed_at: BTreeMap<u8, u64> = BTreeMap::new();
     // `unstored` holds SENDs that were received but not stored. `unacked` holds stored messages without a SENDACK.
@@ -43,7 +44,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 }
             }
             Event::AckOut { conn, intent, .. } => {
-                // With a stalled disk, the SENDACK reports an unknown outcome and the message may be stored later.
+                // If the disk is stalled, a SENDACK reports an unknown outcome, and the message may be stored after it.
+                // Remove the SEND from `unstored`, so that no second SENDACK is expected.
                 unstored.entry(intent).or_default().remove(&conn);
                 unacked.entry(conn).or_default().remove(&intent);
             }
@@ -62,10 +64,10 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             Event::Stopped { node } => {
                 let since = stopping_since.get(&node).copied().unwrap_or(*at);
                 check_exit_time(h, since, *at)?;
-                // A call that was accepted up to the instant of a crash was lost with the previous process.
+                // A call that was accepted before a crash, or at the same instant, was lost with the previous process.
                 let is_before_crash = |accepted_at| crashed_at.get(&node).is_some_and(|crash| accepted_at <= *crash);
                 let was_accepted = |c: &crate::history::Call| {
-                    c.accepted.is_some_and(|was_accepted| !is_before_crash(was_accepted) && was_accepted < since)
+                    c.accepted.is_some_and(|accepted_at| !is_before_crash(accepted_at) && accepted_at < since)
                 };
                 let pending =
                     h.calls.iter().find(|c| c.node == usize::from(node) && c.ended.is_none() && was_accepted(c));
@@ -91,7 +93,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// Checks that a process that started to shut down at `since` was still allowed to run at `at`.
+/// Checks that a process that started to shut down at `since`, and was still running at `at`, had not exceeded its exit
+/// timeout.
 fn check_exit_time(h: &History, since: u64, at: u64) -> Result<(), Violation> {
     // The process waits for the writes that it issued in the grace period, and a slow disk may have queued many.
     let disk_stalled = h.faults.iter().any(|(kind, from, to)| {

@@ -8,7 +8,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     // Clocks drift by less than a second in three minutes, and a stalled shard notices the timeout late.
     let slack = 3 * SEC + h.pause_max;
     let frozen = super::conn_lifetimes(h).frozen;
-    // With reduced rate limits, the server may still be decoding input that it read long ago.
+    // With reduced rate limits, the server may still be decoding input that it read long ago, so the connection may
+    // stay open for longer.
     let rate_limited = h.rate_limits != wukong_api::config::UserLimits::default();
     let mut checked = 0;
     for (at, event) in &h.events {

@@ -1,7 +1,10 @@
-//! Checks INV-28: within five seconds, a login closes the earlier connections of the same uid and device flag that
-//! conflict with it. It closes no other connection.
+//! Checks INV-28: within five seconds, a login kicks (closes) the earlier connections that conflict with it, and no
+//! others.
 //!
-//! Also checks that a device quit, a new master token or a ban closes the affected connections.
+//! Only connections with the same uid and device flag (app, web or PC) can conflict. A login with the *master* device
+//! level displaces all of them. A login with the *slave* level displaces only those with the same device ID.
+//!
+//! Also checks that a device quit (forced logout), a new master token or a ban closes the affected connections.
 
 use super::presence::presences;
 use super::{ConnLifetimes, Logs, conn_lifetimes, violation};
@@ -40,11 +43,16 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 let Some(at) = displaced_at(h, &lifetimes, *new, *old) else { continue };
                 // A connection that is already closing after a token change keeps its later deadline.
                 let uid = &h.users[h.conns[*old as usize].user as usize];
-                let leaving =
-                    h.model().may_quit(uid, h.conns[*old as usize].flag, at.saturating_sub(TOKEN_KICK_TIMEOUT), at);
+                let already_quitting = h.model().may_have_disconnected(
+                    uid,
+                    h.conns[*old as usize].flag,
+                    at.saturating_sub(TOKEN_KICK_TIMEOUT),
+                    at,
+                );
                 let deadline = fault_windows
-                    .cluster_deadline(at, if leaving { TOKEN_KICK_TIMEOUT } else { 0 } + KICK_TIMEOUT + slack);
-                // A registry that is rebuilt after a fault does not know about a login that has already ended.
+                    .cluster_deadline(at, if already_quitting { TOKEN_KICK_TIMEOUT } else { 0 } + KICK_TIMEOUT + slack);
+                // After a fault, the user's registry is rebuilt from the open connections. If `new` has ended by then,
+                // the registry does not learn of its login, and may never kick `old`.
                 if fault_windows.is_disrupted(at, at + SEC)
                     && lifetimes.ended[*new as usize]
                         .is_some_and(|ended_at| ended_at < deadline.saturating_add(TOKEN_KICK_TIMEOUT))
@@ -79,7 +87,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             });
             let over_conn_limit = others.len() > wukong_api::limits::CONNS_PER_UID;
             let (uid, since) = (&h.users[info.user as usize], connected.saturating_sub(TOKEN_KICK_TIMEOUT));
-            let quit = h.model().may_quit(uid, info.flag, since, *at) || is_banned(h, uid, since, *at).yes;
+            let quit = h.model().may_have_disconnected(uid, info.flag, since, *at) || is_banned(h, uid, since, *at).yes;
             if !displaced_by_login && !quit && !over_conn_limit {
                 let message = format!("{} was kicked without a login, token change or ban", h.show_conn(conn));
                 return violation("INV-28", *at, message);
@@ -90,7 +98,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// Returns whether the connection has the master device level (1), according to the tokens or token checks up to `at`.
+/// Returns whether the connection has the master device level (1), according to the stored tokens or the backend's
+/// token checks up to `at`.
 pub(super) fn is_master(h: &History, conn: ConnIx, at: u64) -> Maybe {
     let info = &h.conns[conn as usize];
     let uid = &h.users[info.user as usize];
@@ -108,7 +117,7 @@ pub(super) fn is_master(h: &History, conn: ConnIx, at: u64) -> Maybe {
 
 /// Returns the time at which `new` certainly displaced `old`, or `None` if that is not certain.
 ///
-/// `new` displaces `old` if it was opened after `old` logged in, and is a master or the same device.
+/// `new` displaces `old` if `new` was opened after `old` logged in, and is either a master or has the same device ID.
 fn displaced_at(h: &History, lifetimes: &ConnLifetimes, new: ConnIx, old: ConnIx) -> Option<u64> {
     let (new_info, old_info) = (&h.conns[new as usize], &h.conns[old as usize]);
     let (at, old_connected_at) = (lifetimes.connected[new as usize]?, lifetimes.connected[old as usize]?);
@@ -126,24 +135,27 @@ fn may_displace(h: &History, new: ConnIx, old: ConnIx, at: u64) -> bool {
 ///
 /// There are two cases:
 ///
-/// - The connection ended before its CONNACK. The value is `u64::MAX`.
-/// - The acceptance may have been lost between nodes, and the retry was rejected because of the token or a ban. The
-///   value is the time of the rejection.
+/// - The connection ended before its CONNACK. Its value in the map is `u64::MAX`.
+/// - The response that accepted the login may have been lost between nodes, and the retried CONNECT was rejected
+///   because of the token (reason 2) or a ban (reason 19). The value is the time of the rejection.
 fn uncertain_logins(h: &History) -> BTreeMap<usize, u64> {
     let presences = if h.is_cluster() { presences(h) } else { BTreeMap::new() };
     let registered: BTreeSet<ConnIx> = presences.values().flatten().map(|p| p.conn).collect();
     let sent_connect = (0..h.conns.len()).filter(|ix| h.conns[*ix].token.is_some());
-    let mut all: BTreeMap<usize, u64> = sent_connect.map(|ix| (ix, u64::MAX)).collect();
+    let mut uncertain: BTreeMap<usize, u64> = sent_connect.map(|ix| (ix, u64::MAX)).collect();
     for (at, event) in &h.events {
         match *event {
-            Event::Connack { conn, reason: 2 | 19 } if registered.contains(&conn) => all.insert(conn as usize, *at),
-            Event::Connack { conn, .. } => all.remove(&(conn as usize)),
+            Event::Connack { conn, reason: 2 | 19 } if registered.contains(&conn) => {
+                uncertain.insert(conn as usize, *at)
+            }
+            Event::Connack { conn, .. } => uncertain.remove(&(conn as usize)),
             _ => None,
         };
     }
-    all
+    uncertain
 }
 
+/// Returns whether the user is banned between `from` and `to`.
 pub(super) fn is_banned(h: &History, uid: &Text, from: u64, to: u64) -> Maybe {
     h.model().flag(&person_key(uid), |f| f.ban, from, to)
 }
@@ -172,9 +184,9 @@ fn check_forced_logouts(
             _ => continue,
         };
         // A connection that is already closing after a token change keeps its later deadline.
-        let already_quitting = flags
-            .iter()
-            .any(|f| h.model().may_quit(uid, *f, call.started.saturating_sub(TOKEN_KICK_TIMEOUT), call.started));
+        let already_quitting = flags.iter().any(|f| {
+            h.model().may_have_disconnected(uid, *f, call.started.saturating_sub(TOKEN_KICK_TIMEOUT), call.started)
+        });
         let timeout = if already_quitting { timeout.max(TOKEN_KICK_TIMEOUT + SEC) } else { timeout };
         let deadline = fault_windows.cluster_deadline(call.ended.unwrap_or(u64::MAX), timeout + slack);
         let deadline = deadline.saturating_add(stalled_within(h, call.started, deadline));

@@ -15,7 +15,7 @@ use wukong_api::config::UserLimits;
 use wukong_api::error::CloseReason;
 use wukong_api::limits::{CONNS_PER_UID, KICK_CLOSE_DELAY, TOKEN_KICK_CLOSE_DELAY};
 
-/// The delay between DISCONNECT and close, minus a margin for fast clocks.
+/// Minimum delay between a DISCONNECT and the close. Includes a margin for fast clocks.
 const CLOSE_DELAY_MIN: u64 = KICK_CLOSE_DELAY.as_nanos() as u64 - 10 * MS;
 /// Maximum SENDACK latency if no fault or interceptor delays the SEND.
 const ACK_TIMEOUT: u64 = 3 * SEC / 2;
@@ -24,7 +24,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let lifetimes = conn_lifetimes(h);
     let fault_windows = FaultWindows::new(h);
     let interceptor_calls = InterceptorCalls::new(h);
-    // With reduced rate limits, the server may still be decoding input that it read long ago.
+    // With reduced rate limits, the server may still be decoding input that it read long ago, so a SENDACK may be late.
     let rate_limited = h.rate_limits != UserLimits::default();
     // In a cluster, the first message of a channel needs about a dozen sequential disk syncs. On slow nodes, that
     // exceeds `ACK_TIMEOUT`.

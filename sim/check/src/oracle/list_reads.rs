@@ -24,7 +24,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         else {
             continue;
         };
-        // Skip later pages, and temporary channels, whose lists are built from the messages sent to them.
+        // Skip reads that continue from an earlier page. Also skip temporary channels, whose lists are built from the
+        // messages sent to them.
         if !after.is_empty() || channel.kind == channel_type::TEMP {
             continue;
         }
@@ -46,6 +47,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 return violation("INV-46", at, message);
             }
         }
+        // Check atomicity for each replacement of the list that overlaps the read, unless another change of the list
+        // interferes.
         for other in h.calls.iter().filter(|o| o.started <= at && o.ended.is_none_or(|e| e >= call.started)) {
             let ApiRequest::ChangeList { channel: changed_channel, list: changed_list, change: ListChange::Set(uids) } =
                 &other.request
@@ -74,7 +77,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// Checks that the counts in a channel record match the lengths of the lists that were read at the same time.
+/// Checks that the list counts in a [`ChannelRecord`] match the lengths of the lists returned by reads that started at
+/// the same instant.
 fn check_counts(
     h: &History,
     started: u64,

@@ -1,7 +1,7 @@
 //! Checks INV-1 and INV-6: the seqs of a log have no gaps, and a log holds only messages that were sent and allowed.
 //!
-//! Also checks a part of INV-14: `distributed` is not persisted while the push of a message below it is still in
-//! flight.
+//! Also checks a part of INV-14: the persisted `distributed` watermark of a channel never covers a message whose push
+//! to the recipients is still in flight.
 
 use super::{Logs, violation};
 use crate::history::fault_windows::FaultWindows;
@@ -24,8 +24,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             Event::PhantomRow { reason: message, .. } => {
                 return violation("INV-6", *at, format!("log contains {message}"));
             }
-            // After a fault, a push from an earlier leader or link may still be in flight when its retry has been
-            // accepted.
+            // Faults are exempt: a push from an earlier leader or on an earlier link may still be in flight after its
+            // retry has been accepted.
             Event::EarlyDistributed { channel, distributed, in_flight } if !fault_windows.is_disrupted(*at, *at) => {
                 let name = h.show_channel(*channel);
                 let message = format!(

@@ -1,8 +1,5 @@
-//! Checks INV-29: a CONNECT gets at most one CONNACK. The server writes nothing before the CONNACK or after a close,
-//! and writes no malformed frame.
-//!
-//! An accepted user has the token of the device and is not banned. A login is rejected as unauthorized only if the
-//! token is wrong, and as banned only if the user is banned.
+//! A login is accepted only if its token is valid and the user is not banned. It is rejected with AuthFail (2) only if
+//! the token is invalid, and with Ban (19) only if the user is banned.
 
 use super::{Logs, violation};
 use crate::history::model::verdict::is_visitor;
@@ -29,7 +26,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     1 => token_states.0 && ban_states.0,
                     2 => token_states.1,
                     19 => ban_states.1,
-                    // These reasons are always allowed: a storage read failed, or the CONNECT frame is invalid.
+                    // Always allowed: QueryTokenError and SystemError (for example after a failed storage read), and
+                    // ClientKeyIsEmpty (an invalid CONNECT).
                     14 | 15 | 21 => true,
                     _ => false,
                 };

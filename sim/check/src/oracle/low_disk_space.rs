@@ -14,6 +14,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     for (at, event) in &h.events {
         match *event {
             Event::DiskSpace { low } => low_since = low.then_some(*at),
+            // The next process does not know that space is low until it is notified again.
             Event::Crash { .. } => low_since = None,
             Event::SendIn { intent, .. } => {
                 first_sent.entry(intent).or_insert(*at);

@@ -1,5 +1,8 @@
-//! Checks INV-34: a user who has been a member of a channel for five seconds has a live membership row. A user who has
-//! not been a member for five seconds has none. Crashes in between do not change this.
+//! Checks INV-34: a user who has been a member of a channel for five seconds has a live membership row. Five seconds
+//! after the membership ends, the user has no live row. Both rules also hold across crashes.
+//!
+//! A *membership row* is stored in the user's slot and links the user to a channel. The oracle observes the rows
+//! through the API calls that list a user's channels.
 //!
 //! Both users of a person channel must have a row when the first SENDACK is sent. `sim/src/world/tap.rs` checks that
 //! during the run.
@@ -13,7 +16,8 @@ use crate::scenario::fault::FaultKind;
 use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::ids::{ChannelKey, channel_type as t};
 
-/// Computes how far membership rows may lag behind list changes, which reach the rows through the outbox.
+/// Computes how far membership rows may lag behind changes of member lists. A change reaches the rows asynchronously,
+/// through the outbox.
 ///
 /// Nothing is guaranteed for five seconds after a process start, a leader change or a fault window of a cluster. The
 /// first field holds the downtimes as `(crash time, restart time)`.
@@ -33,12 +37,13 @@ impl OutboxLag {
         Self(downtimes, FaultWindows::new(h))
     }
 
-    /// Returns the latest time whose list changes must be visible in the rows at `at`.
+    /// Returns the time up to which all list changes must be visible in the rows at time `at`.
     ///
     /// Returns `None` shortly after a restart or a fault window, when nothing is guaranteed.
     pub fn applied_up_to(&self, h: &History, at: u64) -> Option<u64> {
         let lag = OUTBOX_DELAY_MAX + h.pause_max + h.stall_max;
-        // Each page of the outbox needs several disk syncs, so time with a slow disk is added to the lag.
+        // Each batch of outbox entries needs several disk syncs, so the duration of a slow-disk fault is added to the
+        // lag.
         let slow = h.faults.iter().filter(|(kind, _, to)| *kind == FaultKind::SlowDisk && to.saturating_add(lag) > at);
         let lag = lag + slow.map(|(_, from, to)| at.min(*to).saturating_sub(*from)).max().unwrap_or(0);
         let recently_started = self.0.iter().any(|(_, up)| *up <= at && *up + lag > at && *up > 0);
@@ -63,6 +68,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             let c = &h.channels[*channel as usize];
             let listed = list.contains(&c.key);
             let Some(live) = has_live_row(h, c, uid, (since, at), *low) else { continue };
+            // The response may have been cut off at the limit.
             if live && limit.is_some_and(|limit| list.len() >= limit) {
                 continue;
             }
@@ -93,7 +99,8 @@ fn has_live_row(
         t::AGENT if h.model().may_have_ended(&c.key, uid, to) => return None,
         t::PERSON | t::AGENT if is_party && acked > 0 => return Some(true),
         t::PERSON | t::AGENT => return None,
-        // A visitor's row is created by the first message, or when the visitor is added as a member.
+        // In the remaining channel types, the only participant is a visitor. The visitor's row is created by the first
+        // message, or when the visitor is added as a member.
         _ if is_party => {
             let unchanged = !h.model().has_row_changes(&c.key, uid);
             return (acked > 0 && c.key.kind == t::CUSTOMER_SERVICE && unchanged).then_some(true);

@@ -59,8 +59,8 @@ fn last_message_error(
         .get(..page.end as usize)
         .and_then(|log| log.iter().rfind(|r| is_visible_to(uid, r)))
         .filter(|r| r.expire == 0);
-    let missing = expected.is_some_and(|r| page.messages.first() != Some(r)) || page.messages.len() > 1;
-    missing.then(|| format!("did not return exactly the last visible message up to seq {}", page.end))
+    let is_wrong = expected.is_some_and(|r| page.messages.first() != Some(r)) || page.messages.len() > 1;
+    is_wrong.then(|| format!("did not return exactly the last visible message up to seq {}", page.end))
 }
 
 #[cfg(test)]

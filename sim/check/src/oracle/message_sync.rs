@@ -1,5 +1,5 @@
-//! Checks INV-35 and INV-38: a message sync returns exactly the window defined in semantics 6.6, including every
-//! message in it that was acknowledged before the call.
+//! Checks INV-35 and INV-38: a message sync returns exactly the *window* (range of seqs) that semantics 6.6 defines for
+//! the request. This includes every message in the window that was acknowledged before the call.
 
 use super::audience::is_visible_to;
 use super::{Logs, violation};
@@ -40,7 +40,8 @@ fn window_with_limit(q: &MessageSync, last: u64, n: u64) -> Option<(u64, u64)> {
     (from <= to).then_some((from, to))
 }
 
-/// Returns whether the limit cut off part of the window. If so, the response must set `more`.
+/// Returns whether the limit made the `returned` window smaller than the requested one. If so, the response must set
+/// `more`.
 fn is_truncated(q: &MessageSync, last: u64, returned: Option<(u64, u64)>) -> bool {
     returned.is_some_and(|(a, b)| b - a + 1 >= limit(q)) && unlimited_window(q, last) != returned
 }
@@ -62,8 +63,8 @@ const fn limit(q: &MessageSync) -> u64 {
 fn is_valid_page(q: &MessageSync, log: &[Record], seqs: &[u64], more: bool, last: u64, wall: u64) -> bool {
     let expected = window(q, last);
     let record = |s: u64| (s as usize).checked_sub(1).and_then(|i| log.get(i));
-    // Any message with an expiry may have expired, and a page continues past expired messages. Only weaker checks are
-    // possible.
+    // The oracle does not know exactly which messages had expired, and the server skips expired messages when it fills
+    // a page. If any message can expire, only weaker checks are therefore possible.
     if log.iter().take(last as usize).any(|r| r.expire > 0) {
         let unlimited = unlimited_window(q, last);
         let ascending = seqs.windows(2).all(|w| w[0] < w[1]);

@@ -1,7 +1,7 @@
 //! Oracles: checks that run after a simulation run and verify the server's invariants.
 //!
-//! Each oracle is a pure function of the recorded [`History`] and the final channel logs, and has its own file. Labels
-//! such as `INV-4`, and citations such as "semantics 6.6", refer to `docs/spec/semantics.md`.
+//! Each oracle is a pure function of the recorded [`History`] and the final channel logs. Labels such as `INV-4`, and
+//! citations such as "semantics 6.6", refer to `docs/spec/semantics.md`.
 //!
 //! Conventions that all oracles share:
 //!
@@ -10,8 +10,9 @@
 //! - An *intent* is a message that a client or the backend wanted to send, including all its resends. In a violation
 //!   message, "message 7" is the intent with index 7.
 //! - Times and durations are nanoseconds of simulated time.
-//! - A *fault window* is a period in which a shard, disk or link may not have worked. Most deadlines start again at its
-//!   end.
+//! - Reason codes often appear as numbers. 1 is Success, and `wukong_proto::ReasonCode` lists the others.
+//! - A *fault window* is a period in which a shard, disk or link may not have worked. Most time limits restart at the
+//!   end of a fault window.
 //! - The *recovery phase* is the last part of a run. Faults have stopped, and the clients do their final reads.
 
 mod audience;
@@ -155,7 +156,8 @@ pub fn oracle_name(violation: &Violation) -> Option<&str> {
     Some(violation.message.strip_prefix('[')?.split_once(']')?.0)
 }
 
-/// The server's idle timeout in nanoseconds. The simulator records a connection that has no input for longer than this.
+/// The server's idle timeout in nanoseconds. If a connection stays open without input for longer than this, the
+/// simulator records an [`Event::ConnIdle`].
 pub const IDLE_TIMEOUT_NS: u64 = wukong_api::limits::IDLE_TIMEOUT.as_nanos() as u64;
 
 /// Runs all oracles that apply to `history`.
@@ -202,7 +204,7 @@ struct ObservedSend {
 /// Returns all send attempts of the run.
 ///
 /// If a connection sent an intent several times, a SENDACK may carry the result of its own SEND or of the previous one.
-/// Its `from` is therefore the time of the previous SEND.
+/// The `from` of such an attempt is therefore the time of the previous SEND.
 fn observed_sends(h: &History) -> Vec<ObservedSend> {
     let mut sends: BTreeMap<(ConnIx, IntentIx), (Vec<u64>, usize)> = BTreeMap::new();
     let mut out = Vec::new();
@@ -292,7 +294,8 @@ impl ConnsByUser {
 
     /// Returns the connections that may receive the message, in ascending order.
     ///
-    /// This is a cheap filter to apply before [`is_recipient`]. It only narrows the result for channels of two users.
+    /// This is a cheap filter to apply before [`is_recipient`]. Unless the channel has exactly two participants and the
+    /// message has no audience, it returns all connections.
     fn candidates(&self, h: &History, intent: IntentIx) -> Vec<ConnIx> {
         let i = &h.intents[intent as usize];
         let pair = i.channel.filter(|_| i.audience.is_empty()).and_then(|c| h.channels[h.origin(c) as usize].pair());
@@ -444,7 +447,7 @@ pub(crate) mod synthetic {
         Event::RecvOut { conn: 1, channel: 0, seq, id, intent, dup: false, violations: ViolationFlags::default() }
     }
 
-    /// Returns a write to the log of channel 0.
+    /// Returns an event that stores a message in the log of channel 0.
     pub fn stored(intent: u32, seq: u64) -> Event {
         Event::Stored { channel: 0, seq, intent, id: 99 + seq as i64, node: 0 }
     }

@@ -1,8 +1,8 @@
 //! Checks two invariants that limit the effect of one client on the others:
 //!
 //! - RATE-LIMIT: a user who exceeds the rate limits is slowed down, but no message is rejected because of that.
-//! - OUTPUT-BUFFER: a connection that is closed because of the shard's total output buffer limit had more than an equal
-//!   share of that limit buffered.
+//! - OUTPUT-BUFFER: when the output buffers of a shard exceed their total limit, the shard closes only connections that
+//!   buffered more than an equal share of that limit.
 
 use super::{Logs, violation};
 use crate::clock::SEC;
@@ -12,13 +12,15 @@ use wukong_api::error::CloseReason;
 use wukong_api::limits;
 use wukong_proto::ReasonCode;
 
-/// After a user stops being a system account, SENDs from before the change are acknowledged within this time.
+/// Time for which a former system account stays exempt from the check. Its earlier SENDs, which were not rate limited,
+/// are acknowledged within this time.
 const SYSTEM_UID_GRACE: u64 = 5 * SEC;
 
 /// One user's consumption of the message rate limit.
 #[derive(Default)]
 struct RateUsage {
-    /// Time up to which the user's messages have used up the allowed rate.
+    /// Time up to which the user's allowance is used up. Each message moves it forward by one interval of the allowed
+    /// rate.
     consumed_until: u64,
     /// Number of connections on which the user has sent messages.
     conns: u64,
@@ -29,21 +31,21 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let burst = u64::from(h.rate_limits.burst) * SEC;
     let mut users: BTreeMap<u32, RateUsage> = BTreeMap::new();
     let mut seen_conns = vec![false; h.conns.len()];
-    // `limited` counts RateLimit responses. Each must be explained by overload, not by the user's send rate.
-    let (mut checked, mut limited) = (0, 0);
+    // Each RateLimit response must be explained by overload, not by the user's send rate.
+    let (mut checked, mut rate_limit_responses) = (0, 0);
     for (at, event) in &h.events {
         match *event {
-            // A restart or leader change resets the rate limiters, and each connection gets its allowance of SENDs in
-            // flight again.
+            // A restart or leader change resets the rate limiters. Each connection may then exceed the rate again by
+            // its SENDs in flight (see `slack` below).
             _ if event.resets_volatile_state() => {
                 users.clear();
                 seen_conns.fill(false);
             }
             Event::AckOut { conn, reason, .. } => {
                 checked += 1;
-                limited += u64::from(ReasonCode(reason) == ReasonCode::RATE_LIMIT);
+                rate_limit_responses += u64::from(ReasonCode(reason) == ReasonCode::RATE_LIMIT);
                 // For a cluster, the `availability` oracle checks which rejections are allowed.
-                if h.fault_free && !h.is_cluster() && limited > h.overload_refusals {
+                if h.fault_free && !h.is_cluster() && rate_limit_responses > h.overload_refusals {
                     return violation(
                         "RATE-LIMIT",
                         *at,
@@ -58,8 +60,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 let usage = users.entry(user).or_default();
                 usage.conns += u64::from(!std::mem::replace(&mut seen_conns[conn as usize], true));
                 usage.consumed_until = usage.consumed_until.max(*at) + message_interval;
-                // Each connection may have `PENDING_ACKS_MAX` SENDs in flight, and one message per second always
-                // passes.
+                // A user can legitimately get ahead of the limit. Each connection may have `PENDING_ACKS_MAX` SENDs in
+                // flight, and even a throttled connection may send one message per second.
                 let slack = 2 * usage.conns * limits::PENDING_ACKS_MAX as u64 * message_interval;
                 if h.rate_limits.messages > 0 && usage.consumed_until - at > burst + slack {
                     let message = format!(

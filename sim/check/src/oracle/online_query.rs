@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use wukong_api::api::{ApiRequest, ApiResponse, OnlineDevice};
 use wukong_api::limits::TOKEN_KICK_CLOSE_DELAY;
 
-/// A kicked connection counts as offline for up to this long before it is closed.
+/// A kicked connection may already be reported as offline for up to this long before it is closed.
 const KICK_MARGIN: u64 = TOKEN_KICK_CLOSE_DELAY.as_nanos() as u64 + SEC;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
@@ -53,8 +53,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// Returns whether the server may still consider `conn` online at `from`, because it may not have detected the end of
-/// the connection yet.
+/// Returns whether the server may still consider `conn` online at `from`. This includes a connection that has ended, if
+/// the server may not have detected that yet.
 fn may_be_online(
     h: &History,
     lifetimes: &ConnLifetimes,

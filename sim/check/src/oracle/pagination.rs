@@ -1,7 +1,8 @@
-//! Checks INV-35 for lists: reading a list page by page returns the same entries, in the same order, as reading it in
-//! one call.
+//! Checks INV-35 for a user's channel list and a channel's member, allow and deny lists. Reading a list page by page
+//! must return the same entries, in the same order, as reading it in one call.
 //!
-//! Only reads in the recovery phase are compared, because the lists no longer change then.
+//! Only reads in the recovery phase (the last part of a run) are compared, because the lists no longer change in that
+//! phase.
 
 use super::{Logs, violation};
 use crate::history::{Event, History, Violation};
@@ -19,8 +20,9 @@ struct ListReads {
     full: Option<Vec<String>>,
     /// Entries of all pages, concatenated. `None` if there was no paged read.
     paged: Option<Vec<String>>,
-    /// Channels whose first message was never acknowledged. A read may load such a channel, which creates its
-    /// membership rows (semantics 6.2.8), so the two reads may differ.
+    /// Channels whose first message was never acknowledged. Another call may activate such a channel between the full
+    /// read and the paged read. That creates its membership rows (semantics 6.2.8), so the channel may appear in only
+    /// one of the two reads.
     unacked_channels: Vec<String>,
     /// Time at which the last read ended.
     ended: u64,
@@ -71,8 +73,9 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             |name: &&String| !list.unacked_channels.contains(name) || full.contains(name) && paged.contains(name);
         let [full, paged] = [full, paged].map(|names| names.iter().filter(is_comparable).collect::<Vec<_>>());
         if full != paged {
-            let at = full.iter().zip(&paged).position(|(a, b)| a != b).unwrap_or(full.len().min(paged.len()));
-            let (expected, returned) = (full.get(at), paged.get(at));
+            let first_difference =
+                full.iter().zip(&paged).position(|(a, b)| a != b).unwrap_or(full.len().min(paged.len()));
+            let (expected, returned) = (full.get(first_difference), paged.get(first_difference));
             return violation(
                 "INV-35",
                 list.ended,

@@ -1,12 +1,9 @@
-//! Checks INV-44: a message from a system account, or sent through the API without `check`, is never rejected because
-//! of a member, allow or deny list.
-//!
-//! Bans and disbanded channels still apply to these messages.
+//! Such a message can still be rejected because of a ban, or because its channel is disbanded.
 
 use super::{Logs, observed_sends, violation};
 use crate::history::{BACKEND, History, Violation};
 
-/// Reason codes for a rejection by a channel's lists.
+/// Reason codes for a rejection by a channel's lists: SubscriberNotExist, InBlacklist, NotAllowSend and NotInWhitelist.
 const LIST_REASONS: [u8; 4] = [3, 4, 11, 13];
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
@@ -25,6 +22,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         let shares_msg_no = || {
             h.intents.iter().filter(|o| o.from == i.from && !i.msg_no.is_empty() && o.msg_no == i.msg_no).count() > 1
         };
+        // Older protocol versions also use NotAllowSend (11) to report a conflict with another message that has the
+        // same `client_msg_no`.
         if LIST_REASONS.contains(&reason) && !(reason == 11 && shares_msg_no()) {
             return violation(
                 "INV-44",

@@ -1,4 +1,5 @@
-//! Estimates from a history when each connection was in its user's registry, and so counted as online.
+//! Estimates from a history when each connection was in its user's registry. The registry is the list of connections
+//! that the leader of the user's slot keeps, and a connection counts as online while it is in that list.
 //!
 //! This module checks no invariant itself. The `kick` oracle and the hook oracles use it.
 
@@ -42,7 +43,8 @@ impl Presence {
         let (slot, open) = (h.slot(&h.users[info.user as usize]), self.opened..=self.ended);
         let elections = || h.leader_changes_of(slot).filter(|(at, _, on)| *on && open.contains(at)).map(|(at, ..)| at);
         let login_retried = elections().filter(|at| self.connected.is_none_or(|connected| *at <= connected));
-        // A connection that misses a presence resync is closed.
+        // A new leader rebuilds the registry (presence resync). If a connection's node is unreachable at that time, the
+        // connection is left out and later closed.
         let missed_resync = elections().filter(|at| {
             fault_windows.has_outage(*at, at + RECOVERY_MARGIN)
                 && self.ended <= fault_windows.deadline(*at, PROPAGATION_TIMEOUT)
@@ -56,6 +58,7 @@ impl Presence {
         login_retried.chain(missed_resync).chain(link_drops).chain(kick_lost).collect()
     }
 
+    /// Returns whether, by time `until`, the registry may have dropped the connection while it was still open.
     pub fn may_have_dropped(&self, until: u64) -> bool {
         self.possible_drops.iter().any(|at| *at <= until)
     }
@@ -85,13 +88,14 @@ pub fn presences(h: &History) -> BTreeMap<&Text, Vec<Presence>> {
         let crash = crashes.iter().find(|(at, node)| *at >= info.opened && *node == info.shard >> 4).map(|(at, _)| *at);
         let ends = [crash, closed.get(&conn).copied(), h.hooks.closed.get(&conn).copied()];
         let ended = ends.into_iter().flatten().min().unwrap_or(u64::MAX);
-        // A kicked connection leaves the registry some time before it ends, regardless of how it ends.
+        // A kicked connection leaves the registry before it ends. Any connection may have been kicked, even one that
+        // finally ended for another reason, so the margin applies to all of them.
         let early_margin = TOKEN_KICK_CLOSE_DELAY.as_nanos() as u64
             + PROPAGATION_TIMEOUT
             + h.pause_max
             + h.overloaded_within(info.opened, ended);
         let latest = if h.hooks.normal_speed { fault_windows.deadline(ended, PROPAGATION_TIMEOUT) } else { u64::MAX };
-        // A crash removes the registry only on a standalone node.
+        // On a standalone node, a crash also erases the registry. In a cluster, the registry may be on another node.
         let crash = crash.filter(|_| !h.is_cluster());
         let removed_between = (ended.saturating_sub(early_margin), latest.min(crash.unwrap_or(u64::MAX)));
         let master = is_master(h, conn, connected.unwrap_or(removed_between.1));
@@ -105,7 +109,8 @@ pub fn presences(h: &History) -> BTreeMap<&Text, Vec<Presence>> {
             possible_drops: Vec::new(),
         };
         presence.possible_drops = presence.find_possible_drops(h, &fault_windows);
-        // A CONNECT may have been accepted first, and rejected on a retry after the acceptance was lost.
+        // Skip a login that was rejected because of its token (reason 2) or a ban (reason 19). The exception is a
+        // CONNECT that may have been accepted first, and was retried because that response was lost.
         let was_accepted = |at| presence.may_have_dropped(at) && may_be_accepted(h, conn, at);
         if connack.is_some_and(|(at, reason)| matches!(reason, 2 | 19) && !was_accepted(*at)) {
             continue;
@@ -117,7 +122,8 @@ pub fn presences(h: &History) -> BTreeMap<&Text, Vec<Presence>> {
 
 /// Returns whether `node` is the current leader of `slot` at `at`. Always returns `true` for a standalone node.
 ///
-/// A partitioned leader keeps reporting its stale state. It stops counting as the leader when another node takes over.
+/// A partitioned leader may still believe that it leads the slot. It stops counting as the leader as soon as another
+/// node takes over.
 pub fn is_slot_leader(h: &History, slot: u16, node: u8, at: u64) -> bool {
     let last = h
         .leader_changes_of(slot)

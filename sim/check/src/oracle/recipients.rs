@@ -8,7 +8,8 @@ use wukong_api::ids::channel::SYSTEM_UID;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let first_read_at = first_read_times(h);
-    // Check only the first RECV, because a retransmission goes to the same connection even if the user has left.
+    // Check only the first RECV of a message on each connection. The server retransmits to that connection even if the
+    // user has since left the channel.
     let mut written: BTreeMap<(u32, i64), ()> = BTreeMap::new();
     let mut checked = 0;
     for (at, event) in &h.events {

@@ -1,5 +1,5 @@
-//! Checks INV-18 and INV-19: an unacknowledged RECV is retried once a minute, up to five times. It is never retried
-//! after its RECVACK was processed.
+//! Checks INV-18 and INV-19: an unacknowledged RECV is retried about once a minute, up to five times. It is never
+//! retried after its RECVACK was processed.
 
 use super::{Logs, first_read_times, violation};
 use crate::clock::SEC;
@@ -9,9 +9,11 @@ use std::collections::BTreeMap;
 use wukong_api::config::UserLimits;
 use wukong_api::limits::{RECV_RETRY_BATCH_INTERVAL, RECV_RETRY_INTERVAL, UNACKED_BYTES_MAX, UNACKED_MAX};
 
+/// Minimum time between two transmissions of a RECV.
 const RETRY_INTERVAL: u64 = 60 * SEC;
 const TRANSMISSIONS_MAX: u32 = 6;
-/// Maximum time until all replicas know that a message was distributed.
+/// Maximum time until all replicas know that a message was distributed. After that, a new leader does not push the
+/// message again.
 const DISTRIBUTED_SYNC_TIMEOUT: u64 = 60 * SEC;
 
 /// The transmissions of one message to one connection.
@@ -25,8 +27,8 @@ struct RecvState {
     acked: Option<u64>,
     /// Time of the SENDACK for a SEND that followed the RECVACK, which proves that the RECVACK was processed.
     ack_processed_at: Option<u64>,
-    /// Whether the message fit in the connection's retry buffer, even if the client acknowledged nothing (semantics
-    /// 5.7.4).
+    /// Whether the server certainly kept the message for retries (semantics 5.7.4). This is `true` if all messages
+    /// written to the connection up to this one fit in its retry buffer together.
     is_retained: bool,
 }
 
@@ -36,13 +38,15 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     // With reduced rate limits, a RECVACK waits behind the client's SENDs. Only the SENDACK for a later SEND proves
     // that it was processed.
     let rate_limited = h.rate_limits != UserLimits::default();
-    // Retries follow a timer, not the actual writes, so the intervals can be shorter for a client that stops reading.
+    // The retry timer does not depend on when a frame actually reaches the socket. If a client stops reading, two
+    // transmissions can therefore be less than a minute apart.
     let frozen = super::conn_lifetimes(h).frozen;
     let mut recvs: BTreeMap<(u32, i64), RecvState> = BTreeMap::new();
     let first_read_at = first_read_times(h);
     let mut checked = 0;
     let mut retained: BTreeMap<u32, (usize, usize)> = BTreeMap::new();
-    // The RECVACKs of each connection since its last SEND, and the RECVACKs that directly preceded each SEND.
+    // Message ids of RECVACKs: those that each connection has sent since its last SEND, and those that directly
+    // preceded each SEND.
     let mut acks_since_send: BTreeMap<u32, Vec<i64>> = BTreeMap::new();
     let mut acks_before_send: BTreeMap<(u32, u32), Vec<i64>> = BTreeMap::new();
     for (at, event) in &h.events {
@@ -75,8 +79,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     state.is_retained = *count <= UNACKED_MAX && *bytes <= UNACKED_BYTES_MAX;
                 }
                 let name = || format!("{} seq {seq} on {}", h.show_channel(channel), h.show_conn(conn));
-                // If a push ack was lost with a link or a leader, the push is repeated regardless of what the
-                // connection has already received.
+                // A fault can lose the acknowledgement of a push. The push is then repeated, even if the connection has
+                // already received the message, so the limits below do not apply.
                 if dup
                     && fault_windows.is_disrupted(
                         first_read_at[intent as usize].min(state.first_at),
@@ -118,7 +122,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             continue;
         }
         let until = lifetimes.ended[*conn as usize].unwrap_or(end);
-        // A kicked connection gets no more RECVs for up to ten seconds before it is closed.
+        // The 12 seconds allow for a kicked connection, which gets no more RECVs for up to ten seconds before it is
+        // closed.
         let expected_count = |delay| {
             1 + until.saturating_sub(state.first_at + slack + 12 * SEC + delay) / RECV_RETRY_INTERVAL.as_nanos() as u64
         };

@@ -1,8 +1,10 @@
 //! Checks the last part of INV-18: messages that a process stored or distributed before a graceful shutdown are not
 //! redelivered by the next process.
 //!
-//! The first RECV of such a message on a connection must therefore not have the dup flag. Redelivery is allowed for
-//! messages that an earlier crash left behind, if the process in between had no time to distribute them.
+//! The DUP flag marks a redelivery, so the first RECV of such a message on a connection must not have that flag.
+//!
+//! Redelivery is allowed in this case: one process crashes, and the next one shuts down gracefully before it has
+//! distributed the messages of the first. The third process may then redeliver them.
 
 use super::{Logs, violation};
 use crate::history::{ConnIx, Event, History, Violation};
@@ -33,6 +35,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 last_handled_by.insert(id, (node, incarnations.entry(node).or_default().number));
             }
             Event::Drained => drained = true,
+            // `Crash` is recorded for every process exit. After a clean shutdown, `Drained` precedes it.
             Event::Crash { node, .. } => {
                 let incarnation = incarnations.entry(node).or_default();
                 incarnation.after_clean_shutdown = std::mem::take(&mut drained);
@@ -45,8 +48,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 let incarnation = *incarnations.entry(node).or_default();
                 let is_first = written.insert((conn, id));
                 let previous = last_handled_by.insert(id, (node, incarnation.number));
-                // Another leader of the channel may redeliver based on its own state, regardless of how this node shut
-                // down.
+                // If another node has led the channel, that node may redeliver the message, regardless of how this node
+                // shut down.
                 let had_no_other_leader = || {
                     h.leader_changes_of(h.slot(&h.channels[channel as usize].key.id))
                         .all(|(changed_at, other_node, _)| other_node == node || changed_at > *at)
@@ -88,7 +91,7 @@ mod tests {
         // Allowed: a retry of an unacknowledged RECV, and a message that the same process stored.
         assert_events_pass(check, &[(1, stored(0, 1)), drained, CRASH, (5, recv(0, 1)), redelivery(70)], 1);
         assert_events_pass(check, &[drained, CRASH, (5, stored(0, 1)), redelivery(6)], 1);
-        // Allowed: after a crash, the process in between shut down before it could distribute the message.
+        // Allowed: the first process crashed, and the second one shut down before it could distribute the message.
         assert_events_pass(check, &[(1, stored(0, 1)), (2, recv(0, 1)), CRASH, drained, CRASH, redelivery(5)], 1);
         assert_events_violate(
             check,

@@ -14,7 +14,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         match *event {
             Event::SendIn { intent, .. } => *send_counts.entry(intent).or_default() += 1,
             // Ignore rows that are not in the final log. A partitioned leader writes rows that are truncated later,
-            // while the connection stays open. In a deleted channel, the generation of such a row is also unknown.
+            // although the sender's connection stays open. If the channel was deleted, the oracle also cannot tell
+            // which generation such a row belongs to.
             Event::Stored { channel, seq, id, .. }
                 if (h.is_cluster() || h.deleted.contains(&channel))
                     && !is_in_log(h.generation(channel, id), seq, id) => {}
@@ -62,7 +63,7 @@ mod tests {
     fn sends_of_one_connection_are_stored_in_order() {
         assert_events_pass(check, &[(1, send(0)), (1, send(1)), (2, stored(0, 1)), (2, stored(1, 2))], 2);
         assert_events_violate(check, &[(1, send(0)), (1, send(1)), (2, stored(1, 1)), (2, stored(0, 2))], 2, "INV-42");
-        // A message that was resent is exempt from the order.
+        // A message that was resent may be stored out of order.
         let with_resend = [(1, send(0)), (1, send(1)), (2, stored(1, 1)), (3, send(0)), (4, stored(0, 2))];
         assert_events_pass(check, &with_resend, 2);
     }

@@ -1,5 +1,5 @@
-//! Checks INV-50: after all faults have ended, every SEND gets a definite reason instead of SystemError. Between
-//! faults, a SEND times out only if a fault or overload delayed it.
+//! Checks INV-50: after all faults have ended, every SEND gets a definite result, and never SystemError (reason 15,
+//! outcome unknown). Earlier in the run, a SEND may time out only if a fault or overload delayed it.
 
 use super::hooks::interceptors::InterceptorCalls;
 use super::{Logs, violation};
@@ -13,13 +13,14 @@ use wukong_api::config::UserLimits;
 const RECOVERY_TIMEOUT: u64 = 30 * SEC;
 /// Upper bound on the duration of a SEND that no fault delays.
 const SEND_DURATION_MAX: u64 = 7 * SEC;
-/// The SEND timeout as measured by a clock that runs slightly fast.
+/// Shortest time after which a SEND can time out. It is slightly below `SEND_TIMEOUT`, because the server's clock may
+/// run fast.
 pub const EARLIEST_TIMEOUT: u64 = wukong_api::limits::SEND_TIMEOUT.as_nanos() as u64 / 1000 * 999;
 
 /// Returns whether a SEND reached its deadline because of overload.
 ///
-/// This requires that the CPU, or the scenario's reduced limit of loads in flight, was saturated for most of the time.
-/// Any other SystemError has another cause.
+/// Overload means that for more than half of `from..=to` the CPU was saturated, or a shard was at the scenario's
+/// reduced limit of concurrent storage reads. Overload never excuses a SystemError before the deadline.
 fn timed_out_by_overload(h: &History, from: u64, to: u64) -> bool {
     to - from >= EARLIEST_TIMEOUT && (h.overloaded_within(from, to) > (to - from) / 2 || h.was_throttled(from, to))
 }
@@ -27,6 +28,8 @@ fn timed_out_by_overload(h: &History, from: u64, to: u64) -> bool {
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     // In a run without faults, checking starts when the node is ready. Otherwise it starts at `recovered_at`.
     let (mut node_ready, mut recovered_at) = (false, None);
+    // By connection and intent: the time of the last SEND, whether the node was ready at that time, and the times of
+    // the SENDs that have no SENDACK yet.
     let mut sent: BTreeMap<_, (u64, bool, VecDeque<u64>)> = BTreeMap::new();
     let fault_windows = FaultWindows::new(h);
     let interceptor_calls = InterceptorCalls::new(h);
@@ -45,9 +48,10 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 let (sent_at, node_ready, pending) = sent.entry((conn, intent)).or_default();
                 let (sent_at, node_ready) = (*sent_at, *node_ready);
                 // If a connection sent the intent several times, the oldest SEND times out first.
-                let first = pending.pop_front().unwrap_or(*at);
+                let oldest_sent_at = pending.pop_front().unwrap_or(*at);
                 let after_recovery = recovered_at.is_some_and(|c| sent_at >= c);
-                // The timeout starts when the SEND is decoded. Under backpressure, that is later than when it was read.
+                // The timeout starts when the server decodes the SEND. Under backpressure, decoding happens later than
+                // `sent_at`. Count only the timeouts of SENDs that were decoded immediately.
                 let timed_out =
                     reason == 15 && (EARLIEST_TIMEOUT..EARLIEST_TIMEOUT + 50 * MS).contains(&(at - sent_at));
                 let unexplained_timeout = timed_out
@@ -55,14 +59,14 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     && fault_windows.deadline(sent_at, SEND_DURATION_MAX) < *at;
                 if !(after_recovery
                     || unexplained_timeout
-                    || h.fault_free && node_ready && !fault_windows.is_disrupted(first, *at))
+                    || h.fault_free && node_ready && !fault_windows.is_disrupted(oldest_sent_at, *at))
                 {
                     continue;
                 }
-                if !after_recovery && reason == 15 && timed_out_by_overload(h, first, *at) {
+                if !after_recovery && reason == 15 && timed_out_by_overload(h, oldest_sent_at, *at) {
                     continue;
                 }
-                if reason == 15 && interceptor_calls.may_lack_verdict(intent, first, *at) {
+                if reason == 15 && interceptor_calls.may_lack_verdict(intent, oldest_sent_at, *at) {
                     continue;
                 }
                 checked += 1;

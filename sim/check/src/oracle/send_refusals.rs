@@ -1,6 +1,7 @@
 //! Checks that the result of every send matches the permissions that the backend has set:
 //!
-//! - INV-13: the reason for a rejection applies in some possible state, and a rejected message is not stored.
+//! - INV-13: the reason for a rejection is correct for some state that the permissions may have had during the send,
+//!   and a rejected message is not stored.
 //! - INV-46: a send fails if a completed API call has removed the sender's permission.
 //! - INV-6: a stored message was allowed in at least one of its attempts.
 
@@ -39,6 +40,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             continue;
         }
         let i = &h.intents[send.intent as usize];
+        // A message that reuses the `client_msg_no` of another message may be rejected as a conflict. Protocol versions
+        // before 6 have no reason code of their own for that.
         let is_old_version = send.conn.is_some_and(|conn| h.conns[conn as usize].version < 6);
         let conflict = if is_old_version { ReasonCode::NOT_ALLOW_SEND } else { ReasonCode::IDEMPOTENCY_CONFLICT };
         let shares_key = intents_per_key.get(&(i.from, i.channel, &i.msg_no)).is_some_and(|n| *n > 1);
@@ -53,11 +56,12 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         );
     }
     for send in &sends {
-        // Check only intents that were sent once. Two SENDs of an intent can have different results: a conflicting
-        // message may have failed, or the permission may have been removed.
+        // Check only intents that were sent once, because two SENDs of an intent can have different results. Between
+        // them, the sender may lose its permission, or another message with the same `client_msg_no` may fail and so
+        // end a conflict.
         let refused = send.reason.is_some_and(|r| r != 1) && send_counts.get(&send.intent) == Some(&1);
-        let transient = send.reason.is_some_and(|r| matches!(ReasonCode(r), ReasonCode::SYSTEM_ERROR));
-        if refused && !transient && stored.contains(&send.intent) {
+        let outcome_unknown = send.reason.is_some_and(|r| matches!(ReasonCode(r), ReasonCode::SYSTEM_ERROR));
+        if refused && !outcome_unknown && stored.contains(&send.intent) {
             return violation(
                 "INV-13",
                 send.to,
@@ -74,10 +78,10 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// Returns whether a SEND that got an early SystemError may have been authorized after that response.
+/// Returns whether a SEND that got SystemError before its timeout may have been authorized after that response.
 ///
-/// If a link goes down, the outcome is unknown (semantics 4.10.5). The SEND may then be authorized at any time until
-/// its row is first written.
+/// The server responds early in this way if a link between nodes goes down, and the outcome is then unknown (semantics
+/// 4.10.5). The SEND may still be authorized at any time until its row is first written.
 fn is_allowed_after_response(h: &History, send: &ObservedSend) -> bool {
     let written = || h.events.iter().find(|(_, e)| matches!(e, Event::Stored { intent, .. } if *intent == send.intent));
     let early = h.is_cluster() && send.to - send.from < super::send_progress::EARLIEST_TIMEOUT;

@@ -1,5 +1,6 @@
-//! Checks INV-7 and INV-8: every SEND gets exactly one SENDACK within ten seconds. On one connection, the successful
-//! SENDACKs for a channel have increasing seqs.
+//! Checks INV-7 and INV-8: if its connection stays open, a SEND gets exactly one SENDACK within ten seconds (longer
+//! under backpressure). On one connection, the successful SENDACKs for a channel have increasing seqs, except for
+//! resends.
 
 use super::{Logs, conn_lifetimes, is_open_at, violation};
 use crate::clock::SEC;
@@ -35,7 +36,7 @@ impl PendingAcks {
         let unacked = self.unacked.entry(conn).or_default();
         *unacked += 1;
         self.total += 1;
-        // A user who is over the rate limit gets at least one SEND through per `RATE_LIMIT_PAUSE_MAX`.
+        // Even if the user is over the rate limit, the server decodes at least one SEND per `RATE_LIMIT_PAUSE_MAX`.
         let rate_limit_delay = if rate_limited { *unacked as u64 * RATE_LIMIT_PAUSE_MAX.as_nanos() as u64 } else { 0 };
         let full = self.bytes.get(&conn).is_some_and(|bytes| *bytes >= PENDING_ACK_BYTES_MAX);
         let timeout = rate_limit_delay
@@ -69,7 +70,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let slack = 2 * SEC + h.pause_max;
     let rate_limited = h.rate_limits != UserLimits::default();
     let end = h.events.last().map_or(0, |(at, _)| *at);
-    // An encrypted payload is a third longer.
+    // An encrypted payload is a third longer, because it is Base64-encoded.
     let size = |intent: u32| h.intents[intent as usize].bytes as usize * 4 / 3;
     let mut pending = PendingAcks::default();
     let mut attempts: BTreeMap<u32, u32> = BTreeMap::new();

@@ -1,7 +1,12 @@
 //! Checks the last part of INV-14: a connection is closed as slow only if its client is not reading and its output
 //! buffer has exceeded the limit.
 //!
-//! A lagging client that is closed so that it syncs gets no DISCONNECT, because SDKs treat a DISCONNECT as a kick.
+//! The output buffer has two limits (semantics 2.4.4). Above the lower one, the connection is *lagging*: the server
+//! skips its messages, and later *catches up* by reading them from the log in pages. Above the higher one, the server
+//! closes the connection.
+//!
+//! The server may also close a lagging connection, so that the client reconnects and syncs. It must not send a
+//! DISCONNECT in that case, because SDKs treat a DISCONNECT as a kick.
 
 use super::{Logs, violation};
 use crate::clock::{MS, SEC};
@@ -18,18 +23,19 @@ const CATCH_UP_TIMEOUT: u64 = 5 * SEC;
 /// Maximum time that a write stays in the output buffer if the client is reading.
 const WRITE_DELAY_MAX: u64 = MS;
 
-/// Shard message latency at which catching up can be slower than the traffic of a busy group. A connection catches up
-/// by one page per round trip.
+/// Latency between shards at or above which a connection may catch up more slowly than a busy group produces messages.
+/// A connection catches up by one page per round trip.
 const SLOW_SHARD_MSG_LATENCY: u64 = 10 * MS;
 
 /// Returns whether slow shard messages explain why `conn` did not catch up.
 ///
 /// This requires a cluster with a high shard message latency, and that the connection got at least four catch-up pages
 /// in the last second before it was closed.
-fn is_catch_up_too_slow(h: &History, conn: ConnIx, closed: u64) -> bool {
-    // `written` counts the connection's RECVs at the time `turn`, which all belong to one turn of the shard.
+fn is_catch_up_too_slow(h: &History, conn: ConnIx, closed_at: u64) -> bool {
+    // `turn` is the time of the connection's latest RECV, and `written` counts its RECVs at that time. RECVs with the
+    // same time belong to one turn of the shard.
     let (mut turn, mut written, mut caught_up) = (0, 0, 0);
-    for (at, event) in h.events.iter().filter(|(at, _)| *at <= closed && closed <= at + SEC) {
+    for (at, event) in h.events.iter().filter(|(at, _)| *at <= closed_at && closed_at <= at + SEC) {
         match *event {
             Event::RecvOut { conn: to, .. } if to == conn => {
                 (turn, written) = (*at, if turn == *at { written + 1 } else { 1 });
@@ -83,13 +89,14 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             _ => continue,
         };
         checked += 1;
-        // With pages of only two or three messages, even a client that reads may never catch up.
+        // If the scenario reduces pages to two or three messages, even a client that reads may never catch up.
         if h.page_sizes != PageSizes::default() {
             continue;
         }
-        // A reduced limit can be smaller than the responses to one burst of requests. The client has read them, but the
-        // shard has not processed that notification yet. Pushes must be only a small part of the buffer: those sent
-        // before the user's shard learned that the connection lags.
+        // A scenario's reduced buffer limit can be smaller than the responses to one burst of requests. The shard may
+        // then close the connection before it learns that the client has read them. This is excused only if pushed
+        // messages fill at most a quarter of the limit, because pushes must stop once the user's shard learns that the
+        // connection lags.
         let ConnInfo { buffered_since, peak_buffered, buffered_push_bytes, .. } = h.conns[conn as usize];
         let is_burst = *at <= buffered_since + WRITE_DELAY_MAX && 4 * buffered_push_bytes <= h.output_buffer_limits.1;
         let filled_by_responses = small_limits && threshold == h.output_buffer_limits.1 && is_burst;
@@ -156,8 +163,8 @@ mod tests {
                 ((10, 80), 11, nodes, latency_max);
             check(&h, &log(0)).is_ok()
         };
-        // One turn with `written` RECVs for the connection, in which `shard` took `messages` messages from catch-up
-        // pages.
+        // Returns one turn in which the connection gets `written` RECVs, and `shard` sends `messages` RECVs from
+        // catch-up pages.
         let turn = |at, written, shard, messages| {
             [vec![(at, recv(0, 1)); written], vec![(at, Event::CaughtUp { shard, messages })]].concat()
         };

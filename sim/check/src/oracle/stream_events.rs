@@ -1,9 +1,13 @@
-//! Checks INV-48: the events of a message are numbered without gaps, and each is applied once. A lane that has ended
-//! never changes, and the text of a lane is the result of its accepted deltas. Also checks that EVENT frames go only to
-//! the message's recipients (reported as INV-13).
+//! Checks INV-48 for stream messages, which the backend updates by appending events. Each event belongs to a *lane*,
+//! one stream of updates to the message.
 //!
-//! The simulated texts consist of tokens that identify their events (`sim/src/world/client/stream.rs`). A delta appends
-//! `[n]`. A snapshot replaces all earlier text with `(n)`.
+//! - The events of a message are numbered without gaps, and each is applied once. Deltas get no event seq of their own.
+//! - A lane that has ended never changes.
+//! - The text of a lane is the result of its accepted deltas.
+//! - EVENT frames go only to the message's recipients (reported as INV-13).
+//!
+//! The simulated texts consist of tokens that identify their events (`sim/src/world/client/stream.rs`). A *delta* event
+//! appends `[n]`. A *snapshot* event replaces all earlier text with `(n)`.
 
 use super::{Logs, is_recipient, violation};
 use crate::history::{Call, Event, History, Violation};
@@ -16,8 +20,8 @@ use wukong_proto::Text;
 use wukong_proto::events::parse_text;
 
 const INVARIANT: &str = "INV-48";
-/// Time for which the server certainly keeps the text of an idle lane. This is slightly less than the idle timeout,
-/// because the exact arrival time of the text is unknown.
+/// Time for which the server certainly keeps the text of an idle lane. This is slightly less than
+/// `STREAM_IDLE_TIMEOUT`, because the exact arrival time of the text is unknown.
 const TEXT_RETENTION: u64 = wukong_api::limits::STREAM_IDLE_TIMEOUT.as_nanos() as u64 * 9 / 10;
 
 /// One event, with the combined results of all attempts to append it.
@@ -76,7 +80,7 @@ fn events_by_message(h: &History) -> BTreeMap<&Text, EventLog<'_>> {
     for call in &h.calls {
         let ApiRequest::AppendEvent(event) = &call.request else { continue };
         let message = all.entry(&event.client_msg_no).or_default();
-        let at = message.iter().position(|a| a.event.event_id == event.event_id).unwrap_or_else(|| {
+        let index = message.iter().position(|a| a.event.event_id == event.event_id).unwrap_or_else(|| {
             message.push(AppendedEvent {
                 event,
                 lane: lane_of(event),
@@ -89,7 +93,7 @@ fn events_by_message(h: &History) -> BTreeMap<&Text, EventLog<'_>> {
             });
             message.len() - 1
         });
-        message[at].record_attempt(call);
+        message[index].record_attempt(call);
     }
     all
 }
@@ -102,6 +106,7 @@ impl AppendedEvent<'_> {
                 self.accepted = Some(self.accepted.map_or(at, |previous| previous.min(at)));
                 self.responses.push((e.seq, e.status, call.started, at));
             }
+            // These refusals guarantee that the attempt was not applied.
             Some(ApiResponse::Refused(
                 Refusal::Busy
                 | Refusal::Invalid(_)
@@ -190,7 +195,8 @@ fn check_lane_ends(msg_no: &Text, message: &EventLog<'_>) -> Result<(), Violatio
         message.iter().filter(|a| a.has_type("stream.finish") && a.may_be_applied()).map(|a| a.started).min();
     for a in message.iter().filter(|a| !a.is_delta()) {
         let Some(at) = a.accepted else { continue };
-        // The response to a retry can report an end that came after the event, so use the time of that response.
+        // The response to a retry can report that the lane ended after the event was first accepted. So use the time of
+        // that response, not the time of acceptance.
         for (_, status, _, ended) in a.responses.iter().filter(|t| t.1.is_terminal()) {
             record_end(&a.lane, *ended, *status);
         }
@@ -205,8 +211,8 @@ fn check_lane_ends(msg_no: &Text, message: &EventLog<'_>) -> Result<(), Violatio
     for a in message {
         let Some((at, end_status)) = lane_ends.get(&a.lane) else { continue };
         for (_, status, started, _) in a.responses.iter().filter(|t| t.2 > *at) {
-            let was_known = a.accepted.is_some_and(|t| t < *started);
-            if a.is_delta() && !was_known {
+            let is_retry = a.accepted.is_some_and(|t| t < *started);
+            if a.is_delta() && !is_retry {
                 return violation(
                     INVARIANT,
                     *started,
@@ -234,27 +240,29 @@ fn check_read(
     state_resets: &[u64],
 ) -> Result<(), Violation> {
     let at = read.ended.unwrap_or(read.started);
-    let stored = |a: &&AppendedEvent<'_>| !a.is_delta();
+    let has_own_seq = |a: &&AppendedEvent<'_>| !a.is_delta();
     let reported_seqs: BTreeSet<u64> =
-        message.iter().filter(stored).flat_map(|a| a.responses.iter().map(|t| t.0)).collect();
+        message.iter().filter(has_own_seq).flat_map(|a| a.responses.iter().map(|t| t.0)).collect();
     let accepted_before_read = |a: &&AppendedEvent<'_>| a.accepted.is_some_and(|t| t < read.started);
-    let known = message
+    let last_acked_seq = message
         .iter()
-        .filter(stored)
+        .filter(has_own_seq)
         .filter(accepted_before_read)
         .filter_map(|a| a.responses.first())
         .map(|t| t.0)
         .max();
-    if known.is_some_and(|seq| seq > events.last_seq) {
+    if last_acked_seq.is_some_and(|seq| seq > events.last_seq) {
         return violation(
             INVARIANT,
             at,
-            format!("{msg_no}: event seq {known:?} was acked, but a later read ends at {}", events.last_seq),
+            format!("{msg_no}: event seq {last_acked_seq:?} was acked, but a later read ends at {}", events.last_seq),
         );
     }
     let missing = (1..=events.last_seq).filter(|seq| !reported_seqs.contains(seq)).count();
     let finishes = message.iter().filter(|a| a.has_type("stream.finish") && a.may_be_applied()).count();
-    let unknown = message.iter().filter(stored).filter(|a| a.accepted.is_none_or(|t| t > read.started)).count();
+    let unknown = message.iter().filter(has_own_seq).filter(|a| a.accepted.is_none_or(|t| t > read.started)).count();
+    // Two things explain a seq that no response reported: an event without a response before the read, and a finish
+    // event, which may use one seq for each lane that it ends.
     if missing > unknown + finishes * events.lanes.len() {
         return violation(
             INVARIANT,
@@ -293,10 +301,10 @@ fn check_text(lane: &Lane, events: &[&AppendedEvent<'_>], read: &Call, state_res
         if lane.snapshot.is_empty() { Text::EMPTY } else { parse_text(&lane.snapshot).ok_or("not a text snapshot")? };
     let tokens = parse_tokens(&shown).ok_or("malformed token")?;
     let mut parts: Vec<&AppendedEvent<'_>> = Vec::new();
-    for (at, (snapshot, token)) in tokens.iter().enumerate() {
+    for (position, (snapshot, token)) in tokens.iter().enumerate() {
         let part = events.iter().find(|a| a.token == *token).ok_or("token of another lane or message")?;
         // A read may show an event whose response comes later, so the time of acceptance is not checked.
-        let is_valid = if *snapshot { part.is_snapshot() && at == 0 } else { part.is_delta() };
+        let is_valid = if *snapshot { part.is_snapshot() && position == 0 } else { part.is_delta() };
         if !part.may_be_applied() || !is_valid {
             return Err(format!("{} was rejected or is in the wrong position", part.event.event_id));
         }
@@ -329,8 +337,8 @@ fn check_text(lane: &Lane, events: &[&AppendedEvent<'_>], read: &Call, state_res
     Ok(())
 }
 
-/// Checks that an EVENT frame goes only to users who were recipients of the message at some time after the call
-/// started.
+/// Checks that an EVENT frame goes only to users who were recipients of the message at some time after the call that
+/// appended the event started.
 fn check_recipients(h: &History) -> Result<(), Violation> {
     for (at, event) in &h.events {
         let Event::EventOut { conn, call } = *event else { continue };

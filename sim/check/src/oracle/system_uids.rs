@@ -12,6 +12,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             continue;
         };
         let at = call.ended.unwrap_or(call.started);
+        // Skip the server's built-in uids, which start with four underscores.
         for uid in h.users.iter().filter(|uid| !uid.starts_with("____")) {
             checked += 1;
             let possible = h.model().is_system(uid, call.started, at);

@@ -8,7 +8,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut positions = BTreeMap::new();
     let rows = (0..).zip(logs).flat_map(|(channel, log)| log.iter().map(move |r| (channel, r)));
     let stored = rows.map(|(channel, r)| (u64::MAX, r.message_id, h.generation(channel, r.message_id), r.seq));
-    let pushed = h.events.iter().filter_map(|(at, event)| match *event {
+    let sent_to_clients = h.events.iter().filter_map(|(at, event)| match *event {
         Event::RecvOut { channel, seq, id, .. } => Some((*at, id, h.generation(channel, id), seq)),
         Event::AckOut { intent, id, seq, reason: 1, .. } => {
             Some((*at, id, h.generation(h.intents[intent as usize].channel?, id), seq))
@@ -16,7 +16,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         _ => None,
     });
     let mut checked = 0;
-    for (at, id, channel, seq) in stored.chain(pushed) {
+    for (at, id, channel, seq) in stored.chain(sent_to_clients) {
         checked += 1;
         let first = *positions.entry(id).or_insert((channel, seq));
         if first != (channel, seq) {

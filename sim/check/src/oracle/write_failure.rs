@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let slack = 2 * SEC + h.pause_max;
     let mut halted: Vec<u8> = Vec::new();
-    // By node: the time of the first failed write.
+    // The time of the first failed write of each node. The high 4 bits of `shard` are the node index.
     let mut failed: BTreeMap<u8, u64> = BTreeMap::new();
     let mut checked = 0;
     for (at, event) in &h.events {

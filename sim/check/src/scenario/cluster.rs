@@ -7,13 +7,15 @@ use super::{Backend, Groups, Node, Population, Run, Scenario};
 use crate::clock::{MS, SEC};
 use crate::rng::Rng;
 
-/// Chooses the number of slots. A few slots find almost all bugs that 64 slots find, and are faster to simulate.
+/// Chooses the number of slots. Runs with only a few slots find almost all bugs that runs with 64 slots find, and they
+/// are faster.
 pub(super) fn slot_count(seed: u64) -> u16 {
     let mut rng = Rng::fork(seed, "slots of a cluster", 0);
     if rng.chance(20) { 64 } else { *rng.pick(&[1, 2, 3, 3, 4, 6, 6]) }
 }
 
-/// Assigns a random slot to each fault that targets a leader. Also removes all faults from 10% of the scenarios.
+/// Assigns a random slot to each fault that targets a leader. Also reduces the number of shards and slots in long runs,
+/// and removes all faults from 10% of the scenarios.
 pub(super) fn spread_faults(s: &mut Scenario) {
     let mut rng = Rng::fork(s.seed, "spread", 0);
     // Heartbeats between all pairs of shards dominate the cost of a long run.

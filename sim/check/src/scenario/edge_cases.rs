@@ -41,8 +41,8 @@ fn random_time(rng: &mut Rng, length: u64) -> Nanos {
     Nanos(rng.between(length / 10, length * 4 / 5) / US * US)
 }
 
-/// Makes one client exceed the limit on pending SENDs (by count or by bytes) while the disk is stalled. The channel
-/// also gets more data than fits in one append.
+/// Makes one client exceed the limit on pending SENDs (by count or by bytes) while the disk is stalled. The client's
+/// messages also exceed the size limit of one append to the channel's log.
 fn flood(rng: &mut Rng, s: &mut Scenario) {
     // Use the default limits, so that the sender is not throttled and recipients can keep up.
     s.node.page_size = PageSize(None);
@@ -57,7 +57,8 @@ fn flood(rng: &mut Rng, s: &mut Scenario) {
     });
 }
 
-/// Makes messages expire within seconds while many clients stop reading for about as long.
+/// Makes many messages expire within seconds, and makes clients often stop reading for a similar time. Does nothing if
+/// output buffers have their default size.
 fn late_readers(rng: &mut Rng, s: &mut Scenario) {
     if s.node.output_buffer == Size::Large {
         return;
@@ -67,9 +68,10 @@ fn late_readers(rng: &mut Rng, s: &mut Scenario) {
     }
 }
 
-/// Puts all users in one group and stops them from disconnecting.
+/// In a scenario with slow readers, puts all users in one group and stops them from disconnecting.
 ///
-/// Without this, a slow reader is usually closed for another reason before it has missed too many messages.
+/// Otherwise, the connection of a slow reader usually ends for another reason before it reaches the limit on missed
+/// messages.
 fn single_group(_: &mut Rng, s: &mut Scenario) {
     if !super::plan::has_slow_readers(s) {
         return;
@@ -79,8 +81,8 @@ fn single_group(_: &mut Rng, s: &mut Scenario) {
     (p.users, p.group, p.idle, p.abort, p.disconnect, p.garbage) = (6, 1_000, 0, 0, 0, 0);
 }
 
-/// Makes backends send to audiences, send with permission checks and set `whitelist_only` on users. Also increases the
-/// rate of reads.
+/// Makes backends restrict messages to an audience, request permission checks for messages, and set `whitelist_only` on
+/// users. Also increases the rate of reads.
 fn permissions(rng: &mut Rng, s: &mut Scenario) {
     for b in &mut s.backends {
         (b.audience, b.check_permissions, b.whitelist_only) =
@@ -96,7 +98,8 @@ fn early_close(rng: &mut Rng, s: &mut Scenario) {
     s.populations.iter_mut().for_each(|p| p.early_close = share);
 }
 
-/// Adds faults that make a single load fail. A member list changes immediately after each failure.
+/// Adds faults that each make one load (a storage read) fail. After half of these failures, the simulator changes a
+/// member list before the load is retried.
 fn load_errors(rng: &mut Rng, s: &mut Scenario) {
     for _ in 0..rng.between(1, 8) {
         let (at, rows, after) = (random_time(rng, s.run.length.0), *rng.pick(&RowKind::ALL), *rng.pick(&[0, 0, 1, 5]));
@@ -107,8 +110,8 @@ fn load_errors(rng: &mut Rng, s: &mut Scenario) {
     }
 }
 
-/// Slows down syncs after each start, so that clients resend before the new process has committed anything. Crashes
-/// keep all writes, so the original messages are still on disk.
+/// Slows down disk syncs after each process start, so that clients resend before the new process has committed
+/// anything. Also makes crashes keep all writes, so that the originals of the resent messages are still on disk.
 fn cold_start(rng: &mut Rng, s: &mut Scenario) {
     s.node.cold_sync = Nanos(*rng.pick(&[50, 200, 700]) * MS);
     for p in &mut s.populations {
@@ -140,7 +143,8 @@ fn long_pause(rng: &mut Rng, s: &mut Scenario) {
     });
 }
 
-/// Uses a few users and a backend that keeps appending to the same messages for longer than the stream idle timeout.
+/// Reduces the workload to a few users and one backend. The backend keeps appending stream events to the same messages
+/// for longer than the stream idle timeout.
 ///
 /// In half of these scenarios, the whole workload also pauses for longer than that timeout.
 fn long_streams(rng: &mut Rng, s: &mut Scenario) {

@@ -9,10 +9,11 @@ use crate::clock::MS;
 use wukong_api::store::keys::table;
 use wukong_api::store::{Family, Query};
 
-/// The kind of an injected fault. The keys that the variants mention are fields of [`FaultFields`].
+/// The kind of an injected fault. Parameters such as `after` and `share` are fields of [`FaultFields`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
-    /// The process crashes, immediately or after `after` more events of kind `trigger`. It restarts after `down`.
+    /// The process crashes after `after` more events of kind `trigger`, or after 5 seconds at the latest. With the
+    /// defaults, it crashes immediately. It restarts after `down`.
     #[default]
     Crash,
     /// The process shuts down gracefully and restarts after a random delay.
@@ -37,8 +38,8 @@ pub enum FaultKind {
     Freeze,
     /// The shards are notified that disk space is low.
     LowSpace,
-    /// One load of the row kind `rows` fails, after `after` such loads have succeeded. A member list changes
-    /// immediately afterward.
+    /// One load (a storage read) of the row kind `rows` fails, after `after` such loads have succeeded. In half of the
+    /// cases, a member list changes before the load is retried.
     LoadError,
     /// One client sends `after` messages of `amount` bytes each at once, to exceed the limit on pending SENDs of a
     /// connection.
@@ -55,23 +56,24 @@ pub enum FaultKind {
     Delay,
     /// The link between `node` and `to` breaks and is established again.
     Reset,
-    /// The latency between nodes is multiplied by `amount`.
+    /// The latency of all links between nodes is multiplied by `amount`.
     SlowNet,
     /// Clients and backends pause, so that channels quiesce.
     Idle,
     /// The operator deletes the channel with index `after` (modulo the channel count) and retries until the call
     /// succeeds.
     DeleteChannel,
-    /// All nodes shut down gracefully and restart, one at a time. Each node waits for at least `duration` and until the
-    /// cluster is healthy.
+    /// All nodes shut down gracefully and restart, one at a time. Each shutdown starts at least `duration` after the
+    /// previous one, and only when the cluster is healthy.
     RollingRestart,
-    /// The node pauses for `duration` in the middle of a fan-out, after it has written `after` more RECVs.
+    /// The node writes `after` more RECVs and then pauses for `duration` at the next RECV, possibly in the middle of a
+    /// fan-out.
     Hang,
     /// The receiver or interceptor `to` handles a fraction `share` of its calls as specified by `mode`.
     Hook,
 }
 
-/// The kind of event that a crash or a hang counts before it takes effect.
+/// The kind of event that a `crash` or `hang` fault counts before it takes effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Trigger {
     /// Any output of a shard.
@@ -106,7 +108,7 @@ pub enum CrashSurvival {
 /// The kind of rows that a `load-error` fault makes unreadable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RowKind {
-    /// The record of a channel or a user.
+    /// The row that holds the flags of a channel or a user.
     Record,
     /// The member, deny and allow lists of a channel.
     Members,
@@ -114,11 +116,12 @@ pub enum RowKind {
     Device,
     /// A user's memberships, command cursors and unacknowledged commands.
     User,
-    /// A channel's replica assignment and metadata, which records whether its participants have membership rows.
+    /// A channel's replica assignment and its metadata row. The metadata records whether the channel's participants
+    /// have membership rows.
     Assignment,
     /// Stream events of messages.
     Events,
-    /// A slot's outbox entries and obsolete lists.
+    /// A slot's outbox entries, and its rows that mark replaced lists (such as member lists) for removal.
     Outbox,
     /// A channel's head row and dirty marker.
     Head,
@@ -245,7 +248,7 @@ words! {
 }
 
 impl FaultKind {
-    /// The kinds that the generator chooses from for every scenario, including standalone ones.
+    /// The kinds that apply to a standalone node. The generator also uses them for clusters.
     pub const STANDALONE: [Self; 12] = [
         Self::Crash,
         Self::Shutdown,

@@ -57,7 +57,7 @@ lines! {
         latency: (u64, u64) = (100 * US, 5 * MS),
         /// Duration for which stored messages are batched before a call. 0 selects the production default.
         batch_delay: Nanos = Nanos(0),
-        /// Timeout of the backend hook that checks login tokens. 0 disables that hook.
+        /// Timeout of the hook call that asks the backend to check a login token. 0 disables that hook.
         token_timeout: Nanos = Nanos(0),
         /// Mean interval at which the simulated operator inspects dead letters. With 0, the operator does so only at
         /// the end of the run.
@@ -82,14 +82,15 @@ lines! {
         max_backoff: Nanos = Nanos(SEC),
         /// Age above which a failing item becomes a dead letter.
         max_retry_age: Nanos = Nanos(86_400 * SEC),
-        /// Fraction of poison items, per mille. Every call that contains one fails, until the receiver is repaired at
-        /// the end of the run.
+        /// Fraction of the items (events) that are poison, per mille. The receiver rejects every call that contains a
+        /// poison item, until the receiver is repaired at the end of the run.
         poison: u32 = 0,
         /// A channel type that the feed excludes. 0 excludes none.
         exclude_type: u8 = 0,
         /// Whether the feed includes commands.
         commands: bool = true,
-        /// In an `offline` feed, whether any connection makes a user online. Otherwise only a master device does.
+        /// In an `offline` feed, whether any connection makes a user count as online. If `false`, only a connection
+        /// with the master device level does.
         any_connection: bool = false,
         /// If above 0, an `offline` feed covers only this many users of the first population, which act as bots.
         bots: u32 = 0,
@@ -194,6 +195,7 @@ impl Scenario {
             token_timeout: Nanos(if rng.chance(250) { *rng.pick(&[200 * MS, 2 * SEC]) } else { 0 }),
             operator_interval: Nanos(if rng.chance(500) { s.run.length.0 / 4 } else { 0 }),
         };
+        // Receiver 0 is the main webhook, 2 is the before-send interceptor, and 16 and above are plugins.
         for (to, share) in [(0, 750), (16, 250)] {
             for kind in FeedKind::ALL {
                 s.feeds.extend(rng.chance(share).then(|| generate_feed(rng, to, kind)));
@@ -206,7 +208,7 @@ impl Scenario {
         s
     }
 
-    /// Calls [`Self::with_hooks`] for a fraction `HOOKS_PER_MILLE` of the seeds.
+    /// Calls [`Self::with_hooks`] for a third of the seeds (`HOOKS_PER_MILLE`).
     pub(super) fn maybe_with_hooks(self) -> Self {
         if Rng::fork(self.seed, "has hooks", 0).chance(HOOKS_PER_MILLE) { self.with_hooks() } else { self }
     }

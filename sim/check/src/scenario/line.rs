@@ -39,7 +39,8 @@ macro_rules! numbers {
 }
 numbers!(u8 u16 u32 u64 i64);
 
-/// One size for all kinds of pages. `None`, written `default`, keeps the production size of each kind.
+/// A page size (the number of items per step) for all paged operations of the server. `None`, written `default`, keeps
+/// the production page size of each operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PageSize(pub Option<u32>);
 
@@ -58,8 +59,8 @@ const UNITS: [(&str, u64); 4] = [("ns", 1), ("us", US), ("ms", MS), ("s", SEC)];
 impl Value for Nanos {
     fn parse(word: &str) -> Result<Self, String> {
         let invalid = || format!("invalid duration `{word}`; expected a value such as 3s, 20ms, 5us or 7ns");
-        let digits = word.find(|c: char| !c.is_ascii_digit()).ok_or_else(invalid)?;
-        let (number, unit) = word.split_at(digits);
+        let unit_start = word.find(|c: char| !c.is_ascii_digit()).ok_or_else(invalid)?;
+        let (number, unit) = word.split_at(unit_start);
         let number: u64 = number.parse().map_err(|_| invalid())?;
         let (_, scale) = UNITS.iter().find(|(u, _)| *u == unit).ok_or_else(invalid)?;
         number.checked_mul(*scale).map(Self).ok_or_else(invalid)

@@ -52,12 +52,12 @@ pub enum PopulationKind {
     Abuse,
 }
 
-/// The length of the recovery phase at the end of a run.
+/// The length of the recovery phase: the last part of a run, in which no faults are injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecoveryLength {
     /// The run ends after the final checks.
     Short,
-    /// The run then stays idle until all channels should have quiesced and been evicted from memory.
+    /// After the final checks, the run stays idle until all channels should have quiesced and been evicted from memory.
     Long,
 }
 
@@ -74,23 +74,23 @@ lines! {
         overlay: Size = Size::Large,
         /// Size of the deduplication cache: 0 bytes (`0`), 512 bytes (`small`) or the default (`large`).
         dedup: Size = Size::Large,
-        /// Number of work messages that may be in flight between two shards: 64 (`0`), 200 (`small`) or the default
-        /// (`large`).
+        /// Number of work messages (logins and chat messages) that may be in flight from one shard to another: 64
+        /// (`0`), 200 (`small`) or the default (`large`).
         credit: Size = Size::Large,
         /// Exercises the encoding of shard messages. 0 disables this.
         ///
-        /// On a standalone node, one in `wire` shard messages is encoded and decoded. In a cluster, a frame carries at
-        /// most `wire * 256` bytes of shard messages.
+        /// On a standalone node, one of every `wire` shard messages is encoded and decoded. In a cluster, a frame
+        /// between nodes carries at most `wire * 256` bytes of shard messages.
         wire: u32 = 0,
         /// Output buffer size at which a connection is marked as lagging: 2 KiB (`0`), 16 KiB (`small`) or the default
         /// (`large`).
         ///
-        /// With the two reduced sizes, the connection is closed at eight times this size plus 24 KiB (by default at
-        /// twice this size). If all payloads fit in the buffer, a client that does not read may then miss 256 messages
-        /// instead of 1,024.
+        /// The two reduced sizes also change two other limits. First, the connection is closed when its buffer reaches
+        /// eight times this size plus 24 KiB, instead of twice this size. Second, if no payload is larger than this
+        /// size, a client that does not read may miss only 256 messages instead of 1,024.
         output_buffer: Size = Size::Large,
-        /// Limits of conversation sync. `0` reads 2 rows of a user at a time and returns at most 3 conversations.
-        /// `small` reads 3 rows at a time. `large` uses the defaults.
+        /// Limits of conversation sync. With `0`, the server reads a user's stored rows 2 at a time and returns at most
+        /// 3 conversations. With `small`, it reads them 3 at a time. `large` uses the defaults.
         conversations: Size = Size::Large,
         /// Per-user rate limit. `0` allows 5 messages, 2,000 bytes and 2 new chats per second, and `small` allows ten
         /// times as much. Both allow a burst of one more second's quota. `large` uses the defaults.
@@ -105,20 +105,21 @@ lines! {
         token_auth: bool = false,
         /// Whether a manager token is configured.
         manager_token: bool = false,
-        /// Whether users accept messages only from senders on their allow list.
+        /// Whether a message in a person channel requires the sender to be on the recipient's allow list.
         person_whitelist: bool = false,
-        /// Whether the nodes of a cluster compare their quiesced channels. Disable this so that anti-entropy cannot
-        /// hide replication bugs.
+        /// Whether the nodes of a cluster compare and repair the logs of quiesced channels (anti-entropy). These
+        /// repairs can hide replication bugs, so some scenarios disable them.
         anti_entropy: bool = true,
-        /// Whether a cluster has the cluster slot. All generated clusters have it, but some older scenario files depend
-        /// on the timing without it.
+        /// Whether a cluster has the *cluster slot*, an additional slot that stores the cluster-wide state. All
+        /// generated clusters have it. It changes the timing, so some older scenario files reproduce their case only
+        /// without it.
         cluster_slot: bool = false,
         /// Duration by which one shard starts later than the others, at every process start.
         shard_delay: line::Nanos = line::Nanos(0),
-        /// Additional duration of each sync during the first second after a process starts.
+        /// Additional duration of each disk sync during the first second after a process starts.
         cold_sync: line::Nanos = line::Nanos(0),
         /// Number of entries that a slot's log retains. A follower that is further behind gets a snapshot in small
-        /// chunks (usually 3 rows). 0 selects the production settings.
+        /// chunks (usually 3 rows). 0 selects the production settings. Applies only to clusters.
         log_entries: u64 = 0,
         /// Seed for the hash maps of the core. It must not affect anything that clients see.
         hash_seed: u64 = 0,
@@ -151,7 +152,9 @@ impl Node {
     #[must_use]
     pub fn page_sizes(&self) -> PageSizes {
         let Some(size) = self.page_size.0 else { return PageSizes::default() };
-        // The final reads request all pages of all users at once, and each request reads all rows of its user.
+        // Keep the default limit on loads in flight if a cluster has the smallest conversation limits. The checks at
+        // the end of a run request all conversation pages of all users at once, and each request reads all rows of its
+        // user.
         let loads = if self.nodes > 1 && self.conversations == Size::Zero { PageSizes::default().loads } else { size };
         PageSizes { snapshot: PageSizes::default().snapshot, loads, ..PageSizes::all(size) }
     }
@@ -187,7 +190,8 @@ lines! {
         inputs: u32 = 8,
         /// Fraction of the client writes that are split into several chunks, per mille.
         chunk: u32 = 200,
-        /// Maximum duration without a sync while only lazy batches are waiting. 0 means no limit.
+        /// Interval of the periodic disk sync that makes lazy writes durable. A lazy write does not trigger a sync
+        /// itself. 0 disables the periodic sync.
         lazy_sync: line::Nanos = line::Nanos(SEC),
     }
 }
@@ -198,8 +202,8 @@ lines! {
     Run "run" {
         /// Minimum duration of the active phase.
         length: line::Nanos = line::Nanos(30 * SEC),
-        /// Minimum number of inputs. The active phase continues until this many were processed, but for at most ten
-        /// times `length`.
+        /// Minimum number of inputs that the shards process. The active phase continues until this number is reached,
+        /// but lasts at most ten times `length`.
         events: u64 = 0,
         /// The length of the recovery phase: `short` or `long`.
         recovery: RecoveryLength = RecoveryLength::Short,
@@ -223,14 +227,14 @@ lines! {
         devices: u32 = 2,
         /// Number of other users that each user sends messages to.
         peers: u32 = 3,
-        /// Mean duration between two actions of a device.
+        /// Mean think time: the duration between two actions of a device.
         think: line::Nanos = line::Nanos(500 * MS),
         /// Maximum number of SENDs per `send` action.
         burst: u32 = 3,
         /// Maximum payload size in bytes.
         payload: u32 = 64,
-        /// Number of messages that each user sends by a fixed script that does not depend on timing. With 0, devices
-        /// choose random actions until the active phase ends.
+        /// Number of messages that each user sends by following a fixed script that does not depend on timing. With 0,
+        /// devices choose random actions until the active phase ends.
         scripted_sends: u32 = 0,
         /// Whether the two scripted users of a channel take turns, which makes the order of its messages deterministic.
         alternate: bool = false,
@@ -294,8 +298,8 @@ lines! {
         bad_channel: u32 = 5,
         /// Fraction of the SENDs without a `client_msg_no`, per mille.
         no_msg_no: u32 = 20,
-        /// Fraction of the SENDs that are not encrypted, per mille. Four times this fraction of the logins sends a
-        /// message before CONNACK.
+        /// Fraction of the SENDs that are not encrypted, per mille. This also sets the probability that a client sends
+        /// a message before CONNACK, which is four times as high.
         unencrypted: u32 = 20,
         /// Fraction of the SENDs in person channels that users address to themselves, per mille.
         to_self: u32 = 5,
@@ -367,7 +371,7 @@ lines! {
         stream: u32 = 0,
         /// Probability that an action reverts the latest change that has not been reverted yet, per mille.
         undo: u32 = 700,
-        /// Fraction of the send calls that wait for the outcome, per mille.
+        /// Fraction of the API sends that ask the server to respond only when the outcome is known, per mille.
         wait: u32 = 500,
         /// Fraction of the backend's group messages that have an audience, per mille.
         audience: u32 = 0,
@@ -420,17 +424,17 @@ impl Scenario {
     /// Returns a message if the text is not a valid scenario. A syntax error includes the line number.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut s = Self::default();
-        let mut magic = false;
+        let mut has_magic = false;
         for (index, raw) in text.lines().enumerate() {
             let line = raw.split('#').next().unwrap_or_default().trim();
             if line.is_empty() {
                 continue;
             }
-            if !magic {
+            if !has_magic {
                 if line != MAGIC {
                     return Err(format!("line {}: a scenario must start with `{MAGIC}`", index + 1));
                 }
-                magic = true;
+                has_magic = true;
                 continue;
             }
             let mut words = line.split_whitespace();
@@ -438,7 +442,7 @@ impl Scenario {
             let rest: Vec<&str> = words.collect();
             s.parse_line(word, &rest).map_err(|e| format!("line {}: {e}", index + 1))?;
         }
-        if !magic {
+        if !has_magic {
             return Err(format!("empty scenario: the first line must be `{MAGIC}`"));
         }
         s.validate()?;
@@ -500,6 +504,7 @@ impl Scenario {
     pub fn to_text(&self) -> String {
         let mut out = format!("{MAGIC}\nseed {:#x}\n", self.seed);
         for line in [self.node.line(), self.time.line(), self.run.line(), self.hooks.line(), self.retention.line()] {
+            // A line without a space is only a keyword: all its keys have their defaults.
             if line.contains(' ') {
                 let _ = writeln!(out, "{line}");
             }

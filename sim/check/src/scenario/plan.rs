@@ -21,7 +21,7 @@ pub fn generate(seed: u64, events: u64) -> Scenario {
     let think: u64 = *rng.pick(&[20 * MS, 100 * MS, 100 * MS, 500 * MS, 500 * MS, 5 * SEC, 20 * SEC]);
     let workload = Workload::generate(&mut rng, think);
     let devices: u64 = workload.populations.iter().map(|p| u64::from(p.users * p.devices.div_ceil(2))).sum();
-    // This is an estimate. If it is too high, the run continues until it has processed `events` inputs.
+    // The length is an estimate. If it is too short, the run continues until it has processed `events` inputs.
     let inputs_per_action = if workload.groups.is_empty() { 25 } else { 60 };
     let length = (events / inputs_per_action / devices.max(1) * think).clamp(3 * SEC, 3600 * SEC) / MS * MS;
     let mut s = Scenario {
@@ -47,16 +47,18 @@ pub fn generate(seed: u64, events: u64) -> Scenario {
     s.node.shard_output_buffer = *limits_rng.pick(&[Size::Zero, Size::Small, Size::Large, Size::Large]);
     if let Some(size) = *Rng::fork(seed, "pages", 0).pick(&[None, Some(2), Some(3)]) {
         s.node.page_size = PageSize(Some(size));
-        // With such small pages, the users alone already fill several pages of members.
+        // With only 2 or 3 members per page, the simulated users already fill several pages, so no offline members are
+        // needed.
         s.groups.iter_mut().for_each(|g| (g.offline_first, g.offline) = (0, 0));
-        // Small pages need hundreds of times more steps. With the highest latencies the server could not keep up with
-        // the clients, and oracles could not check any time limit. Cap the latencies, so that only faults cause
-        // slowness.
+        // With such small pages, paged operations need hundreds of times more steps. At the highest latencies, the
+        // server could not keep up with the clients, and the oracles could not check any time limit. Cap the latencies,
+        // so that only faults make the server slow.
         let (default, t) = (Timing::default(), &mut s.time);
         (t.load, t.sync, t.turn) = (t.load.min(default.load), t.sync.min(default.sync), t.turn.min(default.turn));
         t.shard_msg = t.shard_msg.min((US, 2 * MS));
     }
-    // Device levels come from tokens, so multi-device populations usually enable token authentication.
+    // A device gets its level (master or slave) from its token, so token authentication is usually enabled for
+    // multi-device populations.
     s.node.token_auth |= s.populations.iter().any(|p| p.kind == PopulationKind::MultiDevice) && rng.chance(700);
     let mut impostor_rng = Rng::fork(seed, "strangers", 0);
     s.node.manager_token = impostor_rng.chance(500);
@@ -141,9 +143,10 @@ fn generate_for_nodes(nodes: u8, seed: u64, events: u64) -> Scenario {
     s
 }
 
-/// Generates a scenario in which a node is down while its slot grows by more than a link's credit window.
+/// Generates a scenario in which one node is down while the only slot grows. When the node returns, it needs a snapshot
+/// that is larger than the credit window of a link.
 ///
-/// The snapshot for that node can only complete if credit is returned during the transfer.
+/// The snapshot transfer can complete only if credit is returned while the transfer is in progress.
 fn large_snapshot(s: &Scenario, rng: &mut Rng) -> Scenario {
     let node = Target::Node(rng.below(u64::from(s.node.nodes)) as u8);
     let crash =
@@ -170,7 +173,8 @@ fn add_channel_deletes(faults: &mut Vec<Fault>, rng: &mut Rng, from: u64, to: u6
     }
 }
 
-/// Generates a fault-free scenario with scripted users on one or three nodes. With an odd seed, the senders alternate.
+/// Generates a fault-free scenario with scripted users on one or three nodes. With an odd seed, the two users of each
+/// channel take turns sending.
 #[must_use]
 pub fn scripted(seed: u64) -> Scenario {
     let mut rng = Rng::fork(seed, "compare", 0);
@@ -291,6 +295,7 @@ fn churn_fault(rng: &mut Rng, nodes: u64, family: u64, at: u64) -> Fault {
     Fault { kind, fields: f }
 }
 
+/// Returns whether the seed selects the slow-reader workload of [`make_slow_readers`].
 pub(super) fn has_slow_readers(s: &Scenario) -> bool {
     s.node.output_buffer == Size::Zero && Rng::fork(s.seed, "deaf", 0).chance(400)
 }
@@ -300,9 +305,10 @@ pub(super) fn has_slow_readers(s: &Scenario) -> bool {
 /// These clients exceed both the limit on missed messages and the limit on buffered responses.
 fn make_slow_readers(s: &mut Scenario) {
     (s.node.rate_limit, s.node.shard_output_buffer) = (Size::Large, Size::Large);
-    // The server closes a lagging client only after it has read nothing for 10 s.
+    // The run must be long enough, because the server closes a lagging connection only after the client has read
+    // nothing for 10 s.
     s.run.length = Nanos(25 * SEC);
-    // More users or populations would send more than any client can read with such small limits.
+    // With such small output buffers, no client could keep up with the messages of more users or populations.
     s.populations.truncate(1);
     s.groups.retain(|group| group.population == 0);
     s.backends.retain(|backend| backend.population == 0);
@@ -427,6 +433,7 @@ fn fault_fields(rng: &mut Rng, kind: FaultKind, length: u64, shards: u8) -> Faul
             f.duration = ms(rng, 100, 30_000);
             f.share = rng.between(50, 500) as u32;
         }
+        // The generator creates the remaining kinds elsewhere.
         _ => {}
     }
     f

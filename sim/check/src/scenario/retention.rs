@@ -7,8 +7,8 @@ use crate::clock::{MS, SEC};
 use crate::rng::Rng;
 
 lines! {
-    /// The `retention` line: a backend that deletes messages from its own channels, through API calls and retention
-    /// rules.
+    /// The `retention` line: a backend that deletes messages through API calls and retention rules. It uses separate
+    /// channels that only it writes to.
     Retention "retention" {
         /// Number of channels that the backend uses. 0 disables the backend.
         channels: u32 = 0,
@@ -32,7 +32,7 @@ impl Scenario {
         for fault in &mut s.faults {
             fault.fields.at.0 = fault.fields.at.0 / MS * (length / MS) / (old_length / MS) * MS;
         }
-        // Only anti-entropy replicates a quiesced log to a node that was down.
+        // If a channel quiesces while a node is down, only anti-entropy gives that node the entries that it missed.
         s.node.anti_entropy = true;
         s.populations = vec![Population { users: 3, ..Population::default() }];
         let delay = Nanos(*rng.pick(&[500 * MS, 2 * SEC]));

@@ -2,7 +2,7 @@
 
 use super::line::{Line, Nanos, Value, lines, parse_fields, words};
 
-/// An action of a scripted device. The keys that the variants mention are fields of [`StepFields`].
+/// An action of a scripted device. Parameters such as `times` and `to` are fields of [`StepFields`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Action {
     /// Opens a connection and logs in.

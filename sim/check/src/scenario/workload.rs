@@ -1,5 +1,5 @@
-//! Generates the workload of a scenario: client populations, their groups, and the backends that change state
-//! concurrently.
+//! Generates the workload of a scenario: client populations, their groups, and the backends that make API calls while
+//! the clients chat.
 
 use super::line::Nanos;
 use super::{Backend, Groups, Population, PopulationKind};
@@ -72,8 +72,8 @@ impl Workload {
         };
         g.share = *rng.pick(&[1000, 900, 600]);
         if rng.chance(if hot { 500 } else { 80 }) {
-            // Make a page of recipients end among the active users, so that the members at the page boundary are
-            // connected.
+            // The server reads members in pages of 512. Put about that many offline members before the simulated users,
+            // so that the members at the page boundary are connected users.
             g.offline_first = rng.between(508, 512) as u32;
             g.offline = g.offline_first + rng.below(40) as u32;
             g.count = 1;

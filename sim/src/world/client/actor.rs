@@ -1,4 +1,7 @@
-//! Actions that simulated devices start by themselves: logins, pings, random actions and the steps of a scenario.
+//! Actions that simulated devices start by themselves: logins, pings, random actions and the `step` lines of a
+//! scenario.
+//!
+//! A population is a set of generated users whose devices share one configuration. Probabilities are in per mille.
 
 use super::DeviceState;
 use super::json::{CONNECT_ID, DISCONNECT_ID, PING_ID};
@@ -18,17 +21,23 @@ use wukong_proto::{Connect, Disconnect, Flags, Text, encode_disconnect, encode_p
 
 /// Mean reconnect backoff of a device that belongs to no population, in nanoseconds.
 const DEFAULT_BACKOFF: u64 = 200 * MS;
-/// Number of consecutive failures after which the mean backoff is at least `DEFAULT_BACKOFF`. Millions of fast logins
-/// against an unavailable token interceptor would test nothing new.
+/// After this many consecutive connection failures, the mean backoff is raised to at least `DEFAULT_BACKOFF`. While the
+/// token interceptor is unavailable, every login fails, and millions of fast retries would test nothing new.
 const FAST_RECONNECTS_MAX: u32 = 5_000;
 
 /// Byte sequences that violate the binary protocol. Each one makes the server close the connection (wire-protocol 10).
 const GARBAGE: [&[u8]; 6] = [
+    // Reserved frame type 0.
     &[0x00, 0x00],
+    // Unassigned frame type 13.
     &[0xD0, 0x01, 0x00],
+    // SEND with an empty body.
     &[0x30, 0x00],
+    // SEND whose length field is too long.
     &[0x30, 0x80, 0x80, 0x80, 0x80],
+    // RECVACK with a truncated body.
     &[0x60, 0x0B, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0],
+    // CONNACK, which only the server may send.
     &[0x20, 0x00],
 ];
 
@@ -49,8 +58,8 @@ impl<M: SimStateMachine> World<M> {
         self.schedule(delay, Event::DeviceAction { device, timer_generation });
     }
 
-    /// Runs one action, chosen by the weights of the population. Returns the extra time that the device then stays
-    /// idle, in nanoseconds.
+    /// Runs one random action, chosen by the weights of population `p`. Returns the extra time that the device stays
+    /// idle after the action, in nanoseconds.
     fn run_random_action(&mut self, device: u32, conn: ConnIx, p: &Population) -> u64 {
         let weights = [p.send, p.abort, p.disconnect, p.idle, p.garbage, p.freeze, p.sync, p.set_token, p.command_sync];
         let rng = &mut self.devices[device as usize].rng;
@@ -138,7 +147,7 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         let d = &mut self.devices[device as usize];
-        // Impostors have their own set of invalid tokens (see below).
+        // An impostor never has a valid token. Its token is chosen separately below.
         let wrong_token =
             self.scenario.node.token_auth && self.phase == Phase::Active && d.rng.chance(50) && !d.is_impostor;
         let client_timestamp = self.wall_ms(self.conns[conn as usize].node) as i64;
@@ -192,6 +201,7 @@ impl<M: SimStateMachine> World<M> {
         }
         d.state = DeviceState::Connecting(conn);
         if !d.json && d.rng.chance(500) {
+            // The first 3 bytes of a CONNECT that declares a 32-byte body.
             self.client_buffer(conn).put_slice(&[0x10, 0x20, 0x05]);
             self.flush_to_server(conn);
         }
@@ -199,7 +209,8 @@ impl<M: SimStateMachine> World<M> {
         true
     }
 
-    /// Aborts all logged-in connections of a population and schedules the next storm.
+    /// Simulates a reconnect storm: aborts all logged-in connections of a population at once. Also schedules the next
+    /// storm.
     pub(crate) fn on_reconnect_storm(&mut self, population: usize) {
         let interval = self.scenario.populations[population].storm.0;
         if self.phase != Phase::Active || interval == 0 {
@@ -245,7 +256,7 @@ impl<M: SimStateMachine> World<M> {
         self.schedule(delay, Event::Reconnect { device, timer_generation });
     }
 
-    /// Replaces the token of the device with a new one, at a random device level.
+    /// Replaces the token of the device with a new one. The device level of the new token (master or slave) is random.
     pub(crate) fn rotate_token(&mut self, device: u32) {
         let n = self.history.calls.len();
         let d = &mut self.devices[device as usize];
@@ -255,8 +266,8 @@ impl<M: SimStateMachine> World<M> {
         self.set_token(user, device_flag, token, level);
     }
 
-    /// Gives `token` to all devices of `user` with this flag, and calls the API to store it. The devices use the token
-    /// immediately, before the call completes.
+    /// Gives `token` to all devices of `user` that have `device_flag`, except impostors, and calls the API to store it.
+    /// The devices use the token immediately, before the call completes.
     pub(crate) fn set_token(&mut self, user: UserIx, device_flag: u8, token: Text, level: u8) {
         for d in &mut self.devices {
             if d.user == user && d.flag == device_flag && !d.is_impostor {
@@ -331,6 +342,7 @@ impl<M: SimStateMachine> World<M> {
                 let query = ConversationSync { msg_count: f.limit, ..ConversationSync::default() };
                 self.sync_conversations(user, query, false);
             }
+            // The remaining actions need a logged-in connection, so skip the step.
             (_, None) => {}
         }
     }

@@ -1,5 +1,8 @@
-//! A simulated application backend. While users chat, it changes members, lists, flags and tokens through the API, and
-//! sends its own messages.
+//! A simulated application backend. While users chat, the backend uses the API to change members, deny and allow lists,
+//! channel flags and tokens. It also sends its own messages.
+//!
+//! Each backend manages one population, which is a set of generated users. In this file, `index` is the index of a
+//! backend in `World::backends`, and probabilities are in per mille.
 
 use crate::state_machine::SimStateMachine;
 use crate::world::client::Device;
@@ -16,7 +19,7 @@ use wukong_core::ids::{ChannelKey, channel, channel_type as t};
 use wukong_core::store::lists::{ChannelFlags, ListKind};
 use wukong_proto::{Flags, Text};
 
-/// ID of the channel that carries commands that are not stored (semantics 4.11.4).
+/// ID of the channel that carries non-persistent commands (semantics 4.11.4).
 pub(crate) const ONLINE_COMMANDS: &str = "systemcmdonline";
 
 /// The state of one simulated backend.
@@ -28,9 +31,9 @@ pub struct BackendState {
     pub channels: Vec<ChannelIx>,
     /// The users of the backend's population.
     pub users: Vec<UserIx>,
-    /// Requests that undo earlier changes, each with the channel logs that it reads.
+    /// Requests that undo earlier changes. Each is stored with the channels whose logs the request reads.
     undo_stack: Vec<(ApiRequest, Vec<ChannelIx>)>,
-    /// Earlier send requests that have a `client_msg_no`. The backend may send the last one again.
+    /// Earlier send requests that have a `client_msg_no`. The backend may resend the last of these requests.
     sent_requests: Vec<(ApiRequest, IntentIx)>,
     /// Streamed messages to which the backend is still appending events.
     pub open_streams: Vec<super::stream::OpenStream>,
@@ -44,7 +47,7 @@ impl BackendState {
     }
 }
 
-/// Returns the key under which the flags and lists of a user are stored.
+/// Returns the channel key under which a user's flags, deny list and allow list are stored.
 fn user_channel_key(uid: &Text) -> ChannelKey {
     ChannelKey { id: uid.clone(), kind: t::PERSON }
 }
@@ -124,8 +127,8 @@ impl<M: SimStateMachine> World<M> {
         (0..count).map(|_| self.random_user(index).1).collect()
     }
 
-    /// Picks a random group. Returns `None` if there is none, or if the pick is an agent channel, whose two members are
-    /// fixed.
+    /// Picks a random group whose members can be changed. Returns `None` if the backend has no groups, or if the picked
+    /// group is an agent channel, whose two members are fixed.
     fn random_member_channel(&mut self, index: usize) -> Option<(ChannelIx, ChannelKey)> {
         let channel = self.random_channel(index)?;
         let key = self.history.channels[channel as usize].key.clone();
@@ -138,15 +141,16 @@ impl<M: SimStateMachine> World<M> {
         let logs = self.logs_of(channel);
         let build_request = |change| ApiRequest::ChangeList { channel: key.clone(), list, change };
         let (add, remove) = (build_request(ListChange::Add(uids.clone())), build_request(ListChange::Remove(uids)));
-        // Members are usually removed first and added back by the undo, so that users miss messages in between. On the
-        // other lists, users are usually added first.
+        // For a member list, the request usually removes users and the undo adds them back, so that they miss the
+        // messages in between. For a deny or allow list, the request usually adds users.
         let should_add = self.backends[index].rng.chance(if list == ListKind::Members { 300 } else { 700 });
         let (request, undo) = if should_add { (add, remove) } else { (remove, add) };
         self.backends[index].undo_stack.push((undo, logs.clone()));
         self.call(request, false, logs);
     }
 
-    /// Changes the members of a random group. Scheduled shortly after an injected load error.
+    /// Changes the members of a random group. After an injected storage read error, this may be scheduled to run before
+    /// the server retries the read.
     pub(crate) fn change_random_members(&mut self) {
         if self.phase == Phase::Active && !self.backends.is_empty() {
             let index = self.rng.clients.index(self.backends.len());
@@ -165,7 +169,8 @@ impl<M: SimStateMachine> World<M> {
                 uids.push(self.history.users[user as usize].clone());
             }
         }
-        // Sometimes add more uids than one slot command can hold, so that the server has to stage the list.
+        // Sometimes add more uids than one slot command can hold. The server must then build the new list with several
+        // commands before it replaces the old one.
         if self.backends[index].rng.chance(60) {
             let uids_per_command = self.history.page_sizes.command_uids;
             uids.extend(
@@ -307,7 +312,8 @@ impl<M: SimStateMachine> World<M> {
         self.call(ApiRequest::FindMessages { locator, seqs, ids: Vec::new(), client_msg_nos }, false, vec![channel]);
     }
 
-    /// Records the intent of a new message that is sent through the API. Such messages have no `client_seq`.
+    /// Records a new API message in the history as an [`Intent`], which describes what the sender meant to send. `log`
+    /// is the channel that should store the message. API messages have no `client_seq`.
     pub(super) fn add_api_intent(
         &mut self,
         from: &Text,
@@ -332,8 +338,8 @@ impl<M: SimStateMachine> World<M> {
         ix
     }
 
-    /// Randomly enables the permission check or restricts the message to an audience. Records the choice in `intent`
-    /// and returns a request in which only these options are set.
+    /// Randomly enables the permission check, restricts the message to an audience, or does neither. Records the choice
+    /// in `intent`, and returns a request that has default values in all other fields.
     pub(super) fn random_send_options(&mut self, index: usize, intent: IntentIx) -> SendRequest {
         let (config, i, rng) =
             (&self.scenario.backends[index], &self.history.intents[intent as usize], &mut self.backends[index].rng);
@@ -452,7 +458,7 @@ impl<M: SimStateMachine> World<M> {
         self.call_with_intent(request, intent);
     }
 
-    /// Logs out the devices of a random user that have one device flag.
+    /// Picks a random user, and logs out all of that user's devices that have the same device flag as the first one.
     fn quit_devices(&mut self, index: usize) {
         let (user, uid) = self.random_user(index);
         let flag = self.devices.iter().find(|d| d.user == user).map_or(0, |d| d.flag);

@@ -1,7 +1,7 @@
 //! Creates the groups of a scenario at the start of a run.
 //!
-//! Also implements API calls that are retried until they complete. Group creation uses them, and so does the lifting of
-//! bans during recovery.
+//! Also implements [`RetriedCall`], an API call that is retried until it completes. Such calls add the initial members
+//! of the groups, and lift bans during the recovery phase.
 
 use crate::state_machine::SimStateMachine;
 use crate::world::{Event, World};
@@ -34,7 +34,8 @@ impl<M: SimStateMachine> World<M> {
         self.schedule(delay, Event::PollRetriedCall { index });
     }
 
-    /// Checks the latest attempt of a retried call, and starts another attempt if it failed.
+    /// Checks the latest attempt of a retried call. Starts a new attempt if there is none yet, or if the latest one
+    /// failed.
     pub(crate) fn poll_retried_call(&mut self, index: u32) {
         let retried = &self.retried_calls[index as usize];
         let call = retried.call.map(|c| &self.history.calls[c]);
@@ -57,7 +58,8 @@ impl<M: SimStateMachine> World<M> {
         self.schedule(SEC, Event::PollRetriedCall { index });
     }
 
-    /// Creates the channels of one `groups` line of the scenario, and lets the devices of its population send to them.
+    /// Creates the channels of one `groups` line of the scenario. The devices of the population that the line names
+    /// will send messages to these channels.
     pub(crate) fn create_groups(&mut self, line: usize, g: &Groups) {
         let mut rng = Rng::fork(self.scenario.seed, "groups", line as u64);
         let users: Vec<UserIx> = (0..self.scenario.populations[g.population as usize].users)
@@ -70,6 +72,7 @@ impl<M: SimStateMachine> World<M> {
             let channel = self.history.intern_channel(key.clone(), parties);
             self.history.intern_command_channel(channel);
             let digits = 5 + g.uid_padding as usize;
+            // Members that never log in. The prefix makes their uids sort before or after those of the other members.
             let mut members: Vec<Text> = (0..g.offline)
                 .map(|i| Text::from(format!("{}{line}x{i:0digits$}", if i < g.offline_first { "a" } else { "z" })))
                 .collect();
@@ -95,15 +98,15 @@ impl<M: SimStateMachine> World<M> {
         vec![channel, self.history.intern_command_channel(channel)]
     }
 
-    /// Returns the key of group `n` of a `groups` line, and the users that are named in its ID.
+    /// Returns the key of group `n` of a `groups` line, and the users whose uids are part of the channel ID.
     fn group_key(&self, kind: u8, line: usize, n: u32, a: UserIx, b: UserIx) -> (ChannelKey, Vec<UserIx>) {
         let uid = |u: UserIx| &self.history.users[u as usize];
         let (id, users) = match kind {
             t::CUSTOMER_SERVICE => (format!("{}|desk{line}x{n}", uid(a)), vec![a]),
             t::COMMUNITY_TOPIC => (format!("com{line}@topic{n}"), Vec::new()),
             t::VISITORS => (uid(a).to_string(), vec![a]),
-            // Choose the order of the uids that differs from the ID of their person channel, so that channel IDs stay
-            // unique in the simulation.
+            // The IDs of agent channels and person channels both have the form `x@y`. Use the opposite order of the
+            // person channel of `a` and `b`, so that channel IDs stay unique in the simulation.
             t::AGENT => {
                 let (a, b) = if *channel::compose(uid(a), uid(b)) == *format!("{}@{}", uid(a), uid(b)) {
                     (b, a)

@@ -17,8 +17,8 @@ pub const PING_ID: Text = Text::from_static("\"ping\"");
 /// ID of every `disconnect` request, as JSON text.
 pub const DISCONNECT_ID: Text = Text::from_static("\"bye\"");
 
-/// Requests that violate the protocol. The server responds to each with one error. The last one always closes the
-/// connection; over TCP, all of them do (wire-protocol 9.4).
+/// Requests that violate the protocol. The server responds to each with one error. Over TCP, it then closes the
+/// connection. Over WebSocket, it closes the connection only for the last request in this array (wire-protocol 9.4).
 const GARBAGE: [&str; 6] = [
     "{garbage}",
     "[]",
@@ -44,8 +44,10 @@ impl<M: SimStateMachine> World<M> {
         self.flush_to_server(conn);
     }
 
-    /// Converts a JSON document from the server into the equivalent frame. Returns `None` for an expected error
-    /// response, and for an invalid document, which is recorded as a protocol violation.
+    /// Converts a JSON document from the server into the equivalent frame.
+    ///
+    /// Returns `None` for the expected error response to a `GARBAGE` request. Also returns `None` for an invalid or
+    /// unexpected document, and records a protocol violation in that case.
     pub(crate) fn decode_json_reply(&mut self, conn: ConnIx, document: &Bytes) -> Option<Frame> {
         let Ok(Reply { id, body }) = parse_reply(document) else {
             self.record_event(HistoryEvent::ProtocolViolation {

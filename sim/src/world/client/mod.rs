@@ -1,7 +1,10 @@
 //! Simulated clients: devices that behave like the published SDKs, and application backends.
 //!
-//! Devices log in, send and receive through the `Session` of the client crate. They encode frames themselves where
-//! `Session` has no support: JSON-RPC, deliberate protocol violations and delayed acknowledgements.
+//! Devices log in, send and receive through the `Session` of the client crate. They encode frames themselves for the
+//! cases that `Session` does not support: JSON-RPC, deliberate protocol violations and delayed acknowledgements.
+//!
+//! A population is a set of generated users whose devices share one configuration. An intent describes a message that a
+//! device means to send; all retries of the message share one intent.
 
 pub mod actor;
 pub mod backend;
@@ -50,7 +53,7 @@ pub struct Device {
     pub population: Option<usize>,
     /// Users to whom the device sends direct messages.
     pub peers: Vec<UserIx>,
-    /// Groups to which the device sends messages, even if it has no permission.
+    /// Groups to which the device sends messages, even if its user is not allowed to send to them.
     pub groups: Vec<ChannelIx>,
     /// The current connection state.
     pub state: DeviceState,
@@ -68,10 +71,10 @@ pub struct Device {
     pub rng: Rng,
     /// Index of the device's key pair in `World::key_pairs`.
     pub key_pair_index: usize,
-    /// All intents that the device has sent, indexed by `client_seq - 1`.
+    /// The intent of each `client_seq` that the device has assigned, indexed by `client_seq - 1`.
     pub sent_intents: Vec<IntentIx>,
-    /// SENDs without a SENDACK. The key is `client_seq` as a string, because the JavaScript SDK resends them in that
-    /// order.
+    /// SENDs without a SENDACK. The key is `client_seq` as a string, because the JavaScript SDK resends such SENDs in
+    /// string order (10, 11, 8, 9).
     pub pending: BTreeMap<String, IntentIx>,
     /// Number of scheduled retries of SENDs that were rejected with a transient error.
     pub pending_resends: u32,
@@ -79,12 +82,12 @@ pub struct Device {
     pub last_received_seqs: BTreeMap<Text, u64>,
     /// Message ID and seq of each received message whose RECVACK is being withheld.
     pub unacked: Vec<(i64, u64)>,
-    /// Timer events with a different generation are stale and are ignored.
+    /// The device ignores timer events that carry a different value. Currently always 0.
     pub timer_generation: u32,
     /// `true` if the device's population follows scripts instead of acting randomly.
     pub is_scripted: bool,
     /// The remaining steps of the device's script.
     pub script: VecDeque<script::ScriptStep>,
-    /// The `client_msg_no` of each received message. Only scripted devices record them.
+    /// The `client_msg_no` of each received message. Empty unless `is_scripted` is set.
     pub received_msg_nos: BTreeSet<Text>,
 }

@@ -1,5 +1,5 @@
-//! Makes API calls, including the message, conversation and command syncs that a client application requests through
-//! its backend.
+//! Makes API calls for simulated clients and backends. These include the message syncs, conversation syncs and command
+//! syncs that a client application requests through its backend.
 
 use crate::state_machine::SimStateMachine;
 use crate::world::{Phase, World};
@@ -14,9 +14,11 @@ impl<M: SimStateMachine> World<M> {
     /// node is available.
     ///
     /// If `any_shard` is set, the call goes to a random shard instead of the request's target shard. `channels` lists
-    /// the channels that the call may read; their seq bounds are recorded for the oracles.
+    /// the channels that the call may read. For each of them, the history records the range in which the call must find
+    /// the last seq, so that the oracles can check the response.
     pub(crate) fn call(&mut self, request: ApiRequest, any_shard: bool, channels: Vec<ChannelIx>) -> Option<usize> {
         let Some(n) = self.pick_node().filter(|n| self.is_up(*n)) else {
+            // The devices already use the new token, so this call must be retried.
             if let ApiRequest::SetToken { uid, token, device_flag, .. } = request {
                 let user = self.history.intern_user(&uid);
                 self.schedule_set_token(user, device_flag, token);
@@ -102,6 +104,7 @@ impl<M: SimStateMachine> World<M> {
                     })
                     .collect();
             }
+            // A full sync.
             _ => {}
         }
         query
@@ -124,8 +127,9 @@ impl<M: SimStateMachine> World<M> {
         let c = &self.history.channels[channel as usize];
         let client_channel_id = self.history.client_channel_id(channel, user);
         let channel_id = if c.origin.is_some() { channel::command_id(&client_channel_id) } else { client_channel_id };
-        let is_agent = c.key.kind == channel_type::AGENT && c.users.first() != Some(&user);
-        let channel_id = if is_agent { c.key.id.clone() } else { channel_id };
+        // Only the user of an agent channel addresses it by the agent's uid. All others use the full channel ID.
+        let needs_full_id = c.key.kind == channel_type::AGENT && c.users.first() != Some(&user);
+        let channel_id = if needs_full_id { c.key.id.clone() } else { channel_id };
         ChannelLocator { login_uid: self.history.users[user as usize].clone(), channel_id, channel_type: c.key.kind }
     }
 
@@ -148,7 +152,8 @@ impl<M: SimStateMachine> World<M> {
         self.call(ApiRequest::CommandSync { uid, limit }, false, logs);
     }
 
-    /// Requests the next page if `call` was a paged list read that may have more entries.
+    /// Requests the next page if `call` read one page of a list or of a user's channels, and more entries may follow.
+    /// Does nothing during the recovery phase.
     pub(super) fn request_next_page(&mut self, call: usize) {
         let c = &self.history.calls[call];
         let next_request = match (&c.request, &c.response) {
@@ -168,8 +173,9 @@ impl<M: SimStateMachine> World<M> {
         self.call(next_request, false, channels);
     }
 
-    /// Handles the response to a command sync or a command ack. Received commands are usually acknowledged. After the
-    /// active phase, sync and ack repeat until no commands are left.
+    /// Handles the response to a `CommandSync` or `CommandAck` call. During the active phase, the client acknowledges
+    /// most of the responses that contain commands. After that phase, it alternates between the two calls until no
+    /// commands are left.
     pub(super) fn on_commands_response(&mut self, call: usize) {
         let c = &self.history.calls[call];
         let recovering = self.phase > Phase::Active;

@@ -44,10 +44,12 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         (d.state, d.connect_failures) = (DeviceState::Active(conn), 0);
-        // The JavaScript SDK resends all unacknowledged messages, ordered by `client_seq` as a string.
+        // The JavaScript SDK resends all unacknowledged messages in the string order of their `client_seq` (10, 11, 8,
+        // 9).
         let mut resends: Vec<_> = d.pending.values().copied().collect();
         if d.is_scripted {
-            // Use numeric order, so that the final log does not depend on which messages were unacknowledged.
+            // Scripted runs are compared with each other. Use numeric order, so that the final channel log does not
+            // depend on which messages were unacknowledged.
             resends.sort_by_key(|intent| self.history.intents[*intent as usize].client_seq);
         }
         let ping_delay = d.rng.below(60 * SEC);
@@ -99,6 +101,7 @@ impl<M: SimStateMachine> World<M> {
         if recovering || d.rng.chance(d.ack_share) {
             self.send_recv_ack(device, conn, recv.message_id, recv.message_seq);
         } else if d.unacked.len() < 200 {
+            // Withhold the RECVACK. If 200 are withheld already, this RECV is not acknowledged at all.
             d.unacked.push((recv.message_id, recv.message_seq));
         }
     }
@@ -138,8 +141,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Handles an API call that has completed or was lost. A failed `SetToken` call is retried, because the devices
-    /// already use the new token.
+    /// Handles an API call that has completed or was lost. A failed `SetToken` call is retried if its token is still
+    /// the one that the devices use.
     pub(crate) fn on_call_ended(&mut self, call: CallId) {
         use wukong_core::api::{ApiRequest, ApiResponse};
         self.on_commands_response(call.0 as usize);
@@ -150,8 +153,8 @@ impl<M: SimStateMachine> World<M> {
             (&c.request, &c.response)
         {
             let (uid, token, flag): (Text, Text, u8) = (uid.clone(), token.clone(), *device_flag);
-            // A ban that traveled through another node was applied after the call that lifted it. Lift it again, or the
-            // kicked user could never log in.
+            // In a cluster, a ban that was sent through another node can be applied after the call that was meant to
+            // lift it. Lift the ban again, or the user could never log in.
             let banned = matches!(c.response, Some(ApiResponse::Refused(Refusal::Reason(ReasonCode::BAN))));
             if banned && self.history.is_cluster() && self.phase == Phase::Recovering {
                 self.lift_ban(person_key(&uid));

@@ -28,8 +28,8 @@ pub enum ScriptStep {
 }
 
 impl<M: SimStateMachine> World<M> {
-    /// Generates the scripts of a population. The first device of each user follows a script; the other devices only
-    /// receive.
+    /// Generates the scripts for the devices of population `index`. The first device of each user follows a script; the
+    /// other devices only receive.
     pub(crate) fn generate_scripts(&mut self, index: usize, p: &Population) {
         if p.scripted_sends == 0 {
             return;
@@ -73,8 +73,8 @@ impl<M: SimStateMachine> World<M> {
         script
     }
 
-    /// Generates scripts in which the two users of each person channel alternate. Each user sends only after receiving
-    /// the previous message.
+    /// Generates scripts in which each pair of neighbors in `senders` takes turns sending to their person channel. A
+    /// user sends only after receiving the other user's previous message.
     fn generate_alternating_scripts(&mut self, p: &Population, senders: &[u32]) {
         let pairs: Vec<(u32, u32)> = senders.iter().copied().zip(senders.iter().copied().skip(1)).collect();
         let mut last_msg_nos: Vec<Option<Text>> = vec![None; pairs.len()];

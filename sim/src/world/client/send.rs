@@ -1,5 +1,8 @@
 //! Generates and encodes the SENDs of simulated devices: direct messages, group messages, commands, and invalid
 //! messages that the server must reject.
+//!
+//! Each message starts as a [`Draft`] and is recorded in the history as an [`Intent`]. All retries of a message share
+//! one intent. Probabilities are in per mille.
 
 use super::json::send_request_id;
 use crate::state_machine::SimStateMachine;
@@ -22,7 +25,8 @@ const INVALID_CHANNEL_TYPES: [u8; 1] = [0];
 /// The parameters of a message, before it is recorded as an `Intent`.
 #[derive(Clone, Debug, Default)]
 pub struct Draft {
-    /// The target channel. For a command, this is the base channel, not the command channel.
+    /// The target channel. For a command, this is the channel that the client addresses, not the command channel that
+    /// stores the command.
     pub channel: Option<ChannelIx>,
     /// The `client_msg_no`. If `None`, a unique one is generated.
     pub msg_no: Option<Text>,
@@ -88,7 +92,8 @@ impl<M: SimStateMachine> World<M> {
         }
         let defect = random_defect(rng, p);
         let omit_msg_no = rng.chance(p.no_msg_no);
-        // JSON-RPC has no signature, and its messages always have a `client_msg_no`.
+        // JSON-RPC devices send neither bad signatures nor oversized payloads, and always set a `client_msg_no`.
+        // JSON-RPC has no signatures.
         let (defect, omit_msg_no) = match defect {
             SendDefect::Signature | SendDefect::Size if d.json => (SendDefect::None, false),
             defect => (defect, omit_msg_no && !d.json),
@@ -121,8 +126,8 @@ impl<M: SimStateMachine> World<M> {
                     msg_no = e.msg_no.clone();
                     log = e.channel;
                     draft.flags = e.flags;
-                    // This message is stored if the earlier one was not, and commands must not expire (see
-                    // `random_draft`).
+                    // If the earlier message was never stored, there is no conflict and the server stores this one. The
+                    // copied flags can make it a command, and commands must not expire (see `random_draft`).
                     draft.expire = if e.flags.sync_once() { 0 } else { draft.expire };
                 }
                 None => draft.defect = SendDefect::None,
@@ -169,8 +174,9 @@ impl<M: SimStateMachine> World<M> {
                 let channel = &self.history.channels[origin as usize];
                 // The user of an agent channel addresses it by the agent's uid (semantics 4.2.3). All other senders,
                 // including the agent, use the full channel ID.
-                let is_agent = channel.key.kind == channel_type::AGENT && channel.users.first() != Some(&i.from);
-                let id = if is_agent { channel.key.id.clone() } else { self.history.client_channel_id(origin, i.from) };
+                let needs_full_id = channel.key.kind == channel_type::AGENT && channel.users.first() != Some(&i.from);
+                let id =
+                    if needs_full_id { channel.key.id.clone() } else { self.history.client_channel_id(origin, i.from) };
                 (id, channel.key.kind)
             }
         }
@@ -227,8 +233,8 @@ impl<M: SimStateMachine> World<M> {
         self.coverage.oversized += u64::from(i.defect == SendDefect::Size);
     }
 
-    /// Makes a random logged-in device send `count` messages of `bytes` bytes at once, to exceed the limit on
-    /// unacknowledged SENDs per connection.
+    /// Makes a random logged-in device send `count` messages at once, each with a payload of `bytes` bytes. The purpose
+    /// is to exceed the server's limit on unacknowledged SENDs per connection.
     pub(crate) fn flood(&mut self, count: u32, bytes: u32) {
         let active_conn = |d: &super::Device| match d.state {
             super::DeviceState::Active(conn) if !d.is_impostor && d.population.is_some() => Some(conn),
@@ -250,8 +256,8 @@ impl<M: SimStateMachine> World<M> {
         self.flush_to_server(conn);
     }
 
-    /// Makes each logged-in device send one more message after recovery. Each of these messages must get a SENDACK
-    /// (INV-50).
+    /// Makes each logged-in device, except impostors and scripted devices, send one more message after the cluster has
+    /// recovered from all faults. Each of these messages must get a SENDACK (INV-50).
     pub(crate) fn send_probes(&mut self) {
         for device in 0..self.devices.len() as u32 {
             let d = &self.devices[device as usize];

@@ -1,8 +1,8 @@
-//! The backend workload for streamed messages. A backend sends a message, appends events to several of its lanes, and
-//! finishes it. Sometimes it resends an event, or has two events in flight at once.
+//! The backend workload for streamed messages. A backend sends a message, appends events to the lanes of that message,
+//! and finishes the stream. Sometimes the backend resends an event, or has two events in flight at once.
 //!
-//! Each delta appends a unique token `[n]` to the text, and each snapshot replaces the text with `(n)`. Here `n` is the
-//! index of the call that first sent the event.
+//! Each `stream.delta` event appends a unique marker `[n]` to the text of its lane, and each `stream.snapshot` event
+//! replaces the text with `(n)`. Here `n` is the index of the API call that first sent the event.
 
 use crate::state_machine::SimStateMachine;
 use crate::world::World;
@@ -31,8 +31,8 @@ pub struct OpenStream {
 }
 
 impl<M: SimStateMachine> World<M> {
-    /// Takes one random step for backend `index`: starts a stream, or appends, resends or reads the events of an open
-    /// one.
+    /// Takes one random step for backend `index`. The step starts a stream, or picks an open stream and appends an
+    /// event, resends the latest event or reads the events.
     pub(super) fn continue_stream(&mut self, index: usize) {
         let open_count = self.backends[index].open_streams.len();
         if open_count == 0 || (open_count < OPEN_STREAMS_MAX && self.backends[index].rng.chance(150)) {
@@ -52,11 +52,12 @@ impl<M: SimStateMachine> World<M> {
         let stream_lost = last_call.is_some_and(|c| c.response == Some(ApiResponse::Refused(Refusal::StreamLost)));
         let call_index = self.history.calls.len();
         let rng = &mut self.backends[index].rng;
+        // After `StreamLost`, usually restore the text with a snapshot, which is choice 70 below.
         let choice = if stream_lost && rng.chance(700) { 70 } else { rng.below(100) };
         let snapshot = format!(r#"{{"kind":"text","text":"({call_index})"}}"#);
         let end_payload =
             if rng.chance(100) { format!(r#"{{"snapshot":{snapshot}}}"#) } else { r#"{"end_reason":1}"#.into() };
-        let (event_type, payload) = match choice {
+        let (event_type, event_payload) = match choice {
             0..70 => ("stream.delta", format!(r#"{{"kind":"text","delta":"[{call_index}]"}}"#)),
             70..78 => ("stream.snapshot", snapshot),
             78..84 => ("note", "{}".into()),
@@ -66,13 +67,14 @@ impl<M: SimStateMachine> World<M> {
             94..97 => ("stream.finish", String::new()),
             _ => return self.sync_events(index, stream.base),
         };
-        let key = if rng.chance(700) { "" } else { "tool" };
+        let lane = if rng.chance(700) { "" } else { "tool" };
         let names_sender = rng.chance(500);
         let is_acked = stream.send_call.is_some_and(|c| {
             matches!(&self.history.calls[c].response, Some(ApiResponse::Sent(s)) if s.reason == ReasonCode::SUCCESS)
         });
         if stream.has_audience && !is_acked {
-            // Only a successful response proves that the server knows the audience, so send no events before it.
+            // Only a successful response to the send call proves that the server knows the audience, so send no events
+            // before that response. If the send call failed, abandon the stream.
             if stream.send_call.is_none_or(|c| self.history.calls[c].ended.is_some() || self.history.calls[c].lost) {
                 self.backends[index].open_streams.remove(stream_index);
             }
@@ -81,8 +83,8 @@ impl<M: SimStateMachine> World<M> {
         let mut event = EventRequest {
             event_id: Text::from(format!("e{call_index}")),
             event_type: event_type.into(),
-            event_key: key.into(),
-            payload: Bytes::from(payload),
+            event_key: lane.into(),
+            payload: Bytes::from(event_payload),
             ..stream.base
         };
         if is_acked && !names_sender {

@@ -1,5 +1,5 @@
-//! Simulated hook receivers, interceptors and their operator. They interact with the core only through hook calls and
-//! the API.
+//! Simulated hook receivers and interceptors, and a simulated operator who manages dead letters. All of them interact
+//! with the core only through hook calls and the API.
 
 mod operator;
 mod receiver;

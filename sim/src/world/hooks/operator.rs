@@ -1,7 +1,9 @@
-//! A simulated operator who manages dead letters.
+//! A simulated operator who manages dead letters, which are hook events that the server has stopped retrying.
 //!
-//! During the run, the operator lists dead letters and shows, retries or drops them. At the end, the operator repairs
-//! the receivers and waits until all hook events are delivered.
+//! During the run, the operator lists the dead letters and fetches, retries or drops them. At the end, the operator
+//! drains the feeds: it repairs the hook receivers and waits until all hook events are delivered.
+//!
+//! An item is one event in a hook call. Until a receiver is repaired, it fails every call that contains a poison item.
 
 use crate::state_machine::SimStateMachine;
 use crate::world::{Event, Phase, World};
@@ -14,7 +16,8 @@ use wukong_core::api::{ApiRequest, ApiResponse};
 use wukong_core::ids::{DeadLetterId, ShardId, SlotId};
 use wukong_core::store::hooks::{DeadLetter, DeadLetterCause};
 
-/// A feed is considered drained if it makes no call for this many nanoseconds beyond its timeout and maximum backoff.
+/// The feeds count as drained when they have made no call for the longest retry interval (call timeout plus maximum
+/// backoff) plus this margin, in nanoseconds.
 const FEED_IDLE_MARGIN: u64 = 10 * SEC;
 /// Time limit for one drain stage, in nanoseconds. No scenario has a backlog that takes longer to deliver.
 const DRAIN_TIMEOUT: u64 = 3_000 * SEC;
@@ -141,6 +144,7 @@ impl<M: SimStateMachine> World<M> {
                     format!("{request:?} returned {response:?}, although no fault is active"),
                 );
             }
+            // Before the checking phase, faults can make the call fail.
             _ => {}
         }
     }
@@ -177,7 +181,9 @@ impl<M: SimStateMachine> World<M> {
         }
         self.coverage.dead_letter_rejected += u64::from(dead_letter.cause == DeadLetterCause::Rejected);
         self.coverage.dead_letter_max_retry_age += u64::from(dead_letter.cause == DeadLetterCause::MaxRetryAge);
-        // Derive the age from the timestamp, allowing for clock drift. With clock jumps, the timestamp is unusable.
+        // Compute the latest simulated time at which the dead letter can have been created. Its age follows from its
+        // wall clock timestamp, minus the error that clock drift can cause. If the scenario has clock jumps, the
+        // timestamp is unusable, so assume age 0.
         let has_clock_jumps = self.scenario.faults.iter().any(|f| f.kind == FaultKind::ClockJump);
         let age = if has_clock_jumps { 0 } else { self.wall_ms(0).saturating_sub(dead_letter.at_ms) * MS };
         let clock_error = 2 * MS + self.now / 1_000_000 * 3 * self.scenario.run.drift.unsigned_abs();
@@ -188,7 +194,8 @@ impl<M: SimStateMachine> World<M> {
             .insert(id, DeadLetterRecord { dead_letter, created_by, retried: None, dropped: false, done: false });
     }
 
-    /// Records a listed dead letter and randomly shows, drops or retries it. The final listing only records it.
+    /// Records a listed dead letter. Unless it was already retried or dropped, randomly fetches, drops or retries it.
+    /// During `DrainStage::FinalListing`, only records that the dead letter remains.
     fn handle_dead_letter(&mut self, id: DeadLetterId, dead_letter: DeadLetter) {
         self.record_dead_letter(id, dead_letter);
         if self.operator.stage == DrainStage::FinalListing {

@@ -1,4 +1,7 @@
-//! Simulates how hook receivers and interceptors respond to calls, including injected faults and poison items.
+//! Simulates how hook receivers and interceptors respond to calls, including injected faults.
+//!
+//! An item is one event in a hook call. Some items are poison: a receiver fails every call that contains one, until the
+//! simulated operator repairs the receivers at the end of the run.
 
 use crate::state_machine::SimStateMachine;
 use crate::world::net::global_process_id;
@@ -16,7 +19,7 @@ use wukong_core::api::hooks::{HookCall, HookItem, HookPayload, HookResult, SendC
 use wukong_core::ids::{HookId, Receiver};
 use wukong_proto::ReasonCode;
 
-/// Reason codes from this value upward are defined by backends.
+/// Reason codes from this value upward are reserved for application backends.
 const CUSTOM_REASON_MIN: u8 = 128;
 
 impl<M: SimStateMachine> World<M> {
@@ -78,9 +81,10 @@ impl<M: SimStateMachine> World<M> {
     }
 
     /// Returns `true` if `actual` is a valid payload for message `id`: either the sender's payload, or one that an
-    /// interceptor produced. On a standalone node, a message must also have the same payload every time.
+    /// interceptor produced. On a standalone node, every observation of a message must also show the same payload. In a
+    /// cluster, the payload can change, because a new leader calls the interceptors again for a retried message.
     ///
-    /// The INV-52 oracle checks later which of the two payloads is the correct one.
+    /// The INV-52 oracle checks later whether the message should have the original payload or the rewritten one.
     pub(crate) fn check_payload(&mut self, id: i64, actual: &Bytes) -> bool {
         let intent_and_len =
             tag(actual).and_then(|intent| Some((intent, self.history.intents.get(intent as usize)?.bytes)));
@@ -96,8 +100,8 @@ impl<M: SimStateMachine> World<M> {
             && (*actual == payload(intent, bytes)[..] || hooks.rewritten_payloads.contains(actual))
     }
 
-    /// Checks that each message in a hook call is committed and matches the disks. This can only be checked at the time
-    /// of the call.
+    /// Checks the receiver and the batch size of a `Notify` call. Also checks that each stored message in the call is
+    /// committed and matches the disks. The disks change later, so this must be checked at the time of the call.
     fn check_hook_call(&mut self, call: &HookCall) {
         let (HookPayload::Notify { feed, items }, true) = (&call.payload, self.options.oracles) else { return };
         let batch_max = self.scenario.feeds.iter().find(|f| f.id() == *feed).map_or(0, |f| f.batch as usize);
@@ -117,7 +121,8 @@ impl<M: SimStateMachine> World<M> {
                 record.seq == 0 && self.check_payload(record.message_id, &record.payload)
             } else {
                 let channel_ix = self.history.channel_by_id.get(&channel.id).copied();
-                let row = channel_ix.and_then(|c| self.check_row(c, record.seq, record.message_id, &mut violations));
+                let row = channel_ix
+                    .and_then(|c| self.check_message_durable(c, record.seq, record.message_id, &mut violations));
                 row.as_ref() == Some(record) && violations == ViolationFlags::default()
             };
             if !is_valid {
@@ -138,7 +143,7 @@ impl<M: SimStateMachine> World<M> {
         active.find(|f| u16::from(f.to) == to.0 && rng.chance(f.share)).map(|f| f.mode)
     }
 
-    /// Returns the indexes of the items in `call` that the receiver always fails on, until the operator repairs it.
+    /// Returns the indexes of the poison items in `call`. Returns no indexes once the receivers are repaired.
     fn poison_items(&self, call: &HookCall) -> Vec<usize> {
         let (HookPayload::Notify { feed, items }, None) = (&call.payload, self.history.hooks.repaired_at) else {
             return Vec::new();
@@ -157,8 +162,10 @@ impl<M: SimStateMachine> World<M> {
         (0..items.len()).filter(|i| is_poison(&items[*i])).collect()
     }
 
-    /// Decides an intercepted SEND. A given message is either always or never denied, with a reason code that few other
-    /// messages share. Each rewritten payload is unique.
+    /// Decides whether an interceptor denies, rewrites or allows a SEND.
+    ///
+    /// An interceptor either always or never denies a given message. The reason code is derived from the message's
+    /// intent index, so few messages share a code. Each rewritten payload is unique.
     fn intercept_send(&mut self, to: Receiver, check: &SendCheck, rng: &mut Rng) -> HookResult {
         let interceptor = self.scenario.interceptors.iter().find(|c| c.receiver() == to);
         let (Some(interceptor), Some(intent)) = (interceptor, tag(&check.payload)) else {
@@ -178,8 +185,8 @@ impl<M: SimStateMachine> World<M> {
     }
 }
 
-/// Decides an intercepted login. Denies impostors and invalid tokens. The first device of each user gets the master
-/// level.
+/// Decides whether the token interceptor allows a login. It denies invalid tokens, and impostors, whose device IDs
+/// start with `stranger`. The first device of each user gets the master device level.
 fn intercept_login(check: &TokenCheck) -> HookResult {
     if check.device_id.starts_with("stranger") || ["no such token", MANAGER_TOKEN].contains(&check.token.as_str()) {
         return HookResult::Denied(ReasonCode::AUTH_FAIL);

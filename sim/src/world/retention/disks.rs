@@ -1,5 +1,5 @@
-//! Checks INV-51 on the disks. A replica may prune only messages that are deleted and already distributed, and by the
-//! end of the run it must have pruned all deleted messages.
+//! Checks the retention invariant (INV-51) on the disks. A replica may prune only messages that are deleted and already
+//! distributed. By the end of the run, it must have pruned all deleted messages.
 
 use super::INVARIANT;
 use super::model::ChannelModel;
@@ -16,7 +16,7 @@ use wukong_core::store::rows::{ChannelHead, RowFormat};
 use wukong_core::store::{Family, Record, Write, WriteBatch};
 
 impl<M: SimStateMachine> World<M> {
-    /// Returns the seqs of a channel that at least one node has applied as deleted.
+    /// Returns the seqs of a channel whose deletion at least one node has applied.
     pub(crate) fn deleted_seqs(&self, key: &ChannelKey) -> SeqSet {
         self.retention
             .models
@@ -45,6 +45,7 @@ impl<M: SimStateMachine> World<M> {
         let (disk, slots) = (&self.nodes[n].storage.disk, self.scenario.node.slots);
         self.retention.models.iter_mut().find_map(|model| {
             let head = channel_head_by_key(disk, slots, &model.key)?;
+            // The first 10 bytes of a log key are the slot and the channel number.
             (keys::log(slot_of(&model.key.id, slots), head.channel_no, 0)[..10] == key[..10]).then_some((model, head))
         })
     }
@@ -53,8 +54,8 @@ impl<M: SimStateMachine> World<M> {
         match write {
             Write::Put { family: Family::Meta, key, value } if key[2] == table::DELETIONS => {
                 let row = Deletions::decode(&Bytes::copy_from_slice(value)).map_err(|_| "corrupt deletions row")?;
-                // A restarted process trusts its wall clock, so ages cannot be checked if the run has both clock jumps
-                // and restarts.
+                // After a restart, the server trusts its wall clock even if that clock has jumped. It may then delete
+                // messages too early, so message ages cannot be checked if the run has both clock jumps and restarts.
                 let check_ages = !self.has_clock_jumps() || (0..self.nodes.len()).all(|n| self.incarnation(n) == 1);
                 let model = self.retention.models.iter_mut().find(|model| model.key == row.channel);
                 model.ok_or("deletions row for a channel outside the retention workload")?.on_deletions_applied(
@@ -86,7 +87,8 @@ impl<M: SimStateMachine> World<M> {
         Ok(())
     }
 
-    /// Describes a message that should be deleted because of a retention rule or its expiry, but is not.
+    /// Describes a message that a retention rule or the message's expiry should have deleted. Returns `None` if there
+    /// is no such message.
     pub(super) fn find_unmet_rule(&self) -> Option<String> {
         let overdue = |model: &ChannelModel| {
             Some(format!("{} has not deleted message {}", model.key.id, model.first_overdue(!self.has_clock_jumps())?))
@@ -94,8 +96,8 @@ impl<M: SimStateMachine> World<M> {
         self.retention.models.iter().find_map(overdue)
     }
 
-    /// Describes the first unfinished piece of retention work: an unmet rule, a pending call, or a disk that differs
-    /// from the model. Returns `None` if there is none.
+    /// Describes the first unfinished piece of retention work: a message that should be deleted, a pending API call, or
+    /// a disk that differs from the [`ChannelModel`]. Returns `None` if there is none.
     pub(crate) fn pending_retention_work(&self) -> Option<String> {
         let slots = self.scenario.node.slots;
         let check_disks = |model: &ChannelModel| {

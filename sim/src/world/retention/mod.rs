@@ -1,8 +1,9 @@
 //! The workload for message deletion and retention (semantics 6.9).
 //!
-//! A backend sends, deletes, enforces retention rules and reads concurrently on its own channels, while faults are
-//! injected. The other oracles assume complete logs, so these channels have separate checks: `model.rs` checks
-//! responses and deletions, and `disks.rs` checks the contents of the replicas.
+//! A simulated backend concurrently sends, deletes and reads messages and enforces retention rules, while faults are
+//! injected. It uses dedicated channels, because the other oracles assume that no message is missing from a log. These
+//! channels have their own checks: `model.rs` checks responses and deletions, and `disks.rs` checks the contents of the
+//! replicas.
 
 mod disks;
 mod model;
@@ -24,7 +25,7 @@ use wukong_core::store::Record;
 use wukong_core::store::retention::RetentionRule;
 use wukong_proto::Text;
 
-/// Coverage names that a sweep with the retention workload must hit.
+/// The coverage points that a sweep (a batch of runs) with the retention workload must hit at least once.
 pub const REQUIRED: &[&str] = &[
     "deleted by API call",
     "deleted by count",
@@ -40,7 +41,8 @@ pub const REQUIRED: &[&str] = &[
 const INVARIANT: &str = "INV-51";
 /// Call IDs of the retention workload are greater than this value, and all other call IDs are smaller.
 pub const FIRST_CALL_ID: u64 = 1 << 40;
-/// Time after which a call without a response is retried, in nanoseconds. By then, its node must have crashed.
+/// Time after which a call without a response is retried, in nanoseconds. The workload then assumes that the node has
+/// crashed.
 const CALL_TIMEOUT: u64 = 12 * SEC;
 /// Maximum number of concurrent jobs during the active phase.
 const JOBS_MAX: usize = 12;
@@ -52,7 +54,7 @@ pub fn is_workload_record(record: &Record) -> bool {
     record.is_tombstone() || SENDERS.contains(&record.from_uid.as_str())
 }
 
-/// An API call that is retried until it succeeds.
+/// An API call that is retried until it succeeds. An `AppendEvent` call is retried only if it gets no response.
 #[derive(Clone, Debug)]
 struct Job {
     /// Index into `RetentionWorkload::models`.
@@ -75,7 +77,7 @@ pub struct RetentionWorkload {
     /// Unfinished jobs, by the ID of their latest call.
     jobs: BTreeMap<u64, Job>,
     last_call_id: u64,
-    /// The messages for which an event was sent, as model index and message index.
+    /// The messages for which an `AppendEvent` call was made, as indexes into `models` and into `ChannelModel::sent`.
     messages_with_event: BTreeSet<(usize, usize)>,
 }
 
@@ -192,17 +194,21 @@ impl RetentionWorkload {
 }
 
 impl<M: SimStateMachine> World<M> {
-    /// Adds a random job, starts all jobs that are due, and schedules the next action. After the active phase, only
-    /// adds jobs that enforce unmet rules.
+    /// Adds a random job, starts all jobs that are due, and schedules the next action. After the active phase, adds
+    /// jobs only if a retention rule or an expiry still requires a deletion. These jobs enforce the rules on all
+    /// channels.
     pub(crate) fn on_retention_action(&mut self) {
         let (now, active) = (self.now, self.phase == Phase::Active);
         let needs_rule_pass = !active && self.retention.jobs.is_empty() && self.find_unmet_rule().is_some();
-        let (idle, workload) = (self.is_workload_paused(), &mut self.retention);
+        let (is_paused, workload) = (self.is_workload_paused(), &mut self.retention);
         let channel = workload.rng.index(workload.models.len());
         if active && workload.jobs.len() < JOBS_MAX && workload.models[channel].has_rule {
-            // Writes to the first channel stop after a third of the run, so that it quiesces.
-            let request =
-                workload.random_request(channel, now, !idle && (channel > 0 || now < self.scenario.run.length.0 / 3));
+            // After a third of the run, the first channel gets no more messages or events, so that it can quiesce.
+            let request = workload.random_request(
+                channel,
+                now,
+                !is_paused && (channel > 0 || now < self.scenario.run.length.0 / 3),
+            );
             workload.add_job(channel, request, now);
         } else if needs_rule_pass {
             for channel in 0..workload.models.len() {
@@ -246,12 +252,14 @@ impl<M: SimStateMachine> World<M> {
         let (now, coverage, model) = (self.now, &mut self.coverage, &mut self.retention.models[job.channel]);
         match (&job.request, response) {
             (ApiRequest::AppendEvent(event), ApiResponse::Event(_)) => model.on_event_stored(&event.client_msg_no),
+            // A refused event is not retried.
             (ApiRequest::AppendEvent(_), _) => {}
             (request, ApiResponse::Refused(Refusal::Invalid(reason))) => return Err(format!("{request:?}: {reason}")),
             (ApiRequest::Send(send), ApiResponse::Sent(sent)) if sent.seq > 0 => {
                 model.on_acked(coverage, &send.client_msg_no, sent, now, self.scenario.retention.delay.0)?;
             }
             (request, ApiResponse::Messages(page)) => model.check_read(coverage, request, page, job.started_at)?,
+            // Only `SetRule` responds with `Done`.
             (_, ApiResponse::Done) => model.has_rule = true,
             (_, ApiResponse::Retention(response)) => match &**response {
                 RetentionResponse::Delete(done) if done.is_done() => {
@@ -262,6 +270,7 @@ impl<M: SimStateMachine> World<M> {
                 }
                 other => return Err(format!("unexpected response to a deletion: {other:?}")),
             },
+            // The call failed, so retry it later.
             _ => _ = self.retention.jobs.insert(call.0, Job { retry_at: now + 200 * MS, ..job }),
         }
         Ok(())

@@ -1,7 +1,8 @@
-//! The model that checks INV-51 for one channel.
+//! The model that checks the retention invariant (INV-51) for one channel.
 //!
-//! A message may be deleted only by an API call, a retention rule or its expiry. A message whose deletion has completed
-//! must never be read again. Readers must get all other messages, in full pages.
+//! A message may be deleted only by an API call, by a retention rule or because it expired. A message whose deletion
+//! has completed must never be read again. Readers must get all other messages, and deleted messages must not make a
+//! page of results shorter.
 
 use crate::sometimes::Coverage;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +13,7 @@ use wukong_core::ids::ChannelKey;
 use wukong_core::store::retention::{RetentionRule, SeqSet};
 use wukong_proto::Text;
 
-/// Upper bound for the skew between node clocks without clock jumps, in nanoseconds.
+/// Upper bound for the skew between node clocks, in nanoseconds. It holds only in runs without clock jumps.
 const CLOCK_SKEW_MAX: u64 = SEC;
 
 /// A message that the workload has sent. Its `client_msg_no` is its index in `ChannelModel::sent`.
@@ -51,15 +52,17 @@ pub struct ChannelModel {
     pub acks: BTreeMap<u64, Ack>,
     /// The largest payload size that any disk has held at each seq, in bytes.
     pub written_sizes: BTreeMap<u64, u64>,
-    /// The seqs that at least one node has applied as deleted.
+    /// The seqs whose deletion at least one node has applied.
     pub deleted: SeqSet,
-    /// The value of `deleted` when there was last no delete request in flight.
+    /// A copy of `deleted`, taken whenever a delete request starts while no other one is in flight. Every request in
+    /// flight therefore sees at least these seqs as deleted.
     deleted_when_idle: SeqSet,
     /// All delete requests, each with its completion time, or `None` while it is in flight.
     delete_requests: Vec<(Selection, Option<u64>)>,
     /// For each seq, the time at which a delete response confirmed its deletion.
     confirmed_deleted_at: BTreeMap<u64, u64>,
-    /// Seqs whose event was stored before any delete request could have selected them.
+    /// The seqs of the messages that got a stream event before any delete request could have selected them. Deleting
+    /// such a message must also remove its event.
     pub with_events: BTreeSet<u64>,
 }
 
@@ -115,7 +118,8 @@ impl ChannelModel {
         self.delete_requests.iter().all(|(_, done_at)| done_at.is_some())
     }
 
-    /// Records that the event of a message is stored. Each message gets at most one event.
+    /// Records that the server has stored a stream event for the message with this `client_msg_no`. The workload sends
+    /// at most one event per message.
     pub fn on_event_stored(&mut self, msg_no: &Text) {
         if self.has_no_delete_in_flight() {
             self.with_events.extend(self.seqs_of(msg_no).into_iter().filter(|seq| !self.deleted.contains(*seq)));
@@ -123,19 +127,19 @@ impl ChannelModel {
     }
 
     /// Records and checks an acknowledgement. A resend may be stored as a new message only if the original is deleted
-    /// and is older than `delay`, the prune delay.
+    /// and may already be pruned. For that, the original must be older than `prune_delay`, with a tolerance of 10%.
     pub fn on_acked(
         &mut self,
         coverage: &mut Coverage,
         msg_no: &Text,
         result: &SendResult,
         now: u64,
-        delay: u64,
+        prune_delay: u64,
     ) -> Result<(), String> {
         let index: usize = msg_no.parse().map_err(|_| "client_msg_no is not a number")?;
         for seq in self.seqs_of(msg_no) {
             let is_deleted = self.deleted.contains(seq.min(result.seq));
-            if seq != result.seq && !(is_deleted && now > self.sent[index].first_sent_at + delay * 9 / 10) {
+            if seq != result.seq && !(is_deleted && now > self.sent[index].first_sent_at + prune_delay * 9 / 10) {
                 return Err(format!("message {msg_no} is stored twice, as {seq} and {}", result.seq));
             } else if seq != result.seq {
                 coverage.hit("resend of pruned message stored again");
@@ -159,7 +163,7 @@ impl ChannelModel {
         {
             *done_at = Some(now);
         }
-        // Skip messages with a lifetime, because a delete request does not find a message that has expired.
+        // Skip messages that have an `expire` time, because a delete request does not find a message that has expired.
         let must_be_deleted = self
             .messages()
             .filter(|(seq, ack, m)| ack.at < started_at && m.expire == 0 && is_selected(selection, *seq, m));
@@ -172,8 +176,9 @@ impl ChannelModel {
         Ok(())
     }
 
-    /// Records that a node has applied `deleted`, and checks that each newly deleted message has a reason. If
-    /// `check_ages` is `false`, the clocks are unreliable, and every age limit counts as exceeded.
+    /// Records that a node has applied the deletion of the seqs in `deleted`. Checks that a delete request, the
+    /// retention rule or an expiry justifies each new deletion. If `check_ages` is `false`, the clocks are unreliable,
+    /// and every age limit counts as exceeded.
     pub fn on_deletions_applied(
         &mut self,
         coverage: &mut Coverage,
@@ -209,15 +214,16 @@ impl ChannelModel {
         Ok(())
     }
 
-    /// Returns upper bounds for the number of messages and bytes from `seq` onward, as a running retention pass may
-    /// have counted them.
+    /// Returns upper bounds for the number of messages and bytes from `seq` onward. The bounds include recently deleted
+    /// messages, because a request that is enforcing the retention rule may still have counted them.
     fn max_usage_from(&self, seq: u64) -> (u64, u64) {
         let candidates = self.written_sizes.range(seq..).filter(|(seq, _)| !self.deleted_when_idle.contains(**seq));
         candidates.fold((0, 0), |(count, sum), (_, bytes)| (count + 1, sum + bytes))
     }
 
-    /// Returns the seq of an acknowledged message that is not deleted yet, although it exceeds the rule's limits or
-    /// will expire.
+    /// Returns the seq of an acknowledged message that must eventually be deleted and is not deleted yet. Such a
+    /// message exceeds the rule's count or byte limit. If `check_ages` is set, any message with an expiry or under an
+    /// age limit also qualifies.
     pub fn first_overdue(&self, check_ages: bool) -> Option<u64> {
         let (mut count, mut bytes) = (0, 0);
         self.messages().rev().filter(|(seq, ..)| !self.deleted.contains(*seq)).find_map(|(seq, _, m)| {
@@ -228,8 +234,8 @@ impl ChannelModel {
         })
     }
 
-    /// Checks the response to a read that started at `started_at`. It must contain no deleted message, and must not
-    /// omit any message that is visible to the reader.
+    /// Checks the response to a read that started at `started_at`. The response must not contain a message whose
+    /// deletion completed before that time. It also must not omit a message that is visible to the reader.
     pub fn check_read(
         &self,
         coverage: &mut Coverage,
@@ -250,7 +256,7 @@ impl ChannelModel {
                 return Err(format!("read returned seq {}, which is deleted or holds the wrong message", record.seq));
             }
         }
-        if page.deleted_to > self.deleted.floor() {
+        if page.deleted_to > self.deleted.prefix_end() {
             return Err(format!("read reports all seqs up to {} as deleted, but some are not", page.deleted_to));
         }
         let (reader, requested_seqs, limit): (_, Vec<u64>, _) = match request {
@@ -276,7 +282,8 @@ impl ChannelModel {
         if returned.windows(2).any(|pair| (pair[0]..pair[1]).any(|seq| is_confirmed_deleted(&seq))) {
             coverage.hit("read across deleted range");
         }
-        // Every message that may still have existed counts toward the page limit.
+        // A message whose deletion was not confirmed before the read may have used a place in the page, so count it
+        // toward the limit.
         for seq in requested_seqs.into_iter().filter(|seq| !is_confirmed_deleted(seq)).take(limit) {
             let Some(m) = self.acks.get(&seq).filter(|ack| ack.at < started_at).map(|ack| &self.sent[ack.index]) else {
                 continue;

@@ -38,6 +38,7 @@ fn group_accepts_members_and_rejects_non_members() {
     wait_for_received(&bob, 10);
     assert_eq!(received_texts(&ann), (0..10).map(|n| format!("bob {n}")).collect::<Vec<_>>());
     assert_eq!(received_texts(&bob), (0..10).map(|n| format!("ann {n}")).collect::<Vec<_>>());
+    // Reason code 3 means that the sender is not a member.
     assert_eq!(eve.state().denied_reasons, [3]);
     assert_eq!(received_texts(&eve), [""; 0]);
     // After eve is added to the group, she receives only new messages.
@@ -100,6 +101,7 @@ fn master_token_kicks_sdk_without_reconnect() {
     let [ann, bob] = connect_users(&server, ["ann", "bob"]);
     let token = json!({"uid": "ann", "token": "new", "device_flag": 1, "device_level": 1});
     post_ok(&server, "/user/token", &token);
+    // Status 4 means kicked, and reason code 12 is `ConnectKick`.
     let kicked = wait_for("the kick", SDK_TIMEOUT, || ann.state().statuses.iter().find(|s| s.0 == 4).copied());
     assert_eq!(kicked.1, 12);
     assert_stays_disconnected(&ann);

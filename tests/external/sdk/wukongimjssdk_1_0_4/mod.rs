@@ -168,8 +168,9 @@ fn sdk_reconnects_after_crashes_without_message_loss() {
             sleep(0.5);
             server.launch();
             chat.wait_for_connects(crash + 1);
-            // The SDK stops tracking a message when the copy with the old keys is rejected. If the next crash came
-            // before the SENDACK for the second copy, the SDK would never resend the message.
+            // After a reconnect, the SDK may send a message twice: first with the keys of the previous session, then
+            // with the new keys. When the server rejects the first copy, the SDK stops tracking the message. If the
+            // next crash came before the SENDACK for the second copy, the SDK would never resend the message.
             chat.directions().iter().for_each(|(user, _)| user.wait_for_earlier_acks());
         }
         sleep(1.0);
@@ -190,12 +191,14 @@ fn disk_stall_blocks_acks_and_loses_no_acked_message() {
         Server::service(token_auth_options().shorten_timeout("send", 3_000).arg("--test-stall-file").arg(&stall));
     let chat = Chat::start(&server);
     let acked_counts = || chat.directions().map(|(p, _)| p.state().sender_log.acked());
-    // A killed node could not restart while the disk is stalled.
+    // In the test mode that kills a cluster node, pause the kills: the node could not restart while the disk is
+    // stalled.
     server.victim.suspend_kills();
     chat.keep_sending_during(|| {
         sleep(1.0);
         fs::write(&stall, "").expect("failed to create the stall file");
-        // SENDACKs for earlier messages may still arrive at any time, so only later messages are checked.
+        // Messages that were sent before the stall may still be acknowledged at any time, so only later messages are
+        // checked.
         let earlier = chat.directions().map(|(user, _)| (user, user.send_count()));
         // Keep the disk stalled until one SEND of each user times out with SystemError.
         for (user, count) in earlier {

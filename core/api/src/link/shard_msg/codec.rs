@@ -1,7 +1,8 @@
 //! Encodes and decodes batches: sequences of shard messages in postcard format.
 //!
-//! A [`Delivery`] is encoded only once per batch. A repeated one is written as an empty placeholder, and a list of back
-//! references after the message points to the original.
+//! Several shard messages often share one [`Delivery`], which holds a chat message for its recipients. If the batch
+//! already contains the delivery among its recent ones, the encoder writes an empty placeholder instead. Each shard
+//! message is followed by a list of *back references*, which map its placeholders to the original deliveries.
 
 use super::reader::{Clocks, take};
 use crate::link::FrameError;
@@ -14,7 +15,8 @@ use wukong_base::ids::ChannelKey;
 use wukong_base::limits;
 use wukong_store::Record;
 
-/// Pairs of (index among a message's deliveries, index among the batch's deliveries), sorted by the first index.
+/// The back references of one message, in order. Each is a pair: the placeholder's index among the message's
+/// deliveries, and the original's index among the deliveries that the batch contains in full.
 type BackRefs = Vec<(usize, usize)>;
 
 /// The initial buffer capacity for one message. Most encoded shard messages are smaller.
@@ -26,6 +28,7 @@ pub struct Batch {
     bytes: Vec<u8>,
     /// The deliveries that were written in full, which back references point to.
     bodies: Vec<Arc<Delivery>>,
+    /// The empty delivery that is written in place of a repeated one. It is created on first use.
     placeholder: Option<Arc<Delivery>>,
 }
 

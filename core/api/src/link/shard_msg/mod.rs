@@ -1,8 +1,10 @@
 //! Reliable transport of shard messages from one shard to any shard of another node (cluster-and-raft 4.21).
 //!
+//! Messages are encoded into a [`Batch`], and a batch is split into *fragments* that each fit in one frame.
+//!
 //! While a link is open, messages between two shards arrive exactly once and in order. There is no retransmission: any
-//! [`ShardLinkFault`] resets the link. Each frame carries its link id, because a shard may still write frames for a
-//! link that has been replaced.
+//! [`ShardLinkFault`] resets the link. Each frame carries the id of its link, so that the receiver can ignore frames
+//! that were written for a previous link.
 
 mod codec;
 mod reader;
@@ -22,8 +24,11 @@ use wukong_base::ids::{LinkClass, NodeId, PeerProcess, ShardAddr, ShardId};
 use wukong_base::limits;
 use wukong_base::time::Instant;
 
-// A burst must not reset a link. The queue must therefore hold all work within the credit, the messages that use up the
-// last credit, and all large requests and responses.
+// A burst must not overflow the send queue, because that would reset the link. The queue must therefore hold the sum
+// of:
+// - the work messages of each class, up to the byte limit of the class;
+// - one more work message per class and remote shard, because the last message may exceed that limit;
+// - all large requests and responses.
 const _: () = {
     let last_credit_bytes = wukong_proto::hello::SHARDS_MAX as usize * limits::SHARD_LINK_FRAGMENT_BYTES;
     let response = limits::CONVERSATION_NEWEST_BYTES + limits::CONVERSATION_BYTES_MAX;
@@ -60,13 +65,13 @@ pub struct ReceivedBatch {
     pub batch: Bytes,
 }
 
-/// A linked process of another node.
+/// The process of another node to which a link is open.
 #[derive(Clone, Debug)]
 struct Peer {
     /// The address of the process's shard 0.
     process: ShardAddr,
     link_id: u64,
-    /// The links, indexed by remote shard.
+    /// The message streams on this link, indexed by remote shard.
     links: Vec<ShardLink>,
 }
 
@@ -129,7 +134,8 @@ impl ShardLinks {
         self.failed.retain(|(process, _)| process.node() != node);
     }
 
-    /// Stops sending and receiving on the link to `node`. [`Self::take_failed`] then returns the link.
+    /// Stops sending and receiving on the link to `node`. [`Self::take_failed`] then returns the node's process, so
+    /// that the caller can reset the link.
     pub fn fail(&mut self, node: NodeId, fault: ShardLinkFault) {
         let Some(at) = self.peers.iter().position(|peer| peer.process.node() == node) else { return };
         self.failed.push((self.peers.remove(at).process, fault));
@@ -169,7 +175,7 @@ impl ShardLinks {
         self.find(to).is_some_and(|(_, link)| link.next_frame_at() <= now)
     }
 
-    /// Returns whether the queued work of this class for the shard `to` has reached its byte limit.
+    /// Returns whether the queued work messages of this class for the shard `to` have reached their byte limit.
     #[must_use]
     pub fn is_work_credit_exhausted(&self, to: ShardAddr, class: WorkClass) -> bool {
         self.find(to).is_some_and(|(peer, link)| {
@@ -177,17 +183,20 @@ impl ShardLinks {
         })
     }
 
-    /// Returns whether a request or response of this size may be queued for the shard `to`.
+    /// Returns whether the queue for the shard `to` has capacity for `content`, which is a request or a response.
     ///
-    /// Requests and responses use no credit, so many large ones could otherwise overflow the queue and reset the link.
+    /// Unlike work messages, requests and responses are not limited by credit. Without this check, many large ones
+    /// could overflow the queue and reset the link.
     #[must_use]
     pub fn has_capacity(&self, to: ShardAddr, content: &impl Serialize) -> bool {
         let queued_bytes = self.find(to).map_or(0, |(peer, _)| peer.queued_bytes());
         let capacity = limits::SHARD_LINK_REQUEST_BYTES.saturating_sub(queued_bytes).max(limits::SHARD_MSG_SMALL_BYTES);
+        // Skip computing the encoded size if the queue is nearly empty.
         queued_bytes <= limits::SHARD_LINK_FRAGMENT_BYTES || codec::encoded_len(content) <= capacity
     }
 
-    /// Queues a message. It is dropped if no link to that exact process is open.
+    /// Queues a message for the shard `to`. The message is dropped if no link is open to the process (node and
+    /// incarnation) in that address.
     pub fn send(&mut self, to: ShardAddr, msg: ShardMsg) {
         let shard = usize::from(to.id().0);
         let Some(peer) = self.peers.iter_mut().find(|p| p.process.is_same_process(to) && shard < p.links.len()) else {
@@ -201,8 +210,8 @@ impl ShardLinks {
         }
     }
 
-    /// Appends the frames that are due to `out`, as far as the windows allow, and fails stalled links. The shard calls
-    /// this at the end of each step.
+    /// Marks stalled links as failed, and appends the frames that are due to `out`. Data that exceeds the flow control
+    /// window stays queued. The shard calls this at the end of each step.
     pub fn flush(&mut self, now: Instant, out: &mut Vec<Output>) {
         while let Some(peer) = self.peers.iter().find(|p| p.links.iter().any(|link| link.is_stalled(now))) {
             self.fail(peer.process.node(), ShardLinkFault::Stall);
@@ -231,9 +240,9 @@ impl ShardLinks {
         self.peers.iter().map(|peer| peer.queued_bytes() + peer.reassembly_bytes()).sum()
     }
 
-    /// Processes a frame of the shard message class. Returns the batch that the frame completes, if any.
+    /// Processes a frame of the link class `ShardMsg`. Returns the batch that the frame completes, if any.
     ///
-    /// An invalid frame fails the link (see [`Self::take_failed`]).
+    /// An invalid frame marks the link as failed (see [`Self::take_failed`]).
     pub fn receive(&mut self, now: Instant, node: NodeId, frame: &Bytes) -> Option<ReceivedBatch> {
         self.read(now, node, frame).unwrap_or_else(|fault| {
             self.fail(node, fault);
@@ -255,7 +264,7 @@ impl ShardLinks {
             return Err(ShardLinkFault::Overflow);
         }
         let link = peer.links.get_mut(usize::from(head.from.id().0)).ok_or(ShardLinkFault::Unreadable)?;
-        let clocks = Clocks { writer: head.clock, reader: now };
+        let clocks = Clocks { sent_at: head.clock, received_at: now };
         Ok(link.receive(now, &head, fragment)?.map(|batch| ReceivedBatch { from: head.from, clocks, batch }))
     }
 }
@@ -267,7 +276,8 @@ counters! {
     remote_msgs_out,
     /// Messages dropped because no link to the target process was open.
     remote_msgs_dropped,
-    /// Deliveries that were encoded as a back reference because their batch already contained them.
+    /// Deliveries (chat messages for recipients) that were not encoded again because their batch already contained
+    /// them.
     remote_msgs_bodies_shared,
     /// Frames sent.
     remote_msgs_frames_out,

@@ -1,5 +1,6 @@
 //! A postcard deserializer that converts every [`Instant`] from the sender's clock to the receiver's clock.
 //!
+//! Each process has its own monotonic clock, so an unconverted `Instant` from another node would be meaningless.
 //! Converting in the deserializer ensures that no field is missed. Primitive values are delegated to postcard. Compound
 //! values are handled here, so that their nested values also pass through this deserializer.
 
@@ -14,48 +15,51 @@ use wukong_base::time::Instant;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clocks {
     /// The sender's clock when it sent the frame.
-    pub writer: Instant,
+    pub sent_at: Instant,
     /// The receiver's clock when the frame arrived.
-    pub reader: Instant,
+    pub received_at: Instant,
 }
 
 impl Clocks {
+    /// Converts `at` to the receiver's clock, so that it is as far from `received_at` as it was from `sent_at`.
     fn translate(self, at: Instant) -> Instant {
-        if at == Instant::NEVER { at } else { self.reader + at.since(self.writer) - self.writer.since(at) }
+        // `since` saturates at zero, so at most one of the two differences is nonzero.
+        if at == Instant::NEVER { at } else { self.received_at + at.since(self.sent_at) - self.sent_at.since(at) }
     }
 }
 
 /// Decodes one value from the start of `bytes`, and returns it with the remaining bytes.
 pub(super) fn take<'de, T: Deserialize<'de>>(bytes: &'de [u8], clocks: Clocks) -> Result<(T, &'de [u8])> {
     let mut reader =
-        Reader { plain: postcard::Deserializer::from_bytes(bytes), clocks, elements: bytes.len(), depth: 0 };
-    Ok((T::deserialize(&mut reader)?, reader.plain.finalize()?))
+        Reader { inner: postcard::Deserializer::from_bytes(bytes), clocks, element_budget: bytes.len(), depth: 0 };
+    Ok((T::deserialize(&mut reader)?, reader.inner.finalize()?))
 }
 
 struct Reader<'de> {
-    plain: postcard::Deserializer<'de, Slice<'de>>,
+    inner: postcard::Deserializer<'de, Slice<'de>>,
     clocks: Clocks,
-    /// The remaining budget for sequence lengths. Each element takes at least one byte, so the input's length bounds
-    /// the total.
-    elements: usize,
+    /// The number of elements that further sequences and maps may still declare. It starts at the length of the input,
+    /// because each element takes at least one byte. This stops a corrupt length from causing a huge allocation.
+    element_budget: usize,
     /// The current nesting depth of enums. It is limited to prevent a stack overflow.
     depth: usize,
 }
 
 impl<'de> Reader<'de> {
-    fn list(&mut self) -> Result<Elements<'_, 'de>> {
-        let remaining = usize::deserialize(&mut self.plain)?;
-        self.elements = self.elements.checked_sub(remaining).ok_or(Error::DeserializeUnexpectedEnd)?;
+    /// Reads the length of a sequence or map, and returns an accessor for its elements.
+    fn read_elements(&mut self) -> Result<Elements<'_, 'de>> {
+        let remaining = usize::deserialize(&mut self.inner)?;
+        self.element_budget = self.element_budget.checked_sub(remaining).ok_or(Error::DeserializeUnexpectedEnd)?;
         Ok(Elements { reader: self, remaining })
     }
 }
 
 type Names = &'static [&'static str];
 
-macro_rules! plain {
+macro_rules! inner {
     ($($method:ident)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-            self.plain.$method(visitor)
+            self.inner.$method(visitor)
         }
     )*};
 }
@@ -63,7 +67,7 @@ macro_rules! plain {
 impl<'de> Deserializer<'de> for &mut Reader<'de> {
     type Error = Error;
 
-    plain! {
+    inner! {
         deserialize_any deserialize_ignored_any deserialize_identifier
         deserialize_unit deserialize_bool deserialize_char
         deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128 deserialize_f32 deserialize_f64
@@ -79,12 +83,12 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         if name != "Instant" {
             return visitor.visit_newtype_struct(self);
         }
-        let at = self.clocks.translate(Instant::deserialize(&mut self.plain)?);
+        let at = self.clocks.translate(Instant::deserialize(&mut self.inner)?);
         visitor.visit_newtype_struct(at.0.into_deserializer())
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        if bool::deserialize(&mut self.plain)? { visitor.visit_some(self) } else { visitor.visit_none() }
+        if bool::deserialize(&mut self.inner)? { visitor.visit_some(self) } else { visitor.visit_none() }
     }
 
     fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value> {
@@ -92,11 +96,11 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        visitor.visit_seq(self.list()?)
+        visitor.visit_seq(self.read_elements()?)
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        visitor.visit_map(self.list()?)
+        visitor.visit_map(self.read_elements()?)
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, remaining: usize, visitor: V) -> Result<V::Value> {
@@ -127,8 +131,8 @@ impl<'de> EnumAccess<'de> for &mut Reader<'de> {
     type Variant = Self;
 
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self)> {
-        let number = u32::deserialize(&mut self.plain)?;
-        seed.deserialize(number.into_deserializer()).map(|variant| (variant, self))
+        let variant_index = u32::deserialize(&mut self.inner)?;
+        seed.deserialize(variant_index.into_deserializer()).map(|variant| (variant, self))
     }
 }
 
@@ -152,6 +156,7 @@ impl<'de> VariantAccess<'de> for &mut Reader<'de> {
     }
 }
 
+/// Gives serde access to the remaining elements of a sequence, map, tuple or struct.
 struct Elements<'a, 'de> {
     reader: &'a mut Reader<'de>,
     remaining: usize,

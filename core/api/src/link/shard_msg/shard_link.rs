@@ -19,17 +19,17 @@ use wukong_proto::peer::{FRAME_FORMAT, FRAME_HEADER_BYTES};
 /// An upper bound on the size of a frame's header. Each fragment counts this many extra bytes against the window.
 const FRAME_OVERHEAD: usize = 64;
 
-/// Bytes of work messages, indexed by [`WorkClass`].
+/// The bytes of work messages (`ShardMsg::Work`) per class, indexed by [`WorkClass`].
 type WorkBytes = [usize; WorkClass::ALL.len()];
 
-/// The header after the three bytes that start every frame. The rest of the frame is a batch, a fragment of a batch, or
-/// empty.
+/// The header of a frame of shard messages. It follows the three bytes that start every frame: format, class and shard.
+/// The rest of the frame is a whole batch, a fragment of a batch, or empty.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct FrameHeader {
     pub from: ShardAddr,
     pub to: ShardAddr,
     pub link_id: u64,
-    /// The total bytes sent before this frame.
+    /// The total bytes sent before this frame. Each fragment counts as its length plus `FRAME_OVERHEAD`.
     offset: u64,
     /// The acknowledgment: the total bytes received from the other side.
     received: u64,
@@ -54,13 +54,13 @@ pub(super) struct ShardLink {
     head: FrameHeader,
     /// The maximum number of unacknowledged bytes.
     window: u64,
-    /// The batch that the next message is appended to, and the bytes of work in it.
+    /// The batch that the next message is appended to, and the bytes of work messages in it.
     open: (Batch, WorkBytes),
     /// The finished batches, oldest first. The first may be partly sent.
     closed: VecDeque<(Bytes, WorkBytes)>,
     /// The unsent bytes in `open` and `closed`.
     pub queued_bytes: usize,
-    /// The bytes of work in `open` and `closed`.
+    /// The bytes of work messages in `open` and `closed`.
     pub work_bytes: WorkBytes,
     /// The newest acknowledgment from the peer.
     acked: u64,
@@ -68,9 +68,9 @@ pub(super) struct ShardLink {
     stalled_at: Instant,
     /// The newest acknowledgment sent to the peer.
     reported: u64,
-    /// The time at which a newer acknowledgment must be sent.
+    /// The time at which the next acknowledgment must be sent, or `Instant::NEVER` if none is pending.
     report_at: Instant,
-    /// The fragments received so far of an incomplete batch.
+    /// The bytes received so far of a batch whose last fragment has not arrived yet.
     pub reassembly: Vec<u8>,
 }
 

@@ -33,7 +33,8 @@ use std::panic::catch_unwind;
 use world::{DeliveryOrder, ProposalOutcome, Trace, run_script};
 use wukong_base::mutants::RaftMutant;
 
-/// Number of delivery orders in which raft-rs may reproduce our result before a difference is reported.
+/// The number of delivery orders to try with raft-rs when the results differ. The difference is reported only if none
+/// of them reproduces our result.
 const MESSAGE_ORDERS: u64 = 2_000;
 
 /// Counts the accepted and rejected scripts, and what the accepted ones exercised.
@@ -42,9 +43,11 @@ struct Stats {
     accepted: u64,
     /// Scripts for which the raft-rs result depends on the delivery order.
     rejected_by_order: u64,
-    /// Scripts in which a raft-rs campaign ran into the lease of a former leader.
+    /// Scripts in which a raft-rs node campaigned while a connected node still rejected votes because of the lease of a
+    /// former leader.
     rejected_by_lease: u64,
-    /// Scripts in which a restarted raft-rs node learned a commit index before a leader had confirmed its log.
+    /// Scripts in which a restarted raft-rs node learned a commit index before a leader had confirmed that the node's
+    /// log matches its own.
     rejected_by_unconfirmed_commit: u64,
     /// Scripts in which raft-rs never stops sending messages.
     never_idle: u64,
@@ -85,8 +88,8 @@ impl Stats {
     }
 }
 
-/// Returns delivery order number `order_index`: 0 is FIFO, 1 has random link speeds, and the rest also have random
-/// heartbeats.
+/// Returns the delivery order with the number `order_index`. Order 0 is FIFO, and order 1 has random link speeds. All
+/// higher orders have random link speeds and also send heartbeats at random times.
 fn order(seed: u64, order_index: u64) -> DeliveryOrder {
     let rng = Rng((seed + 1).wrapping_mul(order_index));
     match order_index {
@@ -96,7 +99,8 @@ fn order(seed: u64, order_index: u64) -> DeliveryOrder {
     }
 }
 
-/// Runs the script of `seed` on both implementations. Returns a description of the difference as the error.
+/// Runs the script of `seed` on both implementations. If their results differ, tries raft-rs with up to `order_count`
+/// delivery orders. Returns a description of the difference as the error if none of them reproduces our result.
 fn compare(seed: u64, mutant: Option<RaftMutant>, order_count: u64, stats: &mut Stats) -> Result<(), String> {
     let script = Script::new(seed);
     let run_raft_rs = |order_index| run_script(RaftRs::new(script.nodes), &script, order(seed, order_index));
@@ -189,8 +193,8 @@ fn behavior_matches_raft_rs() {
     }
 }
 
-/// The list omits mutants that only have an effect while messages or writes are in flight, and mutants that pre-vote
-/// hides when only one node campaigns.
+/// The list of mutants (deliberate bugs) omits two kinds that this comparison cannot detect. Some have an effect only
+/// while messages or writes are in flight. Others are hidden by pre-vote when only one node campaigns.
 #[cfg(feature = "mutants")]
 #[test]
 fn comparison_detects_mutants() {

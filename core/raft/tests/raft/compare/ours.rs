@@ -146,7 +146,7 @@ impl OurRaft {
     fn on_output(&mut self, n: usize, output: Output) {
         let node = &mut self.nodes[n];
         match output {
-            // Drop `EndEpoch`. It makes the successor of a resigning leader campaign, and raft-rs has no equivalent.
+            // Drop `EndEpoch`. A resigning leader sends it to make a successor campaign, and raft-rs has no equivalent.
             Output::Send(Envelope { message: Message::EndEpoch { .. }, .. }) => {}
             Output::Send(m) => {
                 let is_replication = matches!(m.message, Message::Items { .. } | Message::Diverged { .. });
@@ -248,7 +248,7 @@ impl System for OurRaft {
         self.nodes[n].group.is_leader()
     }
 
-    /// Only the raft-rs result is used to reject a script.
+    /// Always returns `false`, because only the raft-rs runs are checked for stale leases.
     fn has_stale_leader_lease(&self, _: usize) -> bool {
         false
     }

@@ -32,8 +32,8 @@ pub struct RaftRs {
     truncated: usize,
 }
 
-/// Returns the payloads of `entries`, skipping the empty entry that starts each term. Our log uses epoch markers
-/// instead.
+/// Returns the payloads of `entries`. Skips the empty entry that starts each term, because our log has no such entry:
+/// it uses an epoch marker, which has no index.
 fn payloads(entries: &[Entry]) -> impl Iterator<Item = u32> + '_ {
     let non_empty = entries.iter().filter(|e| !e.data.is_empty());
     non_empty.map(|e| u32::from_le_bytes(e.data[..].try_into().expect("four bytes")))
@@ -123,7 +123,7 @@ impl RaftRs {
         self.update_outcomes(n);
     }
 
-    /// Resolves the pending proposals of node `n` that have committed or whose leadership has ended.
+    /// Sets the outcome of each pending proposal of node `n` that is committed, or whose term the node no longer leads.
     fn update_outcomes(&mut self, n: usize) {
         let raft = &self.nodes[n].raft.raft;
         let (is_leader, term, committed) = (raft.state == StateRole::Leader, raft.term, raft.raft_log.committed);

@@ -43,15 +43,16 @@ impl core::fmt::Debug for NodeSet {
 pub struct Round {
     /// For each node, the nodes that receive its messages during this round.
     pub reachable: Vec<NodeSet>,
-    /// Nodes that receive no replication messages.
+    /// Nodes that receive no replication messages (messages that extend or repair a log) during this round.
     pub replication_blocked: NodeSet,
     /// A node that restarts and loses all state that is not on disk.
     pub restart: Option<usize>,
     /// Number of proposals to each current leader, before any time passes in this round.
     pub early_proposals: usize,
-    /// Nodes whose clock advances, by three times the lease duration (which is also the quorum check interval).
+    /// Nodes whose clock advances in this round. It advances by three times the duration of the leader lease. The
+    /// quorum check interval has the same duration as the lease.
     pub ticking: NodeSet,
-    /// The only node whose election timeout expires.
+    /// The node that campaigns in this round, if any. No other node's election timeout expires.
     pub campaigner: Option<usize>,
     /// Number of proposals to each leader after the campaign.
     pub late_proposals: usize,
@@ -92,6 +93,7 @@ impl Script {
 }
 
 /// Generates one round. `last_campaigner` is likely to be the leader, so it is partitioned more often than other nodes.
+/// It is updated if the new round has a campaigner.
 fn generate_round(rng: &mut Rng, nodes: usize, last_campaigner: &mut usize) -> Round {
     let all = (1 << nodes) - 1;
     let ticking = match rng.below(10) {
@@ -117,13 +119,14 @@ fn generate_reachability(rng: &mut Rng, nodes: usize, last_campaigner: usize) ->
     let all = (1_u8 << nodes) - 1;
     let mut reachable = vec![all; nodes];
     let kind = rng.below(10);
-    let group = match kind {
+    // The bit mask of the nodes that are partitioned from the others. 0 means that there is no partition.
+    let partitioned = match kind {
         0..2 | 9 => 0,
         2..5 => 1 << last_campaigner | if nodes > 3 { 1 << rng.below(nodes) } else { 0 },
         _ => rng.below(1 << nodes) as u8,
     };
     for (n, to) in reachable.iter_mut().enumerate() {
-        *to &= if group & (1 << n) != 0 { group } else { all & !group };
+        *to &= if partitioned & (1 << n) != 0 { partitioned } else { all & !partitioned };
     }
     // Also break some individual links in one direction.
     let link_loss_percent = match kind {

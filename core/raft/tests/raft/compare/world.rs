@@ -1,18 +1,24 @@
 //! Runs a script on either Raft implementation over a simulated network, and records the state to compare.
 //!
-//! For a whole round, each link either delivers in order or drops everything. Replication messages also need the
-//! reverse link: raft-rs pushes entries to any follower that once acknowledged, while our followers fetch them, so the
-//! two would behave differently over a one-way link. Nodes in `Round::replication_blocked` receive votes and
+//! A script is a sequence of rounds. For a whole round, each one-way link either delivers in order or drops everything.
+//!
+//! A *replication message* extends or repairs a follower's log. It is delivered only if the reverse link also works,
+//! because the implementations would otherwise behave differently: raft-rs pushes entries to any follower that has
+//! acknowledged before, while our followers must request them. Nodes in `Round::replication_blocked` receive votes and
 //! heartbeats, but no replication messages.
+//!
+//! A *lease* is the time after hearing from a leader during which a node rejects votes for other nodes.
 
 use super::script::{Rng, Round, Script};
 use std::collections::VecDeque;
 
-/// Number of campaigns per round. The first may fail and only inform the candidate of a newer term.
+/// Maximum number of campaigns per round. The first may fail and only inform the candidate of a newer term.
 const CAMPAIGN_ATTEMPTS: usize = 3;
-/// Number of heartbeat rounds. It is enough to probe a follower, repair its log and send it the commit index.
+/// Number of consecutive heartbeats that each leader sends. This is enough to probe a follower, repair its log and send
+/// it the commit index.
 const HEARTBEATS: usize = 4;
-/// Number of half-lease time steps per round. Three leases let a just-renewed lease expire and two quorum checks fail.
+/// Number of time steps per round, each half a lease long. The total of three leases is enough for a just-renewed lease
+/// to expire and for two quorum checks to fail.
 const TIME_STEPS: usize = 6;
 /// Maximum number of messages to deliver while waiting for the network to become idle.
 const MESSAGES_MAX: usize = 5_000;
@@ -39,9 +45,10 @@ pub enum ProposalOutcome {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeState {
     pub is_leader: bool,
-    /// The leader according to this node, or `None` if the node is not connected to a leader. Disconnected nodes are
-    /// not compared, because the implementations differ: our response to a stale request informs a follower of the
-    /// newer term, and that of raft-rs does not.
+    /// The leader according to this node, or `None` if it knows none.
+    ///
+    /// The comparison uses `None` for a node that is not connected to a leader, because the implementations differ
+    /// there. In ours, the response to a stale request informs a follower of the newer term. In raft-rs, it does not.
     pub leader: Option<usize>,
     /// The payloads in the node's log.
     pub log: Vec<u32>,
@@ -86,15 +93,16 @@ pub struct RoundResult {
 pub struct Trace {
     pub rounds: Vec<RoundResult>,
     pub truncated: usize,
-    /// `true` if a neighbor of a candidate still honored the lease of a former leader. The result then depends on which
-    /// node informs it of the newer term.
+    /// `true` if a node connected to a candidate still honored the lease of a former leader. The result then depends on
+    /// which node informs that node of the newer term.
     pub stale_lease: bool,
-    /// `true` if a restarted node learned a commit index before a leader had confirmed its log again. raft-rs relies on
-    /// the progress that the leader remembers, while our implementation relies only on confirmations since the restart.
+    /// `true` if a restarted node learned a commit index before a leader had confirmed again that the node's log
+    /// matches its own. The implementations differ in this case. raft-rs relies on the progress that the leader
+    /// remembers from before the restart, while ours relies only on confirmations since the restart.
     pub unconfirmed_commit: bool,
 }
 
-/// Error: the nodes did not stop sending messages within `MESSAGES_MAX`.
+/// Error: the nodes were still sending messages after `MESSAGES_MAX` deliveries.
 #[derive(Debug)]
 pub struct NeverIdle;
 
@@ -102,6 +110,7 @@ struct World<S: System> {
     system: S,
     queue: VecDeque<Packet<S::Message>>,
     order: DeliveryOrder,
+    /// The number of proposals so far, which is also the payload of the next one.
     proposed: u32,
     stale_lease: bool,
     unconfirmed_commit: bool,
@@ -228,13 +237,13 @@ impl<S: System> World<S> {
                     self.queue.push_back(packet);
                 }
             }
-            let Some(packet) = self.next() else { return Ok(()) };
+            let Some(packet) = self.take_next_packet() else { return Ok(()) };
             self.system.receive(packet.to, packet.message);
         }
         Err(NeverIdle)
     }
 
-    fn next(&mut self) -> Option<Packet<S::Message>> {
+    fn take_next_packet(&mut self) -> Option<Packet<S::Message>> {
         let mut at = 0;
         if let DeliveryOrder::RandomLinks(rng) | DeliveryOrder::RandomLinksAndHeartbeats(rng) = &mut self.order
             && self.queue.len() > 1

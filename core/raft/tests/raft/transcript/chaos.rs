@@ -1,4 +1,8 @@
-//! Chaos test (scenario S99): runs random commands and faults, and checks the transcript invariants after every step.
+//! Chaos test (scenario S99 in cluster-and-raft 5.3): runs random transcript commands, including faults, and checks the
+//! invariants of `check.rs` after every step.
+//!
+//! This file tests *elected* groups, whose replicas elect their leader. `slot.rs` tests *assigned* groups, whose leader
+//! is chosen by the slot leader.
 
 use super::command;
 use super::file::Transcript;
@@ -65,10 +69,11 @@ pub fn run_after_transcript(name: &str, text: &str, seed: u64) -> Result<(), Str
 }
 
 /// Runs `steps` random commands and then heals all faults. The group must then have one leader and identical replicas.
+/// Set `MSGS` in the environment to include the messages of the recovery in a failure report.
 fn run_random_steps(seed: u64, rng: &mut Rng, (mut world, mut script): Run, steps: usize) -> Result<(), String> {
     for step in 0..steps {
-        script.push(random_fault(rng, &world, step));
-        apply_fault(rng, &mut world, script.last().expect("just pushed"));
+        script.push(random_command(rng, &world, step));
+        apply_command(rng, &mut world, script.last().expect("just pushed"));
         if !world.invariants.violations.is_empty() {
             return Err(failure_report(seed, &script, &world));
         }
@@ -83,8 +88,9 @@ fn run_random_steps(seed: u64, rng: &mut Rng, (mut world, mut script): Run, step
         command::run(&mut world, &line);
         script.push(line);
     }
-    // Liveness is not required in two cases. If one of two voters is corrupt, no leader can be elected to repair it.
-    // And if a transcript made the group lose committed entries, the group only has to become idle.
+    // Liveness is not required in two cases. First, a replica may still be corrupt: if it is one of two voters, no
+    // leader can be elected to repair it. Second, a transcript may have made the group lose committed entries. In both
+    // cases, the group only has to become idle.
     let corrupt = |n: &super::world::Node| n.group.as_ref().is_some_and(|c| c.role() == Role::Corrupt);
     let expect_liveness =
         !world.nodes.iter().any(corrupt) && !world.invariants.allowed_alarms.iter().any(|a| a == "TruncateBelowCommit");
@@ -110,7 +116,7 @@ fn run_random_steps(seed: u64, rng: &mut Rng, (mut world, mut script): Run, step
 }
 
 /// Runs a command, or reorders the messages in flight if `line` is `shuffle`.
-pub fn apply_fault(rng: &mut Rng, world: &mut World, line: &str) {
+pub fn apply_command(rng: &mut Rng, world: &mut World, line: &str) {
     if line != "shuffle" {
         return command::run(world, line);
     }
@@ -130,7 +136,7 @@ pub fn failure_report(seed: u64, script: &[String], world: &World) -> String {
 }
 
 /// Generates a random command: a fault, a request or a time step.
-pub fn random_fault(rng: &mut Rng, world: &World, step: usize) -> String {
+pub fn random_command(rng: &mut Rng, world: &World, step: usize) -> String {
     let all: Vec<Replica> = world.nodes.iter().map(|n| n.me).collect();
     let any_node = |rng: &mut Rng| name(rng.choose(&all));
     let leaders: Vec<String> =

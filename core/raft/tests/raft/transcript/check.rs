@@ -1,4 +1,7 @@
 //! Safety invariants that are checked after every step of every script.
+//!
+//! A script gives each request a *label*, such as `x` in `propose A x`. The Raft group identifies the same request by a
+//! number, the *request context* (`ctx`).
 
 use super::names::{format_position, name};
 use super::print;
@@ -16,6 +19,7 @@ pub struct Invariants {
     pub violations: Vec<String>,
     /// Alarms that the script triggers on purpose. Any other alarm is a violation.
     pub allowed_alarms: Vec<String>,
+    /// The alarms that replicas have raised so far.
     pub alarms: Vec<String>,
     /// The outcome of each resolved request, by label.
     pub outcomes: BTreeMap<String, String>,
@@ -25,12 +29,15 @@ pub struct Invariants {
     pub hw: u64,
     /// The leader of each epoch, with its incarnation.
     leaders: BTreeMap<u64, (Replica, u64)>,
+    /// The body of the first entry that was written at each position.
     items: BTreeMap<Position, Body>,
-    /// The index of the marker of each epoch.
+    /// The index at which the epoch marker of each epoch was first written.
     markers: BTreeMap<u64, u64>,
     /// The epoch of the committed entry at each index.
     committed: BTreeMap<u64, Epoch>,
+    /// The commit index of each replica after its previous step. A restart resets it to 0.
     last_hw: BTreeMap<Replica, u64>,
+    /// The contexts of the requests that have an outcome.
     resolved: BTreeMap<u64, ()>,
     /// The payloads of each proposal, by request context.
     proposals: BTreeMap<u64, Vec<String>>,
@@ -93,8 +100,8 @@ impl Invariants {
         }
     }
 
-    /// Checks that the epoch and vote are durable before a message depends on them, and that reported durable positions
-    /// are on disk.
+    /// Checks that the epoch and the vote are durable before a message depends on them. Also checks that a position
+    /// which the message reports as durable is on disk.
     pub fn on_send(&mut self, node: &Node, m: &Envelope) {
         let node_name = name(node.me);
         if m.epoch > node.disk.epoch {
@@ -160,7 +167,8 @@ impl Invariants {
         }
         if group.is_leader() {
             let p = Position { epoch: group.epoch(), index: hw };
-            // Also count a disk that has since been corrupted, or whose snapshot covers the entry.
+            // A replica also counts toward the quorum if its disk has since been corrupted, or if its snapshot covers
+            // the entry.
             let is_exempt = |d: &super::disk::Disk| d.corrupt || d.log.is_below_base(p);
             let is_on_disk =
                 |r: Replica| nodes.iter().any(|n| n.me == r && (is_exempt(&n.disk) || n.disk.log.contains(p)));

@@ -7,11 +7,11 @@
 //! - `cluster voters=A,B,C [learners=D] [mode=assigned] [lease=on] [preferred=A] [seed=1]` creates a new cluster.
 //!   `tail=`, `fetch=`, `uncommitted=`, `unsynced=`, `reads=` and `catch-up=` override its `Bounds`.
 //! - `join E` adds a replica with an empty disk.
-//! - `node A log=1x2,3x1 [epoch=5] [vote=B] [hw=1] [corrupt]` restarts A from the given state. This log has two entries
-//!   of epoch 1 and one of epoch 3.
-//! - `alarms X` allows the alarm X, which is otherwise a violation.
+//! - `node A log=1x2,3x1 [epoch=5] [vote=B] [hw=1] [corrupt]` restarts A from the given state. In this example, the log
+//!   has two entries of epoch 1 and one of epoch 3.
+//! - `alarms X` allows replicas to raise the `Alarm` X. Any other alarm is an invariant violation.
 //!
-//! Time (`msgs` prints each delivered message):
+//! Time (with `msgs`, each delivered message is printed):
 //!
 //! - `time 250ms [msgs]` advances the time, fires deadlines in order and delivers all messages.
 //! - `stabilize [msgs]` delivers all messages without advancing the time.
@@ -21,12 +21,17 @@
 //!
 //! - `deliver|drop|dup [A>B] [Kind] [n] [last]` acts on the matching messages that are in flight. `queue` prints all
 //!   messages in flight.
-//! - `partition|hold LINKS [Kind]` drops or delays messages until `heal [LINKS]`. `LINKS` is `A`, `A-B` or `A>B`.
+//! - `partition LINKS [Kind]` drops messages, and `hold LINKS [Kind]` delays them, until `heal [LINKS]`. `LINKS` is `A`
+//!   (all links of A), `A-B` (both directions) or `A>B`.
 //! - `send A>B Kind e=1 ..` injects a forged message.
 //!
 //! Disks and processes:
 //!
-//! - `disk A hold|ok|complete [n]|fail|fail-reads n|corrupt-snapshots n|corrupt keep=3` controls the disk of A.
+//! - `disk A hold` keeps the writes of A in flight until `disk A ok`. `disk A complete [n]` completes the oldest n of
+//!   them (default: all), and `disk A fail` fails the oldest one.
+//! - `disk A fail-reads n` fails the next n log reads. `disk A corrupt-snapshots n` corrupts the next n snapshots that
+//!   A receives.
+//! - `disk A corrupt keep=3` removes the entries after index 3 while A is down.
 //! - `crash A [keep=n]` crashes A. The first n writes in flight reach the disk.
 //! - `restart A`, `pause A`, `resume A`.
 //!
@@ -36,7 +41,7 @@
 //! - `read|lease-read A r1`, `transfer A B`, `snapshot A [size=] [keep=]`, `peer-up A B`.
 //! - `config A add-learner|remove-learner|promote|remove D`, `config A replace B,C,D`.
 //! - `fence A epoch=2`, `handover A B` and `assign A epoch=2 leader=B voters=.. [out=] [learners=] [version=]
-//!   [incarnation=]` act as the slot leader.
+//!   [incarnation=]` send the commands of the slot leader, which controls a group in `mode=assigned`.
 //!
 //! Inspection:
 //!
@@ -163,7 +168,7 @@ fn cmd_cluster(world: &mut World, args: &Args) {
     bounds.catch_up_entries = args.number("catch-up").unwrap_or(bounds.catch_up_entries);
     let config = Config { learners: list("learners"), ..Config::with_voters(list("voters")) };
     let members = config.members();
-    // Assigned groups receive their membership from the slot leader.
+    // In `mode=assigned`, the replicas start without a membership. They receive it later from an `assign` command.
     s.config = Arc::new(if s.assigned { Config::default() } else { config });
     members.into_iter().for_each(|r| world.add(r));
 }
@@ -195,8 +200,8 @@ fn cmd_node(world: &mut World, args: &Args) {
     world.start(r);
 }
 
-/// Delivers, drops or duplicates messages in flight. The optional arguments select them by link (`A>B`), kind and
-/// count.
+/// Delivers, drops or duplicates messages in flight. The optional arguments select the messages by link (`A>B`), kind
+/// and count. With `last`, the count selects the newest matching messages instead of the oldest.
 fn cmd_messages(world: &mut World, verb: &str, args: &Args) {
     let link = args.get(1).filter(|w| w.contains('>')).and_then(|w| w.split_once('>'));
     let kind = args
@@ -234,8 +239,8 @@ fn cmd_messages(world: &mut World, verb: &str, args: &Args) {
     }
 }
 
-/// Adds or removes link rules. `A` selects all links of A, `A-B` both directions, and `A>B` one direction. An optional
-/// message kind restricts the rule to those messages.
+/// Adds or removes the rules that drop or delay messages on a link. `A` selects all links of A, `A-B` both directions,
+/// and `A>B` one direction. An optional message kind restricts the rule to those messages.
 fn cmd_links(world: &mut World, verb: &str, args: &Args) {
     if verb == "heal" && args.get(1).is_none() {
         return world.rules.clear();
@@ -284,8 +289,8 @@ fn cmd_disk(world: &mut World, args: &Args) {
             }
             "fail-reads" => world.node_mut(r).failing_reads = args.at(3).parse().expect("a count"),
             "corrupt-snapshots" => world.node_mut(r).corrupt_snapshots = args.at(3).parse().expect("a count"),
-            // Removes the entries after `keep` from the disk of a crashed replica. The replica detects this at startup,
-            // unless `undetected` is given.
+            // Removes the entries after index `keep` from the disk of a crashed replica. The replica detects the loss
+            // at startup, unless the command has the argument `undetected`.
             "corrupt" => {
                 let node = world.node_mut(r);
                 assert!(node.group.is_none(), "`disk corrupt` requires a crashed replica");

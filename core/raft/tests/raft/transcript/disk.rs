@@ -8,8 +8,8 @@ use wukong_raft::config::{Config, Replica};
 use wukong_raft::group::{Op, StoredState};
 use wukong_raft::message::{Body, Entry, Item, Snapshot};
 
-/// The stored state of one replica. Each node has two: the durable state, and a copy that includes the writes in
-/// flight.
+/// The stored state of one replica. Each node has two `Disk` values: the durable state, and a copy that includes the
+/// writes in flight.
 #[derive(Clone, Debug)]
 pub struct Disk {
     pub epoch: Epoch,
@@ -17,10 +17,11 @@ pub struct Disk {
     pub log: Log,
     pub entries: BTreeMap<u64, Entry>,
     pub hw: u64,
+    /// The membership configs with their log indexes, oldest first.
     pub configs: Vec<(u64, Arc<Config>)>,
     pub snapshot: Option<Arc<Snapshot>>,
     pub corrupt: bool,
-    /// The index to which the state machine was restored from a snapshot. `entries` has no earlier entries.
+    /// The last index of the snapshot from which the state machine was restored, or 0 if it never was.
     pub restored: u64,
 }
 
@@ -111,7 +112,8 @@ impl Disk {
         }
     }
 
-    /// Reads the entries `from..=to`, up to `max_bytes` but at least one. Returns `None` if an entry is missing.
+    /// Reads the entries `from..=to`. Stops before the total size exceeds `max_bytes`, but always reads the first
+    /// entry. Returns `None` if an entry is missing.
     pub fn read(&self, from: u64, to: u64, max_bytes: usize) -> Option<Vec<Entry>> {
         let mut bytes = 0;
         let mut entries = Vec::new();

@@ -1,4 +1,5 @@
-//! The `expect` command: assertions that must hold regardless of the recorded output.
+//! The `expect` command of transcripts. Its assertions must hold regardless of the recorded output, so `UPDATE=1`
+//! cannot hide a failure.
 
 use super::command::Args;
 use super::names::{format_members, name, replica, replicas};
@@ -9,6 +10,7 @@ use wukong_raft::group::{RaftGroup, Role};
 pub fn run(world: &mut World, args: &Args) {
     if let Err(text) = check(world, args) {
         world.invariants.violations.push(format!("expected {}: {text}", args.starting_at(1).join(" ")));
+        // Print the state of all replicas for the first violation only.
         if world.invariants.violations.len() == 1 {
             let lines: Vec<String> = world.nodes.iter().map(print::state).collect();
             lines.into_iter().for_each(|line| world.print_line(line));
@@ -72,6 +74,7 @@ fn check(world: &World, args: &Args) -> Result<(), String> {
         "log" => {
             check_all(named_nodes(world, args, 3), |c| print::log_summary(c.log()).replace(' ', ",") == args.at(2))
         }
+        // The arguments are request labels, such as `x` in `propose A x`. Each request must have the named outcome.
         "committed" | "unknown" | "refused" | "pending" => {
             let mismatches: Vec<String> = args
                 .starting_at(2)
@@ -91,6 +94,7 @@ fn check(world: &World, args: &Args) -> Result<(), String> {
                 .collect();
             if mismatches.is_empty() { Ok(()) } else { Err(mismatches.join(", ")) }
         }
+        // The arguments are read labels, such as `r1` in `read A r1`. `unserved` means that the read was rejected.
         "served" | "unserved" | "waiting" => {
             let kind = |l: &str| match world.invariants.reads.get(l) {
                 None if world.has_label(l) => "waiting",

@@ -54,8 +54,9 @@ impl Transcript {
         Self { blocks, trailing_lines: leading_lines }
     }
 
-    /// Runs the blocks and returns the mismatches. Stops at the first violation, but continues after an output
-    /// difference. With `update`, replaces the recorded output instead of comparing it.
+    /// Runs the blocks and returns the mismatches. Stops after the first block that violates an invariant, but
+    /// continues after a block whose output differs. With `update`, replaces the recorded output instead of comparing
+    /// it.
     pub fn run(&mut self, world: &mut World, update: bool) -> Vec<Mismatch> {
         let mut mismatches = Vec::new();
         for block in &mut self.blocks {

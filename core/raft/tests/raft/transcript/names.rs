@@ -1,7 +1,7 @@
 //! Parses and formats the values in transcripts.
 //!
-//! A replica is a capital letter. A prime (`B'`) denotes a different store on the same node, and `S` is the slot
-//! leader.
+//! A replica is named by a capital letter. A prime (`B'`) denotes a replica on the same node with a different store
+//! (data directory). `S` is the slot leader, which assigns the leader of a channel's Raft group.
 
 use wukong_base::ids::{Epoch, NodeId, Position, StoreId};
 use wukong_raft::config::{Config, Replica};

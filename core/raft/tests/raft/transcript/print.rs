@@ -69,7 +69,8 @@ const fn yes_no(granted: bool) -> &'static str {
     if granted { "yes" } else { "no" }
 }
 
-/// Formats log items as `marker2@3 2.4=x 2.5=y`. The middle of a long list is omitted.
+/// Formats log items as `marker2@3 2.4=x 2.5=y`. Here, the marker of epoch 2 follows index 3, and the entries 4 and 5
+/// of epoch 2 have the payloads `x` and `y`. The middle of a long list is omitted.
 pub fn items(list: &[Item]) -> String {
     let mut words: Vec<String> = list.iter().map(item).collect();
     if words.len() > 6 {
@@ -134,7 +135,8 @@ pub fn op(op: &Op) -> Option<String> {
     }
 }
 
-/// Formats a log as `(1.3) 1x2 2x0 5x4`: the base position if the log is compacted, then `EPOCHxCOUNT` for each epoch.
+/// Formats a log as `(1.3) 1x2 2x0 5x4`. If the log is compacted, the position of the last compacted entry comes first,
+/// in parentheses. Then follows `EPOCHxCOUNT` for each epoch, where `COUNT` is the number of entries.
 pub fn log_summary(log: &Log) -> String {
     let mut words = Vec::new();
     if log.base.index > 0 {

@@ -1,7 +1,11 @@
-//! Chaos test for assigned groups. A model of the slot leader starts epochs, sends fences and chooses leaders and
-//! members. Its commands may be lost, delayed or duplicated.
+//! Chaos test for *assigned* groups: Raft groups of channels, whose leader is chosen by the slot leader instead of by a
+//! vote.
+//!
+//! A model of the slot leader starts epochs, sends fences, and chooses the group's leaders and members. A *fence* tells
+//! a replica to reject older epochs and to report its durable log position. The commands of the model may reach only
+//! some replicas, and may be repeated.
 
-use super::chaos::{self, Rng, apply_fault, failure_report, is_down_or_failed, random_fault};
+use super::chaos::{self, Rng, apply_command, failure_report, is_down_or_failed, random_command};
 use super::command;
 use super::names::{name, names, replica};
 use super::world::World;
@@ -11,7 +15,7 @@ use wukong_raft::config::{Config, Replica};
 use wukong_raft::group::{Report, Role};
 use wukong_raft::message::Message;
 
-/// The group's assignment, as committed in the slot.
+/// The group's assignment (epoch, leader and membership), as committed in the slot.
 #[derive(Debug)]
 struct Slot {
     epoch: u64,
@@ -45,7 +49,7 @@ pub fn continue_assigned(seed: u64, rng: &mut Rng, (world, script): chaos::Run, 
     slot.config.version = slot.epoch;
     let mut run = Run { world, script, slot };
     run.world.settings.seed = seed;
-    run.elect();
+    run.start_election();
     run.run_random_steps(rng, steps)
 }
 
@@ -80,12 +84,12 @@ impl Run {
                 self.random_action(rng)?;
                 continue;
             }
-            let line = random_fault(rng, &self.world, step);
+            let line = random_command(rng, &self.world, step);
             // Assigned groups do not use these commands.
             if ["config", "transfer", "lease-read", "snapshot"].iter().any(|verb| line.starts_with(verb)) {
                 continue;
             }
-            apply_fault(rng, &mut self.world, &line);
+            apply_command(rng, &mut self.world, &line);
             self.script.push(line);
             self.check()?;
         }
@@ -106,6 +110,7 @@ impl Run {
         failure_report(self.world.settings.seed, &self.script, &self.world)
     }
 
+    /// Sends the current assignment to the replicas in `to`.
     fn assign(&mut self, to: &[&str]) -> Result<(), String> {
         let (s, c) = (&self.slot, &self.slot.config);
         let leader =
@@ -122,7 +127,8 @@ impl Run {
         self.command(line)
     }
 
-    fn elect(&mut self) {
+    /// Starts a new epoch without a leader. `pick_leader` chooses the leader later.
+    fn start_election(&mut self) {
         self.slot.next_epoch(None);
         self.world.slot_messages.clear();
     }
@@ -148,7 +154,7 @@ impl Run {
         let node = *names.get(rng.below(4)).expect("index is below 4");
         self.handle_reports();
         match rng.below(12) {
-            0 if self.slot.leader.is_some() => self.elect(),
+            0 if self.slot.leader.is_some() => self.start_election(),
             0..4 if self.slot.leader.is_none() => {
                 self.command(format!("fence {node} epoch={}", self.slot.epoch))?;
                 self.pick_leader();
@@ -197,7 +203,7 @@ impl Run {
                     self.slot.next_epoch(leader);
                     self.world.slot_messages.clear();
                 }
-                Report::NeedElect { epoch } if epoch.0 == self.slot.epoch => self.elect(),
+                Report::NeedElect { epoch } if epoch.0 == self.slot.epoch => self.start_election(),
                 _ => {}
             }
         }
@@ -217,7 +223,7 @@ impl Run {
         for _ in 0..6 {
             self.handle_reports();
             if self.slot.leader.is_none() || self.slot.config.is_joint() || !self.has_leader() {
-                self.elect();
+                self.start_election();
                 self.command(format!("fence {} epoch={}", all.join(","), self.slot.epoch))?;
                 self.pick_leader();
             }

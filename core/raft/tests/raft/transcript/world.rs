@@ -66,12 +66,13 @@ pub struct World {
     pub settings: Settings,
     /// The mutant to enable. It stays enabled across `cluster` commands.
     pub mutant: Option<RaftMutant>,
-    /// Messages that replicas sent to the slot leader.
+    /// Messages that replicas sent to an address outside the cluster, which is normally the slot leader.
     pub slot_messages: Vec<Envelope>,
+    /// Reports from replicas that the model of the slot leader (`slot.rs`) has not handled yet.
     pub reports: Vec<(Replica, Report)>,
     /// Results of log reads and snapshot operations that have not been passed to their replica yet.
     pending: VecDeque<(Replica, Input)>,
-    /// The label of each request, by request context.
+    /// The label of each request (its name in the transcript), by request context (its number in the Raft group).
     labels: BTreeMap<u64, String>,
 }
 
@@ -160,7 +161,8 @@ impl World {
         self.out.push(format!("{timestamp}{}", line.as_ref()));
     }
 
-    /// Assigns a request context to the label `text`. A duplicate label gets a prime (`'`) appended.
+    /// Returns a new request context and records `text` as its label. If that label is already in use, appends primes
+    /// (`'`) until it is unique.
     pub fn register_label(&mut self, text: &str) -> u64 {
         let mut text = text.to_owned();
         while self.labels.values().any(|l| *l == text) {
@@ -185,6 +187,7 @@ impl World {
         let Some(group) = self.node_mut(r).group.as_mut() else { return };
         group.step(now, input);
         if group.is_leader() {
+            // A real leader first pushes the committed messages to their recipients. Here, that completes immediately.
             group.advance_distributed(group.hw());
         }
         while let Some(output) = self.node_mut(r).group.as_mut().and_then(RaftGroup::poll_output) {
@@ -313,7 +316,7 @@ impl World {
         self.print_line(format!("{} {} e{epoch}{leader_suffix}", name(r), print::role(role)));
     }
 
-    /// Completes all pending I/O, except the writes of replicas that are paused or hold their writes.
+    /// Completes all pending I/O, except the writes of replicas that are paused or have `hold_writes` set.
     pub fn drain_io(&mut self) {
         for _ in 0..10_000 {
             if let Some((r, input)) = self.pending.pop_front() {
@@ -345,8 +348,8 @@ impl World {
         self.matching_rule(m).is_some_and(|r| r.lost)
     }
 
-    /// Delivers messages, including the ones they trigger, until only held messages and messages to paused replicas
-    /// remain.
+    /// Delivers messages, including the ones they trigger. Stops when the only remaining messages are delayed by a
+    /// `hold` rule or addressed to paused replicas.
     pub fn run_until_idle(&mut self) {
         for _ in 0..50_000 {
             self.drain_io();

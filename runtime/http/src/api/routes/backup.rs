@@ -22,10 +22,10 @@ pub(super) fn snapshots(api: &Api) -> Result<&BackupSnapshots, HttpError> {
     api.snapshots.as_ref().ok_or_else(|| HttpError::new("this node has no storage"))
 }
 
-/// Checks that the caller may read backups, and returns the snapshots.
+/// Checks that the caller may read backups, and returns this node's [`BackupSnapshots`].
 ///
 /// Unlike other routes, a backup exposes user tokens. Requests from web pages are therefore always rejected. Remote and
-/// proxied requests are accepted only if a manager token is configured.
+/// proxied requests are accepted only if a manager token is configured. The middleware has already checked that token.
 fn authorize<'a>(api: &'a Api, request: &Parts) -> Result<&'a BackupSnapshots, HttpError> {
     let has_header = |name: &str| request.headers.contains_key(name);
     let is_local =
@@ -40,6 +40,7 @@ fn authorize<'a>(api: &'a Api, request: &Parts) -> Result<&'a BackupSnapshots, H
 }
 
 fn parse_body<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, HttpError> {
+    // The error can quote the body, so truncate it to 200 characters.
     serde_json::from_slice(body).map_err(|e| HttpError::new(format!("invalid request body: {:.200}", e.to_string())))
 }
 

@@ -25,8 +25,10 @@ const VERSION: &str = "bench/v1";
 const BATCH_MAX: usize = 10_000;
 /// The maximum number of subscribers across all items of a batch.
 const SUBSCRIBERS_MAX: usize = 1_000_000;
+/// The maximum body size that `/bench/v1/capabilities` advertises. It is not enforced (KI-119).
 const PAYLOAD_BYTES_MAX: usize = 10 * 1024 * 1024;
-/// The maximum number of concurrent shard calls for one batch. Concurrent writes share a disk sync.
+/// The maximum number of concurrent shard calls for one batch. The calls run concurrently so that their writes can
+/// share a disk sync.
 const IN_FLIGHT_MAX: usize = 256;
 
 pub(super) fn routes(table: RouteTable) -> RouteTable {
@@ -112,7 +114,8 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// Executes the requests, at most `IN_FLIGHT_MAX` at a time. Stops at the first error and returns it.
+/// Executes the requests, at most `IN_FLIGHT_MAX` at a time. Stops at the first error and returns it. Requests that
+/// were already submitted may still take effect.
 async fn call_all(api: &Api, requests: Vec<ApiRequest>) -> Result<(), HttpError> {
     let mut in_flight: VecDeque<oneshot::Receiver<ApiResponse>> = VecDeque::new();
     let mut requests = requests.into_iter().peekable();
@@ -128,6 +131,7 @@ async fn call_all(api: &Api, requests: Vec<ApiRequest>) -> Result<(), HttpError>
             Ok(Ok(ApiResponse::Done)) => {}
             Ok(Ok(ApiResponse::Refused(refusal))) => return Err(refusal.into()),
             Ok(Ok(_)) => return Err(unexpected_response()),
+            // The shard dropped the call, which means that the node is shutting down.
             Ok(Err(_)) => return Err(Refusal::Busy.into()),
             Err(_) => return Err(Refusal::Timeout.into()),
         }

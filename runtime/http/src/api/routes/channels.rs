@@ -20,7 +20,7 @@ use wukong_util::time_format::rfc3339;
 
 /// The maximum number of entries in a list that is returned without pagination.
 const FULL_LIST_ENTRIES_MAX: usize = 1_000_000;
-/// The memory to reserve for one list entry, assuming a uid of the maximum length.
+/// The memory in bytes to reserve from the response budget for one list entry, assuming a uid of the maximum length.
 pub(super) const ENTRY_BYTES: usize = 200;
 /// The maximum number of uids that one shard call adds or removes.
 const UIDS_PER_CALL: usize = 10_000;
@@ -61,10 +61,10 @@ async fn set_flags(api: &Api, channel: ChannelKey, flags: ChannelFlags) -> Resul
     call_expect_done(api, ApiRequest::SetChannel { channel, flags }).await
 }
 
-/// Applies a change to one of a channel's lists.
+/// Applies a change to a channel's member list, deny list or allow list.
 ///
-/// Large additions and removals are split into several calls, so that each finishes within the call timeout. A
-/// replacement is not split, so that it takes effect atomically.
+/// Large additions and removals are split into several shard calls, so that each call finishes within the call timeout.
+/// A replacement is not split, because it must take effect atomically.
 async fn change_list(api: &Api, channel: ChannelKey, list: ListKind, change: ListChange) -> Result<(), HttpError> {
     let (uids, make_change): (_, fn(Vec<Text>) -> ListChange) = match change {
         ListChange::Add(uids) => (uids, ListChange::Add),
@@ -113,7 +113,7 @@ pub async fn disband(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult 
     call_expect_done(&api, ApiRequest::Disband { channel }).await.map(super::ok_response)
 }
 
-/// Parses the channel of a membership change. The type defaults to group.
+/// Parses the channel of a membership change. If `channel_type` is missing or 0, the channel is a group.
 fn parse_group_channel(fields: &Fields) -> Result<ChannelParam, HttpError> {
     let mut channel = ChannelParam::from_fields(fields)?.reject_reserved_chars()?.reject_person_channel()?;
     if channel.kind == 0 {
@@ -221,6 +221,7 @@ pub(super) struct ListEntryJson {
 
 impl From<ListEntry> for ListEntryJson {
     fn from(entry: ListEntry) -> Self {
+        // For a single uid, `temp_channel_id` returns the FNV-1a hash of that uid as a decimal string.
         let id = temp_channel_id(std::slice::from_ref(&entry.uid)).parse().unwrap_or_default();
         let timestamp = rfc3339(entry.since_ms);
         Self { id, uid: entry.uid.as_str().to_owned(), created_at: timestamp.clone(), updated_at: timestamp }
@@ -254,6 +255,7 @@ pub async fn whitelist(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
                 reservation,
             ));
         }
+        // The first reservation covered only one page. The list is longer, so reserve memory for the maximum size.
         if is_first_page {
             reservation = api.response_budget.reserve(FULL_LIST_ENTRIES_MAX * ENTRY_BYTES).await?;
         }

@@ -47,7 +47,7 @@ pub(super) fn remote_node(api: &Api, id: u64) -> Result<Option<(&Cluster, NodeId
 }
 
 /// Returns the id of each slot's leader node, indexed by slot, with 0 for a slot without a leader. Returns `None` if
-/// the shard that provides the routes does not respond.
+/// the local shard that is asked for the leaders does not respond.
 pub(super) async fn slot_leaders(api: &Api) -> Option<Vec<u64>> {
     let Some(cluster) = &api.cluster else { return Some(vec![api.node_id; usize::from(SLOTS)]) };
     Some(cluster.routes().await?.iter().map(|route| route.leader.node().0.into()).collect())
@@ -61,8 +61,8 @@ async fn node_addresses(api: &Api, id: u64) -> Result<Addresses, HttpError> {
 /// Groups `uids` by the node that they should connect to, and returns each group with that node's addresses. The result
 /// has at least one group.
 ///
-/// The preferred node is the leader of the uid's slot, unless the query specifies a node. Any node can serve any user,
-/// so the local node is used if the leader is unknown or unreachable.
+/// If the query specifies a node, all uids are assigned to that node. Otherwise, each uid is assigned to the leader of
+/// its slot. If that leader is unknown or unreachable, the local node is used, because any node can serve any user.
 async fn group_uids_by_node<'a>(
     api: &Api,
     params: &Params,
@@ -113,10 +113,11 @@ async fn route_batch(State(api): State<Arc<Api>>, uri: Uri, body: Bytes) -> Hand
     Ok(response::raw(&groups.collect::<Vec<_>>()))
 }
 
-/// Checks whether the node is ready. Returns `(name, message)` warnings about the cluster if it is, and the reason if
-/// it is not.
+/// Checks whether this node is ready to serve requests. If it is ready, returns `(name, message)` warnings about the
+/// cluster. If it is not ready, returns the reason as `Err`.
 ///
-/// The node stays ready if only some slots have no leader, because other nodes could not serve those slots either.
+/// The node stays ready if some, but not all, slots have no leader, because other nodes could not serve those slots
+/// either.
 pub(super) async fn check_readiness(api: &Api) -> Result<Vec<(&'static str, String)>, String> {
     if let Some(reason) =
         api.cluster.as_ref().and_then(|cluster| cluster.no_majority_error()).or_else(|| api.core.not_ready_reason())
@@ -171,6 +172,7 @@ async fn readyz(State(api): State<Arc<Api>>) -> Response {
     }
 }
 
+/// Returns this node's addresses and status, for `/cluster/status` and for other nodes that request them.
 pub(super) async fn process_info(api: &Api) -> ProcessInfo {
     ProcessInfo {
         addresses: api.addresses.clone(),
@@ -192,9 +194,11 @@ fn node_json(id: u64, peer_addr: &str, info: Result<ProcessInfo, String>) -> Val
     row
 }
 
+/// Converts the status of the cluster slot (the Raft group that stores the cluster state) to JSON.
 fn cluster_slot_json(report: ClusterReport) -> Value {
     let stored = report.stored.map(|mut state| {
-        // Hide the token's fingerprint, which could be used to test guesses. The caller already has the token.
+        // Hide the fingerprint of the manager token, because it could be used to test guesses of the token. The caller
+        // does not need the fingerprint: it already has the token.
         state.settings.remove("managerToken");
         let members =
             state.identity.members.iter().map(|member| json!({"id": member.node.0, "peer_addr": member.addr}));
@@ -257,6 +261,7 @@ async fn transfer(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let slot = slot.ok_or_else(|| HttpError::new(format!("slot is required and must be from 0 to {}", SLOTS - 1)))?;
     let to = u16::try_from(fields.u64("node_id")?).ok().filter(|id| *id != 0);
     let to = to.ok_or_else(|| HttpError::new("node_id is required and must be the id of the slot's new leader"))?;
+    // Only checks that the node exists.
     remote_node(&api, to.into())?;
     call_expect_done(&api, ApiRequest::TransferSlot { slot: SlotId(slot), to: NodeId(to) }).await?;
     Ok(response::ok())

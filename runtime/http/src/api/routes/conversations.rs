@@ -1,4 +1,5 @@
-//! Routes that list a user's conversations and move their read cursors (http-api 7).
+//! Routes that list a user's conversations and move the user's read cursors (http-api 7). A conversation is a user's
+//! view of one channel, with its unread count and recent messages.
 
 use super::super::streaming;
 use super::{
@@ -56,8 +57,8 @@ pub async fn sync(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     fetch_conversations(&api, ApiRequest::ConversationSync(request)).await
 }
 
-/// Parses `last_msg_seqs`, a list of `id:type:seq` entries separated by `|`. The id may contain colons. Malformed
-/// entries are skipped.
+/// Parses `last_msg_seqs`, a list of `channel_id:channel_type:seq` entries separated by `|`. The channel id may contain
+/// colons. Malformed entries are skipped.
 fn parse_last_seqs(text: &str) -> Vec<(Text, u8, u64)> {
     let parse_entry = |entry: &str| {
         let mut parts = entry.rsplitn(3, ':');

@@ -1,4 +1,6 @@
 //! Routes for message events, which update a message after it was sent, for example to stream AI output (http-api 5).
+//!
+//! The events of a message are grouped into *lanes*. A lane is one stream of updates, identified by its `event_key`.
 
 use super::{Api, Fields, HandlerResult, HttpError, RouteTable, call_shard, response, unexpected_response};
 use axum::extract::State;
@@ -46,7 +48,8 @@ pub async fn append(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     }
 }
 
-/// Handles `POST /message/eventsync`: returns the event lanes of a message that changed after `from_msg_event_seq`.
+/// Handles `POST /message/eventsync`: returns those lanes of a message that have changed since the event
+/// `from_msg_event_seq`.
 pub async fn sync(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let limit = match fields.i64("limit")? {

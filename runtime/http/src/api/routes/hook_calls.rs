@@ -1,4 +1,5 @@
-//! Routes that list recent calls to hook receivers and send test events to webhooks (docs/guide/hooks.md).
+//! Routes that list recent calls to hook receivers (webhooks, plugins and the search index), and that send test events
+//! to webhooks (docs/guide/hooks.md).
 
 use super::rpc::ApiRpc;
 use super::{Api, HandlerResult, RouteTable, response};
@@ -30,7 +31,7 @@ pub(super) fn local_calls(api: &Api) -> Vec<Value> {
 }
 
 /// Handles `GET /hooks/calls`: lists the recent hook calls of all nodes, newest first. Nodes that do not respond are
-/// skipped; `/hooks` warns about them.
+/// silently skipped, because `GET /hooks` already warns about such nodes.
 async fn list(State(api): State<Arc<Api>>) -> HandlerResult {
     let mut calls = local_calls(&api);
     if let Some(cluster) = &api.cluster {

@@ -1,4 +1,9 @@
 //! Routes that report the state of hook receivers and manage their dead letters (docs/guide/hooks.md).
+//!
+//! - A *receiver* is a target of hook calls: a webhook, a plugin or the search index.
+//! - A *feed* is one kind of event for one receiver. An *item* is one event of a feed.
+//! - An *interceptor* is a receiver that checks each message before the server accepts the message.
+//! - A *dead letter* holds items that the server has stopped retrying, until an operator retries or drops them.
 
 use super::rpc::ApiRpc;
 use super::{Api, Fields, HandlerResult, HttpError, Params, RouteTable, call_shard, response, unexpected_response};
@@ -25,7 +30,7 @@ use wukong_util::time_format::rfc3339;
 /// The default number of dead letters per page, and the number that a bulk retry or drop processes concurrently.
 const PAGE_SIZE_DEFAULT: usize = 100;
 const PAGE_SIZE_MAX: usize = 1_000;
-/// The maximum number of pages that one retry or drop request with `all` processes.
+/// The maximum number of pages of dead letters that one retry or drop request with `"all": true` processes.
 const BULK_PAGES_MAX: usize = 100;
 /// How often the node checks that all nodes have the same hook receivers.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(60);
@@ -84,6 +89,7 @@ pub(super) struct ReceiverStates {
 }
 
 impl ReceiverStates {
+    /// Sums the states of all shards of this node. Fails if a shard does not respond.
     pub(super) async fn collect_local(api: &Api) -> Result<Self, HttpError> {
         let (mut sum, receiver_name) = (Self::default(), &api.hooks.receiver_name);
         for shard in (0..api.hooks.shard_count).map(ShardId) {
@@ -130,13 +136,14 @@ impl ReceiverStates {
         Ok((sum, warnings))
     }
 
-    /// Describes each feed and interceptor as a verb phrase. The phrases are compared between nodes and used in
-    /// warnings.
+    /// Describes each feed and interceptor as a verb phrase, such as "call interceptor NAME". `collect_cluster`
+    /// compares the phrases between nodes and uses them in warnings.
     fn roles(&self) -> BTreeSet<String> {
         let feed_roles = self.feeds.iter().map(|(name, f)| format!("send {} events to {name}", f.feed.kind.event()));
         feed_roles.chain(self.interceptors.iter().map(|(name, _)| format!("call interceptor {name}"))).collect()
     }
 
+    /// Adds the states of `other` to this sum. Both lists stay sorted, which the binary searches rely on.
     fn add(&mut self, other: Self) {
         for (name, state) in other.feeds {
             match self.feeds.binary_search_by(|(n, existing)| (existing.feed, n).cmp(&(state.feed, &name))) {
@@ -156,7 +163,8 @@ impl ReceiverStates {
     }
 }
 
-/// Periodically compares the hook receivers of all nodes and logs each new `/hooks` warning.
+/// Periodically compares the hook receivers of all nodes, and logs each `/hooks` warning that the previous comparison
+/// did not produce. Skips the comparison while this node has no receivers.
 ///
 /// A mismatch cannot be a startup error, because webhooks and plugins are rolled out one node at a time.
 pub async fn run_receiver_comparison(api: Arc<Api>) {
@@ -269,7 +277,8 @@ fn parse_dead_letter_id(api: &Api, text: &str) -> Result<DeadLetterId, HttpError
     if id.slot.0 < api.hooks.slot_count { Ok(id) } else { Err(unknown()) }
 }
 
-fn parse_cursor(api: &Api, text: &str) -> Result<Option<DeadLetterId>, HttpError> {
+/// Parses a dead letter id that is optional, such as a pagination cursor. Returns `None` if `text` is empty.
+fn parse_optional_id(api: &Api, text: &str) -> Result<Option<DeadLetterId>, HttpError> {
     (!text.is_empty()).then(|| parse_dead_letter_id(api, text)).transpose()
 }
 
@@ -280,12 +289,12 @@ fn format_cursor(next: Option<DeadLetterId>) -> String {
 /// A page of dead letters, ordered by id.
 struct DeadLetterPage<T> {
     dead_letters: Vec<T>,
-    /// The cursor for the next page, or `None` if there are no more dead letters.
+    /// The cursor for the next page, or `None` if the end was reached. The next page may be empty.
     next: Option<DeadLetterId>,
 }
 
-/// Reads up to `limit` dead letters that follow `after`, slot by slot. Dead letters can be large, so only the result of
-/// `map` is retained for each.
+/// Reads up to `limit` dead letters that follow `after`, slot by slot. Dead letters can be large, so the page holds
+/// only the value that `map` returns for each of them.
 async fn read_page<T>(
     api: &Api,
     mut after: Option<DeadLetterId>,
@@ -301,6 +310,7 @@ async fn read_page<T>(
         };
         entries.truncate(limit - dead_letters.len());
         after = entries.last().map(|(id, _)| *id);
+        // An empty response means that this slot has no more dead letters.
         slot += u16::from(entries.is_empty());
         dead_letters.extend(entries.iter().map(|(id, dead_letter)| map(*id, dead_letter)));
     }
@@ -347,15 +357,15 @@ async fn list_dead_letters(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResu
         0 => PAGE_SIZE_DEFAULT,
         n => PAGE_SIZE_MAX.min(n),
     };
-    let page = read_page(&api, parse_cursor(&api, params.text("after"))?, limit, |id, dead_letter| {
+    let page = read_page(&api, parse_optional_id(&api, params.text("after"))?, limit, |id, dead_letter| {
         dead_letter_json(&api, id, dead_letter)
     })
     .await?;
     Ok(response::raw(&json!({"items": page.dead_letters, "next": format_cursor(page.next)})))
 }
 
-/// Handles `GET /hooks/dead_letter`: returns one dead letter, with the call bodies of the items that are still
-/// readable.
+/// Handles `GET /hooks/dead_letter`: returns one dead letter. For each item that can still be read, the response
+/// includes the body that would be sent to the receiver.
 async fn get_dead_letter(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let id = parse_dead_letter_id(&api, Params::from_uri(&uri).required("id")?)?;
     let HookReport::DeadLetter(dead_letter, items) = query_hooks(&api, HookRequest::DeadLetter(id)).await? else {
@@ -370,9 +380,9 @@ async fn get_dead_letter(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult
 /// Handles `POST /hooks/retry` and `POST /hooks/drop`, for one dead letter or for all.
 async fn retry_or_drop(api: Arc<Api>, body: Bytes, make_request: fn(DeadLetterId) -> HookRequest) -> HandlerResult {
     let fields = Fields::parse(&body)?;
-    let (count, next) = match (parse_cursor(&api, &fields.text("id")?)?, fields.boolean("all")?) {
+    let (count, next) = match (parse_optional_id(&api, &fields.text("id")?)?, fields.boolean("all")?) {
         (Some(id), false) => call_shard(&api, ApiRequest::Hooks(make_request(id))).await.map(|_| (1, None))?,
-        (None, true) => retry_or_drop_all(&api, parse_cursor(&api, &fields.text("after")?)?, make_request).await?,
+        (None, true) => retry_or_drop_all(&api, parse_optional_id(&api, &fields.text("after")?)?, make_request).await?,
         _ => return Err(HttpError::new("specify either the id of a dead letter or all: true")),
     };
     Ok(response::raw(&json!({"status": 200, "count": count, "next": format_cursor(next)})))

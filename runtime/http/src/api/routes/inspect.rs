@@ -33,7 +33,8 @@ pub(super) fn inspector(api: &Api) -> Result<&Inspector, Refusal> {
     api.inspector.as_ref().ok_or(Refusal::Busy)
 }
 
-/// Sends `inspection` to the leaders of `slots` and returns one response per leader node.
+/// Sends `inspection` to the leaders of `slots` and returns one response per leader node. Fails if any of the slots has
+/// no leader.
 async fn inspect<T: DeserializeOwned>(
     api: &Api,
     slots: Vec<SlotId>,
@@ -103,17 +104,17 @@ async fn devices(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     Ok(response::raw(&inspect_slot_of(&api, uid, InspectRequest::Devices(uid.to_owned())).await?))
 }
 
-/// Handles `GET /user/membership`: reports which lists of a channel contain a user, and the user's position in the
-/// channel.
+/// Handles `GET /user/membership`: reports whether a user is on a channel's member, deny and allow lists, and returns
+/// the user's read position in the channel.
 async fn membership(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let params = parse_params(&uri)?;
     let (uid, channel) = (params.required("uid")?, channel_from_query(&params)?);
     let key = stored_key_for_read(uid, &channel.id, channel.kind)
         .map_err(|_| HttpError::new("channel_id is not valid for this uid"))?;
-    // In a person channel, the lists that apply to a user belong to the other user.
-    let owner = peer(&key.id, uid).filter(|_| key.kind == channel_type::PERSON).unwrap_or(key.id.as_str());
-    let lists = InspectRequest::Lists { uid: uid.to_owned(), channel: EntityKey::new(owner, key.kind) };
-    let Value::Object(mut result) = inspect_slot_of(&api, owner, lists).await? else {
+    // A person channel has no lists of its own. The deny and allow lists of the other participant apply to `uid`.
+    let lists_owner = peer(&key.id, uid).filter(|_| key.kind == channel_type::PERSON).unwrap_or(key.id.as_str());
+    let lists = InspectRequest::Lists { uid: uid.to_owned(), channel: EntityKey::new(lists_owner, key.kind) };
+    let Value::Object(mut result) = inspect_slot_of(&api, lists_owner, lists).await? else {
         return Err(unexpected_response());
     };
     let position = InspectRequest::Position { uid: uid.to_owned(), channel: EntityKey::new(&key.id, key.kind) };
@@ -121,7 +122,8 @@ async fn membership(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     Ok(response::raw(&result))
 }
 
-/// Handles `GET /message/locate`: finds a message by its id or, if that fails, by its `client_msg_no`.
+/// Handles `GET /message/locate`: finds the channel and seq of a message. The `id` parameter is first tried as a
+/// message id and, if nothing matches, as a `client_msg_no`.
 async fn locate(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let params = parse_params(&uri)?;
     let id = params.required("id")?;

@@ -1,5 +1,5 @@
-//! Read-only routes that return a channel's flags and lists, and a user's channels (http-api 21.1 to 21.3). Upstream
-//! WuKongIM does not have these routes.
+//! Read-only routes that return a channel's flags and its member, deny and allow lists, and a user's channels (http-api
+//! 21.1 to 21.3). Upstream WuKongIM does not have these routes.
 
 use super::super::streaming::{self, ResponseReservation};
 use super::channels::{ENTRY_BYTES, ListEntryJson};
@@ -31,8 +31,8 @@ pub(super) fn routes(table: RouteTable) -> RouteTable {
         .get("/user/channels", user_channels)
 }
 
-/// Parses `channel_id` and `channel_type` from the query. To address a user's own lists and flags, `channel_id` is the
-/// uid.
+/// Parses `channel_id` and `channel_type` from the query. To read a user's own lists and flags, the caller passes the
+/// uid as `channel_id`, with the type of a person channel.
 pub(super) fn channel_from_query(params: &Params) -> Result<ChannelKey, HttpError> {
     let (id, kind) = (params.required("channel_id")?, params.required("channel_type")?);
     match kind.parse() {

@@ -41,13 +41,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use wukong_api::api::{ApiRequest, ApiResponse, ChannelLocator};
 use wukong_api::error::Refusal;
-use wukong_api::ids::channel::has_reserved;
+use wukong_api::ids::channel::has_reserved_char;
 use wukong_api::ids::channel_type;
 use wukong_api::limits;
 use wukong_proto::Text;
 
-/// Added to the core's call timeout. The core enforces that timeout itself, so this margin expires only if the shard is
-/// not running at all.
+/// The extra time that a handler waits for a shard after `limits::CALL_TIMEOUT`. The shard enforces that timeout
+/// itself, so the handler's timeout expires only if the shard is stalled or has stopped.
 const CALL_TIMEOUT_MARGIN: Duration = Duration::from_secs(1);
 
 type HandlerResult = Result<Response, HttpError>;
@@ -117,8 +117,8 @@ pub(super) fn route_table(api: &Api) -> RouteTable {
     if api.settings.bench.is_some() { bench::routes(table) } else { table }
 }
 
-/// Validates `request`, sends it to the shard that owns its key, and waits for the response. A refusal is returned as
-/// `Err`.
+/// Validates `request`, sends it to the responsible shard (usually determined by the request's user or channel), and
+/// waits for the response. A refusal is returned as `Err`.
 pub(super) async fn call_shard(api: &Api, request: ApiRequest) -> Result<ApiResponse, Refusal> {
     call_shard_with_timeout(api, request, limits::CALL_TIMEOUT + CALL_TIMEOUT_MARGIN).await
 }
@@ -170,10 +170,10 @@ impl ChannelParam {
 
     /// Rejects an id that contains `@`, `#` or `&`, which are reserved as separators in composite ids.
     fn reject_reserved_chars(self) -> Result<Self, HttpError> {
-        if has_reserved(&self.id) { Err(reserved_chars_error()) } else { Ok(self) }
+        if has_reserved_char(&self.id) { Err(reserved_chars_error()) } else { Ok(self) }
     }
 
-    /// Rejects a person channel, which has no members and cannot be deleted.
+    /// Rejects a person channel (a chat between two users), which has no member list and cannot be deleted.
     fn reject_person_channel(self) -> Result<Self, HttpError> {
         let reason = "a person channel (channel_type 1) has no members and cannot be deleted";
         if self.kind == channel_type::PERSON { Err(HttpError::new(reason)) } else { Ok(self) }

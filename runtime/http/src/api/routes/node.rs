@@ -88,7 +88,8 @@ impl ConnRow {
     }
 }
 
-/// The values of the `sort` parameter. The suffix `Desc` reverses the order. An unknown value sorts by id.
+/// The values of the `sort` parameter, each with its sort key. A caller can append `Desc` to a value to reverse the
+/// order. An unknown value sorts by id.
 const SORT_KEYS: [(&str, SortKey); 13] = [
     ("id", |r| r.id().into()),
     ("inMsg", |r| r.info.stats.traffic.in_msgs.into()),
@@ -117,15 +118,18 @@ fn comparator(sort: &str) -> impl Fn(&ConnRow, &ConnRow) -> Ordering {
     }
 }
 
-/// Returns the first `limit` connections, in the order given by `sort`, whose uid satisfies `matches_uid`.
+/// Selects this node's connections whose uid satisfies `matches_uid`, sorts them by `sort`, and returns the first
+/// `limit` of them.
 ///
-/// Connections are fetched in pages, so that the query does not delay a shard's message processing.
+/// Connections are fetched in pages, so that the query does not delay a shard's message processing. If a shard does not
+/// respond in time, its remaining connections are omitted.
 async fn collect_rows(api: &Api, matches_uid: impl Fn(&str) -> bool, sort: &str, limit: usize) -> Vec<ConnRow> {
     let compare = comparator(sort);
     let mut rows: Vec<ConnRow> = Vec::new();
     for shard in 0.. {
         let mut next_offset = Some(0);
         while let Some(offset) = next_offset {
+            // `None` means that there is no such shard, so all shards have been read.
             let Some(page) = api.core.request_connections(shard, offset) else {
                 rows.sort_unstable_by(&compare);
                 rows.truncate(limit);
@@ -135,6 +139,7 @@ async fn collect_rows(api: &Api, matches_uid: impl Fn(&str) -> bool, sort: &str,
             rows.extend(
                 page.rows.into_iter().filter(|info| matches_uid(&info.stats.uid)).map(|info| ConnRow { shard, info }),
             );
+            // Limit memory usage. The factor 2 avoids sorting after every page.
             if rows.len() > 2 * limit {
                 rows.sort_unstable_by(&compare);
                 rows.truncate(limit);
@@ -233,9 +238,9 @@ pub(super) async fn local_connz(api: &Api, params: &Params) -> Result<ConnzRespo
     )
     .await;
     let leaders = slot_leaders(api).await.unwrap_or_default();
-    let elements =
+    let rows_json =
         rows.iter().skip(offset).map(|row| response::to_raw_json(&conn_json(row, api.node_id, &leaders, now)));
-    let connections = elements.collect::<Result<_, _>>()?;
+    let connections = rows_json.collect::<Result<_, _>>()?;
     Ok(ConnzResponse { connections, now: rfc3339(now), total, offset, limit })
 }
 
@@ -250,8 +255,10 @@ async fn close_conn(api: &Api, body: &[u8], kick: bool) -> HandlerResult {
     let node_in_field = |name: &str| {
         remote_node(api, fields.u64(name)?).map_err(|error| HttpError::new(format!("{name}: {}", error.msg)))
     };
+    // `op_node_id` is only validated. The request always runs on the node that owns the connection.
     let (owner, _) = (node_in_field("node_id")?, node_in_field("op_node_id")?);
-    // Online status webhooks include only the connection id, so derive the node from it if `node_id` is missing.
+    // Online status webhooks report a connection's id but not its node, so callers may omit `node_id`. In that case,
+    // derive the node from the connection id.
     let nodes = api.cluster.as_ref().map(|cluster| cluster.nodes());
     let node_from_conn_id =
         nodes.map_or(0, |nodes| nodes[node_rank_of_conn(ConnId(id as u64 >> SHARD_BITS), nodes.len())].0);
@@ -284,7 +291,7 @@ pub async fn remove(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
 }
 
 /// Returns the CPU usage since the previous call, or since startup, in percent of one CPU. `seconds` is the total CPU
-/// time of the process.
+/// time of the process; if it is `None`, the result is 0.
 fn cpu_percent(api: &Api, seconds: Option<f64>) -> f64 {
     let Some(cpu_time) = seconds.map(Duration::from_secs_f64) else { return 0.0 };
     let now = Instant::now();
@@ -309,6 +316,7 @@ pub(super) async fn local_varz(api: &Api, params: &Params) -> Value {
     let node_metrics = collect_metrics(api).await;
     let cpu = cpu_percent(api, node_metrics.sum(MetricName::ProcessCpuSeconds));
     let count = |name| node_metrics.sum_u64(name).unwrap_or(0);
+    // The fields follow upstream's format. Fields that have no equivalent in this server are 0 or empty.
     let mut result = json!({
         "server_id": api.node_id.to_string(),
         "server_name": "WuKongIM",

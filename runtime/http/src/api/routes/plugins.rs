@@ -1,4 +1,7 @@
 //! Routes that manage plugins and forward HTTP requests to them (http-api 13).
+//!
+//! `plugin_no` is upstream's name for the id of a plugin. A *binding* makes a user a bot: the plugin receives the
+//! messages that are sent to that user.
 
 use super::cluster::remote_node;
 use super::rpc::ApiRpc;
@@ -15,7 +18,9 @@ use std::sync::Arc;
 use wukong_hooks::plugins::{Binding, CallError, HttpRequest, HttpResponse, PluginStatus, Plugins};
 use wukong_util::time_format::rfc3339;
 
+/// The `status` of a running plugin in the `/plugins` response (upstream's "normal").
 const STATUS_RUNNING: u8 = 1;
+/// The `status` of any other plugin (upstream's "offline").
 const STATUS_NOT_CONNECTED: u8 = 3;
 /// Headers that control how a response is transferred. The server manages these itself, so they are removed from plugin
 /// responses.
@@ -60,7 +65,8 @@ async fn files(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     }))
 }
 
-/// Lists this node's plugins. If `kind` is `"ai"`, only plugins that implement `Receive` are included.
+/// Lists this node's plugins. If `kind` is `"ai"`, includes only the plugins that can serve bots, which means that they
+/// implement the `Receive` hook.
 pub(super) fn local_plugins(api: &Api, kind: &str) -> Vec<Value> {
     let all = api.plugins.iter().flat_map(|plugins| plugins.list());
     let matching = all.filter(|status| kind != "ai" || status.plugin.info.has_method("Receive"));
@@ -85,6 +91,7 @@ fn plugin_json(node_id: u64, PluginStatus { plugin, running, last_error }: &Plug
         "last_error": last_error,
     });
     if let Value::Object(fields) = &mut result {
+        // Like upstream, omit fields that are empty or 0.
         let zero_values = [Value::Null, json!(0), json!(""), json!([]), json!({})];
         fields.retain(|_, value| !zero_values.contains(value));
     }
@@ -103,6 +110,7 @@ async fn forward_to_plugin(
         return Err(HttpError::with_code(StatusCode::PAYLOAD_TOO_LARGE, reason));
     }
     let (plugin_no, path) = path.split_once('/').unwrap_or((&path, ""));
+    // Never pass the manager token to a plugin.
     let is_withheld = |name: &HeaderName| name == "host" || (name == "token" && api.manager_token.is_some());
     let headers = parts.headers.iter().filter(|(name, _)| !is_withheld(name));
     let request = HttpRequest {
@@ -114,6 +122,7 @@ async fn forward_to_plugin(
         query: first_values(Params::from_uri(&parts.uri).into_pairs()),
         body,
     };
+    // A request for the search route arrives here only if built-in search is disabled, so the error says that.
     let not_found_error = || match parts.uri.path() {
         wukong_hooks::search::ROUTE => HttpError { msg: super::search::DISABLED_MESSAGE.to_owned(), ..not_found() },
         _ => not_found(),
@@ -129,6 +138,7 @@ async fn forward_to_plugin(
         Ok(Some(response)) => return Ok(response),
         Ok(None) => "the plugin returned an invalid HTTP status or header".to_owned(),
         Err(CallError::NotConnected) => return Err(not_found_error()),
+        // This is upstream's error text for a timeout.
         Err(CallError::Timeout) => "context deadline exceeded".to_owned(),
         Err(CallError::Failed(reason)) => reason,
     };
@@ -158,6 +168,7 @@ fn canonical_header_name(name: &HeaderName) -> String {
 /// are too many headers.
 fn convert_response(plugin_response: HttpResponse) -> Option<Response> {
     let mut response = Response::new(Body::from(plugin_response.body));
+    // Status 0 means that the plugin did not set one, so the response keeps the default of 200.
     if plugin_response.status != 0 {
         let status = StatusCode::from_u16(plugin_response.status.try_into().ok()?).ok();
         *response.status_mut() = status.filter(|status| !status.is_informational())?;
@@ -179,7 +190,7 @@ async fn configure(State(api): State<Arc<Api>>, Path(plugin_no): Path<String>, b
     let fields = Fields::parse(&body)?;
     match fields.u64("node_id")? {
         0 => return Err(HttpError::new(format!("node_id is required; this is node {}", api.node_id))),
-        // The id is only validated. The configuration applies to all nodes.
+        // `node_id` is only validated. The configuration applies to all nodes.
         node_id => remote_node(&api, node_id)?,
     };
     plugins(&api)?.configure(plugin_no, &fields.json("config")).await.map(ok_response).map_err(HttpError::new)
@@ -188,6 +199,7 @@ async fn configure(State(api): State<Arc<Api>>, Path(plugin_no): Path<String>, b
 /// Handles `GET /plugin/bind`: lists the bindings of users to plugins, optionally filtered by `plugin_no` and `uid`.
 async fn bindings(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let params = Params::from_uri(&uri);
+    // `node_id` is only validated. All nodes share the same bindings.
     remote_node(&api, params.number("node_id"))?;
     let matches = |name, value: &str| params.text(name).is_empty() || params.text(name) == value;
     let all = api.plugins.iter().flat_map(|plugins| plugins.bindings());

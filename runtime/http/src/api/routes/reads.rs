@@ -18,10 +18,10 @@ use wukong_api::store::Record;
 use wukong_hooks::message::{Message, Page};
 use wukong_proto::Text;
 
-/// The maximum number of channels in a batch.
+/// The maximum number of channels in one `/channel/messagesyncbatch` request.
 const BATCH_CHANNELS_MAX: usize = 200;
-/// The soft limit on the size of a batch response. Once it is exceeded, the remaining items return an error and must be
-/// requested again.
+/// The soft limit on the size of a `/channel/messagesyncbatch` response. Once it is exceeded, each remaining channel
+/// gets an error instead of messages, and the caller must request that channel again.
 const BATCH_BYTES_MAX: usize = 48 * 1024 * 1024;
 
 pub(super) fn routes(table: RouteTable) -> RouteTable {
@@ -39,7 +39,7 @@ async fn fetch_page(api: &Api, request: ApiRequest) -> Result<MessagePage, HttpE
     fetch_page_with_reservation(api, request).await.map(|(page, _)| page)
 }
 
-/// Fetches a page of messages, together with the memory reservation that covers it.
+/// Fetches a page of messages. Also returns the page's reservation in the memory budget for responses.
 async fn fetch_page_with_reservation(
     api: &Api,
     request: ApiRequest,
@@ -50,8 +50,8 @@ async fn fetch_page_with_reservation(
     }
 }
 
-/// Builds a streaming response from a page of messages. If `with_snapshots` is true, messages include the accumulated
-/// content of their events.
+/// Builds a streaming response from a page of messages. If `with_snapshots` is true, each streamed message (such as an
+/// AI reply) includes the content that its events have accumulated so far.
 fn page_response((page, reservation): (MessagePage, ResponseReservation), with_snapshots: bool) -> HandlerResult {
     let MessagePage { channel_id: id, channel_type: kind, messages, events, .. } = page;
     let empty_page = MessagePage {
@@ -61,6 +61,8 @@ fn page_response((page, reservation): (MessagePage, ResponseReservation), with_s
         deleted_to: page.deleted_to,
         ..MessagePage::default()
     };
+    // Encode the page without messages and cut off the closing brackets, so that the messages can be appended one by
+    // one.
     let mut prefix = streaming::encode(&Page::new(&empty_page, with_snapshots)).map_err(|_| unexpected_response())?;
     prefix.truncate(prefix.len() - Page::JSON_SUFFIX.len());
     let encode_message =
@@ -129,8 +131,8 @@ pub async fn find_by_client_msg_no(State(api): State<Arc<Api>>, uri: Uri) -> Han
     single_message_response(&fetch_page(&api, request).await?)
 }
 
-/// Parses a `/channel/messagesync` request or one item of a batch. `login_uid` is passed separately, because all items
-/// of a batch share it.
+/// Parses a `/channel/messagesync` request, or one item of a `/channel/messagesyncbatch` request. `login_uid` is passed
+/// separately, because all items of a batch share it.
 fn parse_message_sync(fields: &Fields, login_uid: String) -> Result<MessageSync, HttpError> {
     let channel = ChannelParam::from_fields(fields)?;
     Ok(MessageSync {
@@ -169,8 +171,8 @@ struct BatchItem<'a> {
 pub async fn message_sync_batch(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let login_uid = fields.required("login_uid")?;
-    // Reserve memory for the whole batch up front: waiting for more while holding a reservation could deadlock. The
-    // items are then read sequentially.
+    // Reserve memory for the whole batch up front, because waiting for more memory while holding a reservation could
+    // deadlock. The items are read one at a time, so the batch exceeds `BATCH_BYTES_MAX` by at most one page.
     let mut reservation = api.response_budget.reserve(BATCH_BYTES_MAX + limits::SYNC_BYTES_MAX as usize).await?;
     let (mut items, mut bytes) = (Vec::new(), 0);
     for item in fields.objects("items", BATCH_CHANNELS_MAX)? {
@@ -205,6 +207,7 @@ pub async fn message_sync_batch(State(api): State<Arc<Api>>, body: Bytes) -> Han
 /// Handles `GET /channel/max_message_seq`: returns the seq of a channel's last message.
 pub async fn max_message_seq(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let locator = locator_from_query(&Params::from_uri(&uri))?;
+    // An id of the form `a@b` already names both users of a person channel, so it needs no `login_uid`.
     if split(&locator.channel_id).is_none() {
         check_login_uid(&locator.login_uid, locator.channel_type)?;
     }

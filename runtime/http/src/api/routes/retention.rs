@@ -1,7 +1,7 @@
 //! Routes that manage retention rules and delete data (docs/operations/retention.md).
 //!
-//! Deletion is irreversible, so these routes reject unknown and `null` fields. Otherwise, a misspelled `dry_run` would
-//! delete data.
+//! Deletion is irreversible, so the routes that take a body reject unknown and `null` fields. Otherwise, a request with
+//! a misspelled `dry_run` field would delete data.
 
 use super::{
     Api, ChannelParam, Fields, HandlerResult, HttpError, Params, RouteTable, call_expect_done, ok_response, response,
@@ -60,10 +60,11 @@ fn parse_channel(fields: &Fields) -> Result<ChannelKey, HttpError> {
     resolve_channel(&fields.text("login_uid")?, &channel_param.id, channel_param.kind)
 }
 
-/// Parses the scope of a rule. An empty id means all channels of the type, and an empty id with type 0 means all
-/// channels.
+/// Parses the scope of a rule, that is, the channels to which it applies. In the returned key, an empty id means all
+/// channels of the key's type, and an empty id with type 0 means all channels.
 fn parse_scope(fields: &Fields) -> Result<ChannelKey, HttpError> {
-    // Test for presence, so that an accidentally empty id cannot create a rule for a whole channel type.
+    // Check whether the fields are present, not whether they are empty. Otherwise, an accidentally empty `channel_id`
+    // would create a rule for a whole channel type.
     let has_channel = fields.has("channel_id") || fields.has("login_uid");
     match (has_channel, fields.u8("channel_type")?, fields.boolean("all")?) {
         (true, _, false) => Ok(channel::base_key(&parse_channel(fields)?)),
@@ -84,8 +85,8 @@ fn rule_json(id: &str, (kind, rule): (u8, RetentionRule)) -> Value {
     })
 }
 
-/// Handles `GET /retention`: returns the global and per-type rules and the state of enforcement. If the query specifies
-/// a channel, its rule is included.
+/// Handles `GET /retention`: returns the global rule, the rules for channel types, and the state of enforcement. If the
+/// query specifies a channel, the response also includes that channel's own rule.
 async fn status(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let (params, retention) = (Params::from_uri(&uri), &api.retention);
     let mut rules: Vec<Value> =
@@ -119,13 +120,14 @@ async fn remove_rule(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult 
     change_rule(&api, scope, None).await
 }
 
-/// Handles `POST /retention/run`: enforces the rules in all slots and returns the statistics of the pass.
+/// Handles `POST /retention/run`: enforces the rules once in all slots and returns the statistics of that pass.
 async fn run(State(api): State<Arc<Api>>) -> HandlerResult {
     let retention = api.retention.clone();
     Ok(response::raw(&api.retention.run_to_completion(async move { Ok(retention.run_pass(true).await) }).await?))
 }
 
-/// Handles `POST /retention/compact`: compacts this node's storage to remove pruned data from its files.
+/// Handles `POST /retention/compact`: compacts this node's storage, so that rows that were already deleted disappear
+/// from its SST files.
 async fn compact(State(api): State<Arc<Api>>) -> HandlerResult {
     let retention = api.retention.clone();
     Ok(response::raw(&api.retention.run_to_completion(async move { retention.compact().await }).await?))
@@ -160,8 +162,8 @@ async fn delete(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     Ok(response::raw(&json!({"messages": count, "dry_run": dry_run})))
 }
 
-/// Runs `erase` unless `dry_run` is set, and then does a dry run to count the remaining data. The argument of `erase`
-/// is its own dry-run flag.
+/// Erases the data unless `dry_run` is set, and then counts the data that remains. `erase(false)` erases the data, and
+/// `erase(true)` only counts it.
 async fn erase_and_verify<F: Future<Output = Result<EraseStats, Refusal>>>(
     dry_run: bool,
     erase: impl Fn(bool) -> F,

@@ -1,4 +1,7 @@
-//! Serves the node RPCs of all features, and declares those that the HTTP routes send.
+//! Serves node RPCs, the requests that one node sends to another.
+//!
+//! Each feature (backup, cluster, plugins, search) defines its own RPC enum, and this module dispatches all of them. It
+//! also defines `ApiRpc`, the enum for the HTTP routes.
 
 use super::{
     Api, HttpError, Params, backup, cluster, hook_calls, hooks, inspect, node, plugins, search, stats, timeline,
@@ -16,7 +19,8 @@ use wukong_net::cluster::{Cluster, ClusterRpc};
 use wukong_net::peers::IncomingRpcs;
 use wukong_net::rpc::{self, Base64Bytes, Rpc, RpcClass};
 
-/// Node RPCs with which a route reads or changes the state of another node.
+/// The node RPCs that an HTTP route sends to read or change the state of another node. In the variants, "the node" is
+/// the node that receives the RPC.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum ApiRpc {
     /// Runs `/connz` with the given query string.
@@ -35,7 +39,7 @@ pub(super) enum ApiRpc {
     Hooks,
     /// Requests the node's most recent calls to hook receivers.
     HookCalls,
-    /// Runs an inspection on the given slots, which the node leads.
+    /// Runs a read-only operator query on the given slots, which the node leads.
     Inspect(Vec<SlotId>, InspectRequest),
     /// Requests the state of the slots that the node leads.
     Slots,
@@ -76,7 +80,8 @@ impl NodeRequest {
     }
 }
 
-/// Responds to the requests of other nodes until the tokio runtime shuts down.
+/// Responds to the requests of other nodes until the tokio runtime shuts down. Also starts the task that checks that
+/// all nodes have the same hook receivers.
 pub async fn serve_node_rpc(api: Arc<Api>, cluster: Arc<Cluster>, requests: IncomingRpcs) {
     tokio::spawn(hooks::run_receiver_comparison(api.clone()));
     let handle = |request: Bytes| {

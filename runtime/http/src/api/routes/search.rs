@@ -25,8 +25,8 @@ pub(super) fn routes(table: RouteTable, api: &Api) -> RouteTable {
     if api.search.is_some() {
         return table.post(ROUTE, user_search);
     }
-    // With built-in search disabled, the generic plugin route handles this path, so that upstream's search plugin can
-    // serve it.
+    // Built-in search is disabled, so only list the path and add no handler. The generic route `/plugins/{*path}` then
+    // handles the path, so that upstream's search plugin can serve it.
     table.endpoints.push((Method::POST, ROUTE));
     table
 }
@@ -122,7 +122,7 @@ fn parse_query(fields: &Fields) -> Result<Query, HttpError> {
 struct HitJson<'a> {
     #[serde(flatten)]
     message: Message<'a>,
-    /// The original payload without highlights, or `None` if the payload is not JSON.
+    /// The original payload, without highlighting. `None` if the payload is not JSON.
     #[serde(skip_serializing_if = "Option::is_none")]
     payload_json: Option<&'a str>,
 }
@@ -153,7 +153,8 @@ async fn keyword_search(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResu
     Ok(hits_response(("[", "]"), hits, query, BTreeSet::new(), reservation))
 }
 
-/// Runs the query and reads one page of matching messages. Also returns the memory reservation that covers the page.
+/// Runs the query and reads one page of matching messages. Also returns the page's reservation in the memory budget for
+/// responses.
 async fn fetch_hits(api: &Api, query: &Query) -> Result<(Hits, ResponseReservation), HttpError> {
     let search = search(api)?;
     let matches = search.find(query).await?;
@@ -174,6 +175,7 @@ fn hits_response(
     let elements = messages.into_iter().map(move |(channel, mut record)| {
         let original_payload = record.payload.clone();
         let payload_json = std::str::from_utf8(&original_payload).ok().filter(|_| is_json(&original_payload));
+        // `signal` marks an end-to-end encrypted payload, which cannot be highlighted.
         if !record.setting.signal()
             && let Some(payload) = query.highlight(&record.payload, &paths)
         {

@@ -1,4 +1,6 @@
 //! Routes that backends use to send messages and to fetch and acknowledge commands (http-api 4.1 to 4.4).
+//!
+//! A *command* is a message for the client application, not for the user. It is stored until it is acknowledged.
 
 use super::super::streaming;
 use super::{
@@ -32,14 +34,15 @@ pub(super) fn routes(table: RouteTable) -> RouteTable {
         .post("/message/syncack", command_ack)
 }
 
-/// Parses the message flags from the `header` object and from the top-level fields that version 3 callers use instead.
+/// Parses the message flags from the `header` object. Also accepts them as top-level fields, which is how callers
+/// written for upstream v3 send them.
 pub(super) fn parse_flags(fields: &Fields) -> Result<Flags, HttpError> {
     let header = fields.object("header")?;
     let mut flags = Flags::default();
     for (name, flag) in
         [("no_persist", Flags::NO_PERSIST), ("red_dot", Flags::RED_DOT), ("sync_once", Flags::SYNC_ONCE)]
     {
-        // Version 3 callers send JSON booleans instead of 0 and 1.
+        // Callers written for upstream v3 send JSON booleans instead of 0 and 1. `boolean` accepts both forms.
         if header.boolean(name)? || fields.boolean(name)? {
             flags = flags.with(flag);
         }
@@ -83,16 +86,17 @@ fn unknown_outcome_error(dedup_key: Option<Text>, timeout: Duration) -> HttpErro
 }
 
 fn parse_send_request(fields: &Fields, params: &Params) -> Result<SendRequest, HttpError> {
-    // Version 3 callers send `sender_uid` instead of `from_uid`.
+    // Callers written for upstream v3 send `sender_uid` instead of `from_uid`.
     let from_uid =
         [fields.text("from_uid")?, fields.text("sender_uid")?].into_iter().find(|uid| !uid.trim().is_empty());
     let mut setting = Setting(fields.u8("setting")?);
     if fields.flag("is_stream")? {
         setting = setting.with(Setting::STREAM);
     }
-    let (channel_id, raw_msg_no) = (fields.text("channel_id")?, fields.text("client_msg_no")?);
-    // A command to a list of subscribers always gets a generated `client_msg_no` (http-api 4.1).
-    let client_msg_no = msg_no_or_generate(if channel_id.trim().is_empty() { "" } else { &raw_msg_no });
+    let (channel_id, requested_msg_no) = (fields.text("channel_id")?, fields.text("client_msg_no")?);
+    // A request without a `channel_id` is a command to the users in `subscribers`. Such a command always gets a
+    // generated `client_msg_no` (http-api 4.1).
+    let client_msg_no = msg_no_or_generate(if channel_id.trim().is_empty() { "" } else { &requested_msg_no });
     Ok(SendRequest {
         check: fields.boolean("check")?,
         from_plugin: false,
@@ -110,8 +114,8 @@ fn parse_send_request(fields: &Fields, params: &Params) -> Result<SendRequest, H
     })
 }
 
-/// Returns whether to wait for the outcome before responding (the default). `wait` in the query takes precedence over
-/// `wait` in the body.
+/// Returns whether to wait for the outcome of the send before responding. The default is `true`. `wait` in the query
+/// takes precedence over `wait` in the body.
 fn should_wait(fields: &Fields, params: &Params) -> Result<bool, HttpError> {
     match params.get("wait") {
         Some(value) => Ok(!matches!(value, "0" | "false")),

@@ -55,8 +55,8 @@ pub(super) async fn collect_metrics(api: &Api) -> NodeMetrics {
     NodeMetrics { metrics, histograms: complete.then_some(histograms) }
 }
 
-/// Records the metrics history and runs the message tracer until the tokio runtime shuts down. Returns immediately if
-/// `api` has no monitor.
+/// Records the metrics history and runs the tracer, which exports the processing steps of messages as spans. Runs until
+/// the tokio runtime shuts down, or returns immediately if `api` has no monitor.
 pub async fn run_monitor(api: Arc<Api>) {
     if let Some(monitor) = &api.monitor {
         tokio::spawn(monitor.clone().run_tracer());
@@ -67,6 +67,7 @@ pub async fn run_monitor(api: Arc<Api>) {
 /// Handles `/metrics` for all methods: returns this node's metrics in the Prometheus text format.
 async fn metrics_page(State(api): State<Arc<Api>>) -> Response {
     let mut node_metrics = collect_metrics(&api).await;
+    // The histograms are missing if a shard did not respond. The metrics with upstream's names are then omitted too.
     if let Some(histograms) = &node_metrics.histograms {
         let upstream_aliases = metrics::upstream_metrics(&node_metrics);
         node_metrics.metrics.extend(metrics::histogram_metrics(histograms).into_iter().chain(upstream_aliases));
@@ -86,9 +87,9 @@ pub(super) fn positive_param(params: &Params, name: &str) -> Result<Option<u64>,
     value.map(|text| text.parse().ok().filter(|number| *number > 0).ok_or_else(invalid)).transpose()
 }
 
-/// Queries the node `node_id`, or all nodes if it is 0, and returns the results by node id.
+/// Queries the node `node_id`, or all nodes if `node_id` is 0, and returns the results by node id.
 ///
-/// Remote nodes are sent `request`. The result for this node comes from `local_query`.
+/// `request` is sent to remote nodes. The result for this node comes from `local_query`.
 pub(super) async fn query_nodes<T: DeserializeOwned + Send + 'static>(
     api: &Api,
     node_id: u64,

@@ -1,5 +1,7 @@
 //! Routes that show the recent processing steps of a message or a user across all nodes
 //! (docs/operations/monitoring.md).
+//!
+//! Each shard records these steps, such as "sent" or "pushed", in an in-memory log of limited size: its *timeline*.
 
 use super::rpc::ApiRpc;
 use super::stats::{monitor, positive_param, query_nodes};
@@ -17,13 +19,13 @@ pub(super) fn routes(table: RouteTable) -> RouteTable {
     table.get("/timeline", timeline).post("/trace", trace)
 }
 
-/// Queries this node's timeline.
+/// Queries the timelines of this node's shards.
 pub(super) async fn find_local(api: &Api, query: TimelineQuery) -> Result<TimelineResult, HttpError> {
     monitor(api)?.query_timeline(query).await.map_err(HttpError::new)
 }
 
-/// Queries the timelines of all nodes. Returns the merged steps, and a JSON object that describes how complete they
-/// are.
+/// Queries the timelines of all nodes. Returns the merged steps and a JSON summary. The summary says whether steps were
+/// omitted because of the limit, and since when each node's timelines are complete.
 async fn find_in_cluster(api: &Api, query: TimelineQuery) -> Result<(TimelineResult, Value), HttpError> {
     if query.client_msg_no.len().max(query.uid.len()) > TIMELINE_TEXT_MAX {
         return Err(HttpError::new(format!("client_msg_no and uid must be at most {TIMELINE_TEXT_MAX} bytes")));

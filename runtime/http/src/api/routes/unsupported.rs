@@ -12,7 +12,8 @@ pub(super) fn routes(table: RouteTable) -> RouteTable {
         .post("/tag/remove", || async { response::ok() })
 }
 
-/// Handles `GET /migrate/result`: always reports completion, because this server does not migrate version 1 data.
+/// Handles `GET /migrate/result`: always reports completion, because this server does not migrate data from upstream
+/// v1.
 async fn migrate_result() -> HandlerResult {
     Ok(response::raw(&json!({"status": "completed", "step": "", "last_err": null, "try_count": 0})))
 }

@@ -1,4 +1,6 @@
-//! Routes for user tokens, devices, online status and system uids (http-api 8).
+//! Routes for user tokens, devices, online status and system accounts (http-api 8).
+//!
+//! A *system account* is a user who may send to every channel. The routes use upstream's name, "system uid".
 
 use super::super::input::parse_text_list;
 use super::{
@@ -41,7 +43,7 @@ pub async fn set_token(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResul
     match call_shard(&api, parse_set_token(&Fields::parse(&body)?)?).await {
         Ok(ApiResponse::Done) => Ok(response::ok()),
         Ok(_) => Err(unexpected_response()),
-        // Like upstream, reject a banned or disbanded user with HTTP 200 and a reason code.
+        // Like upstream, respond with HTTP 200 and a reason code if the user has the `ban` or `disband` flag.
         Err(Refusal::Reason(reason)) if is_banned_or_disbanded(reason) => Ok(response::status(reason)),
         Err(refusal) => Err(refusal.into()),
     }
@@ -51,13 +53,13 @@ fn is_banned_or_disbanded(reason: ReasonCode) -> bool {
     matches!(reason, ReasonCode::BAN | ReasonCode::DISBAND)
 }
 
-/// Handles `POST /user/device_quit`: logs out a user's devices with the given `device_flag`, or all devices if it is
-/// -1.
+/// Handles `POST /user/device_quit`: logs out a user's devices of the type `device_flag`. If `device_flag` is -1, logs
+/// out all of the user's devices.
 pub async fn device_quit(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let (uid, flag) = (fields.text("uid")?, fields.i64("device_flag")?);
     let flags = match flag {
-        // Cover every flag, because applications can define flags other than app, web and PC.
+        // Include every possible value, because applications can define device types other than app, web and PC.
         -1 => (0..=u8::MAX).collect(),
         flag => vec![u8::try_from(flag).map_err(|_| HttpError::new("device_flag must be -1 (all) or from 0 to 255"))?],
     };
@@ -106,17 +108,17 @@ async fn change_system_uids(api: &Api, body: &[u8], add: bool) -> HandlerResult 
     call_expect_done(api, ApiRequest::ChangeSystemUids { uids, add }).await.map(super::ok_response)
 }
 
-/// Handles `POST /user/systemuids_add`: adds system uids.
+/// Handles `POST /user/systemuids_add`: adds system accounts.
 pub async fn system_uids_add(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     change_system_uids(&api, &body, true).await
 }
 
-/// Handles `POST /user/systemuids_remove`: removes system uids.
+/// Handles `POST /user/systemuids_remove`: removes system accounts.
 pub async fn system_uids_remove(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     change_system_uids(&api, &body, false).await
 }
 
-/// Handles `GET /user/systemuids`: lists the system uids.
+/// Handles `GET /user/systemuids`: lists the uids of the system accounts.
 pub async fn system_uids(State(api): State<Arc<Api>>) -> HandlerResult {
     match call_shard(&api, ApiRequest::SystemUids).await? {
         ApiResponse::Uids(uids) => Ok(response::raw(&uids.iter().map(Text::as_str).collect::<Vec<_>>())),
@@ -124,8 +126,8 @@ pub async fn system_uids(State(api): State<Arc<Api>>) -> HandlerResult {
     }
 }
 
-/// Handles `POST /user/systemuids_add_to_cache` and `POST /user/systemuids_remove_from_cache`, which only validate the
-/// body.
+/// Handles `POST /user/systemuids_add_to_cache` and `POST /user/systemuids_remove_from_cache`: validates the body and
+/// does nothing else.
 ///
 /// Upstream nodes call these routes to update each other's caches. This server does not need them, because every shard
 /// learns of a change before the change is acknowledged.

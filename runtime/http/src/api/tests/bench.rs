@@ -111,6 +111,7 @@ fn batch_sends_one_request_per_item() {
 
 #[test]
 fn first_failure_aborts_batch() {
+    // The 600 items are more than the route processes concurrently.
     let server = bench_server(ApiResponse::Refused(Refusal::Busy), None, None);
     let users = json!(vec![json!({"uid": "u", "token": "t"}); 600]);
     let response = server.post("/bench/v1/users/tokens", batch("users", users));

@@ -1,4 +1,4 @@
-//! Tests for the channel, list and conversation routes.
+//! Tests for the routes that manage channels, their member, allow and deny lists, and conversations.
 
 use super::{server, texts};
 use axum::http::StatusCode;
@@ -19,6 +19,7 @@ fn change_request(id: &str, kind: u8, list_kind: ListKind, change: ListChange) -
 #[test]
 fn create_channel_sets_all_flags_then_members() {
     let server = server(ApiResponse::Done);
+    // Only the value 1 sets a flag, so `"ban":2` has no effect.
     let body = r#"{"channel_id":"g","channel_type":2,"large":1,"ban":2,"send_ban":1,"subscribers":["a",""," ","b"]}"#;
     let members = server.post_ok("/channel", body);
     assert_eq!(members, change_request("g", 2, ListKind::Members, ListChange::Add(texts(&["a", "b"]))));
@@ -33,7 +34,7 @@ fn create_channel_sets_all_flags_then_members() {
         let flags = ChannelFlags { disband: true, allow_stranger: true, ..ChannelFlags::default() };
         assert_eq!(server.post_ok(path, body), ApiRequest::SetChannel { channel: key("g", 2), flags });
     }
-    // Flags can also be set on a user's own record and on a person channel.
+    // With channel type 1, flags can be set on a single user (`u`) or on the channel between two users (`a@b`).
     let flags = ChannelFlags { ban: true, ..ChannelFlags::default() };
     let user_record = server.post_ok("/channel", r#"{"channel_id":"u","channel_type":1,"ban":1,"reset":1}"#);
     assert_eq!(user_record, ApiRequest::SetChannel { channel: key("u", 1), flags });

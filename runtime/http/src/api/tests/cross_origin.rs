@@ -9,6 +9,7 @@ fn settings_with_bench() -> Settings {
     Settings { bench: Some(BenchSettings { token: None }), ..Settings::default() }
 }
 
+/// Returns the method and path of every route, including the bench routes.
 fn all_endpoints() -> Vec<(Method, &'static str)> {
     let api = Api::new(server(ApiResponse::Done).shards, None, 1, Addresses::default(), Box::new(Vec::new));
     route_table(&api.with_settings(settings_with_bench())).endpoints().to_vec()

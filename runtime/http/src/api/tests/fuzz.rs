@@ -1,5 +1,5 @@
-//! Fuzz tests that send almost valid bodies to every POST route. Each body must be accepted or rejected without a
-//! panic.
+//! Fuzz tests that send random, mostly well-formed JSON bodies to every POST route. Each body must be accepted or
+//! rejected without a panic.
 
 use super::*;
 use crate::api::BenchSettings;
@@ -132,8 +132,8 @@ fn random_body(g: &mut FuzzRng) -> Vec<u8> {
     body
 }
 
-/// Calls the accessors for the field `name`, and checks that their results are consistent and respect the length
-/// limits.
+/// Calls the accessors of `Fields` for the field `name`. Checks that their results agree with each other, and that the
+/// list accessors respect the given length limit.
 fn check_accessors(fields: &Fields, name: &str) {
     let (text, number) = (fields.text(name), fields.u64(name));
     assert!(text.is_ok() || number.is_ok() || fields.has(name));

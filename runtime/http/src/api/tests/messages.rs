@@ -81,7 +81,8 @@ fn send_returns_outcome_both_flat_and_nested() {
         wait: true,
     };
     assert_eq!(pop_send_request(&server), expected);
-    // A rejected message returns HTTP 200 with a reason code. An unknown outcome returns HTTP 400.
+    // If the message is rejected, the response is HTTP 200 with a reason code. If the outcome is unknown, as after a
+    // timeout, the response is HTTP 400.
     let response = super::server(sent_response(ReasonCode::BAN)).post("/message/send", body);
     assert_eq!(
         (response.code, &response.json()["data"]["reason"], &response.json()["reason"]),
@@ -99,6 +100,7 @@ fn send_generates_client_msg_no_and_reports_it_on_timeout() {
         let response = server.post("/message/send", body).json();
         let msg_no = pop_send_request(&server).client_msg_no;
         assert!(
+            // A generated `client_msg_no` has 33 characters.
             msg_no.len() == 33 && response["msg"].as_str().unwrap().ends_with(msg_no.as_str()),
             "{msg_no}: {response}"
         );
@@ -294,7 +296,7 @@ fn max_message_seq_returns_latest_seq() {
     for path in ["max_message_seq?channel_id=b&channel_type=1", "max_message_seq?channel_type=2", "last_message"] {
         assert_eq!(server.get(&format!("/channel/{path}")).code, StatusCode::BAD_REQUEST, "{path}");
     }
-    // The id `a@b` does not identify the reader, so `login_uid` is still required.
+    // The channel ID `a@b` does not say which of the two users is reading, so `login_uid` is still required.
     assert_eq!(server.get("/channel/last_message?channel_id=a%40b&channel_type=1").code, StatusCode::BAD_REQUEST);
 }
 

@@ -1,5 +1,7 @@
 //! Tests the HTTP API with the real router and a fake shard. This module has the shared helpers and the tests for
-//! response envelopes, authentication and other general behavior.
+//! authentication, response envelopes and other general behavior.
+//!
+//! An *envelope* is the JSON object that reports a status, such as `{"status":200}` or `{"msg":"...","status":400}`.
 
 mod bench;
 mod channels;
@@ -92,6 +94,7 @@ fn fake_shards(response: ApiResponse) -> FakeShardApi {
     }
 }
 
+/// Creates a server whose shard always returns `response`. `token` is the manager token, if the API requires one.
 fn server_with(response: ApiResponse, token: Option<&str>, not_ready_reason: Option<&str>) -> TestServer {
     let shards = FakeShardApi { not_ready_reason: not_ready_reason.map(str::to_owned), ..fake_shards(response) };
     server_with_settings(shards, token, Settings::default())
@@ -137,16 +140,17 @@ impl TestServer {
     }
 
     fn post(&self, path: &str, body: impl Into<Body>) -> TestResponse {
-        // The content type must be ignored, as in upstream.
+        // Send an invalid content type on purpose. The server must ignore it, as upstream does.
         self.send(Request::post(path).header("content-type", "text/weird").body(body.into()).unwrap())
     }
 
+    /// Removes and returns the most recent request that the shard received.
     fn pop_request(&self) -> ApiRequest {
         self.shards.requests.lock().unwrap().pop().unwrap()
     }
 
-    /// Asserts that a POST is rejected with 400 and the error envelope before it reaches a shard. Returns the error
-    /// message.
+    /// Asserts that a POST is rejected with status 400 and the error envelope, and that no request reaches the shard.
+    /// Returns the error message.
     fn assert_rejected(&self, path: &str, body: &str) -> String {
         let response = self.post(path, body.to_owned());
         let value = response.json();
@@ -256,7 +260,7 @@ fn conversation_sync_returns_array_without_envelope() {
         page_size: 50,
     };
     assert_eq!(server.pop_request(), ApiRequest::ConversationSync(expected));
-    // Only the value 1 means true.
+    // Only the value 1 means true, so `"only_unread":2` is false.
     server.post("/conversation/sync", r#"{"uid":"a","only_unread":2}"#);
     assert!(matches!(server.pop_request(), ApiRequest::ConversationSync(q) if !q.only_unread));
 }
@@ -342,6 +346,7 @@ fn token_is_required_except_for_preflight_and_probes() {
 #[test]
 fn oversized_body_returns_413() {
     let server = server(ApiResponse::Done);
+    // The body limit is 32 MiB.
     let oversized = Request::post("/user/token").header("content-length", (32 << 20) + 1).body(Body::empty()).unwrap();
     assert_eq!(server.send(oversized).code, StatusCode::PAYLOAD_TOO_LARGE);
     let large_body = || vec![b' '; (32 << 20) + 1];

@@ -1,4 +1,4 @@
-//! Tests for `/connz`, `/conn/*`, `/varz` and `/route/batch`.
+//! Tests for the routes about a node and its connections: `/connz`, `/conn/*`, `/varz` and `/route/batch`.
 
 use super::{FakeShardApi, Settings, TestServer, server, server_with_settings};
 use axum::http::StatusCode;
@@ -75,6 +75,7 @@ fn connz_lists_sorts_and_filters_connections() {
     let mut first = all["connections"][0].clone();
     let last_activity = first.as_object_mut().unwrap().remove("last_activity").unwrap();
     assert!(last_activity.as_str().is_some_and(|t| t.ends_with('Z') && t.len() == 24), "{last_activity}");
+    // The low four bits of a public connection ID hold the shard, so `ConnId(1)` on shard 0 has the ID 16.
     assert_eq!(
         first,
         json!({

@@ -1,5 +1,5 @@
-//! Checks that the OpenAPI description lists exactly the routes that are served. `tests/e2e/openapi.rs` calls each
-//! route.
+//! Checks that the OpenAPI description lists exactly the routes that are served. A separate test,
+//! `tests/e2e/openapi.rs`, calls each route.
 
 use super::super::routes::route_table;
 use super::*;

@@ -12,11 +12,12 @@ use wukong_proto::Text;
 fn device_quit_maps_flag_to_devices() {
     let server = server(ApiResponse::Done);
     let quit = |flag: &str| server.post_ok("/user/device_quit", &format!(r#"{{"uid":"u","device_flag":{flag}}}"#));
+    // A `device_flag` of -1 selects all devices.
     let expected = |flags: &[u8]| ApiRequest::QuitDevices { uid: Text::from("u"), flags: flags.to_vec() };
     assert_eq!(quit("-1"), expected(&(0..=255).collect::<Vec<u8>>()));
     assert_eq!(quit("1"), expected(&[1]));
     assert_eq!(quit("null"), expected(&[0]));
-    // An invalid uid has no devices, so the request succeeds.
+    // The shard rejects an invalid uid. Such a uid has no devices to log out, so the route reports success.
     let invalid_uid = super::server(ApiResponse::Refused(Refusal::invalid("invalid uid")));
     assert_eq!(invalid_uid.post("/user/device_quit", r#"{"device_flag":-1}"#).json(), json!({"status": 200}));
     let busy = super::server(ApiResponse::Refused(Refusal::Busy));

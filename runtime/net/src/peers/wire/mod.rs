@@ -1,7 +1,8 @@
 //! The transport for message streams between two nodes: one gRPC method in production, and framed TCP in the simulator.
 //!
-//! The simulator's replacement for tonic passes objects instead of bytes. Under `cfg(madsim)`, messages are therefore
-//! sent with a length prefix over simulated TCP. All code above this module is the same in both builds.
+//! The simulator's replacement for tonic passes objects instead of bytes, so it cannot carry these byte streams. Under
+//! `cfg(madsim)`, messages are sent with a length prefix over simulated TCP instead. The code that uses this module is
+//! the same in both builds.
 
 mod framing;
 #[cfg(madsim)]

@@ -46,7 +46,8 @@ impl Incoming {
                 Poll::Ready(Ok(())) if buf.filled().is_empty() => return Poll::Ready(None),
                 Poll::Ready(Ok(())) => {
                     self.decoder.push(buf.filled());
-                    // A connection that exceeds its byte limit is marked as closed, which the check above detects.
+                    // The result is not needed. A connection that exceeds its byte limit is marked as closed, and a
+                    // later iteration detects that with `poll_closed`.
                     let _ = self.conn.as_ref().is_none_or(|conn| conn.on_bytes_received(buf.filled().len()));
                 }
             }
@@ -54,7 +55,8 @@ impl Incoming {
     }
 }
 
-/// Opens a stream to `addr` (`ip:port`) that sends the messages of `out`.
+/// Opens a stream to `addr` (`ip:port`), starts a task that sends the messages of `out`, and returns the receiving
+/// half.
 ///
 /// # Errors
 /// Returns a description of the failure if the connection cannot be opened.

@@ -1,8 +1,10 @@
-//! The production transport: the gRPC method `/wukong.peer.Peer/Link (stream bytes) returns (stream bytes)`.
+//! The production transport between nodes, which uses gRPC.
 //!
-//! Messages are opaque bytes here. `proto` and `core` decode them. Tonic provides the HTTP/2 streams, but this crate
-//! does the message framing itself. Tonic has one message size limit for the whole stream, whereas the limit must be
-//! much lower until the peer has authenticated.
+//! The only method is `/wukong.peer.Peer/Link (stream bytes) returns (stream bytes)`.
+//!
+//! Messages are opaque bytes here. The `proto` and `core` crates decode them. Tonic provides the HTTP/2 streams, but
+//! this crate does the message framing itself. The reason is that the message size limit must be much lower until the
+//! peer has authenticated, and tonic cannot change the limit during a stream.
 
 use super::framing::{MessageDecoder, encode_message};
 use super::tls_connector::{Connector, requires_tls};
@@ -34,13 +36,13 @@ use wukong_api::ids::LinkClass;
 use wukong_proto::ForeignProtocol;
 
 const METHOD: &str = "/wukong.peer.Peer/Link";
-/// Maximum number of HTTP/2 streams per connection. Each link class has its own connection.
+/// Maximum number of HTTP/2 streams per connection. One is enough, because each [`LinkClass`] has its own connection.
 const STREAMS_PER_CONNECTION: u32 = 1;
-/// Maximum HTTP/2 header list size in bytes. A node's headers have a few hundred bytes.
+/// Maximum HTTP/2 header list size in bytes. The headers that a node sends need only a few hundred bytes.
 const HEADER_BYTES_MAX: u32 = 4 * 1024;
 /// Queued messages are combined into one write until it reaches this many bytes.
 const WRITE_BATCH_BYTES: usize = 32 * 1024;
-/// Initial capacity of the write buffer, so that small messages that are sent one at a time share an allocation.
+/// Initial capacity of the write buffer. Consecutive small writes use parts of the same allocation.
 const WRITE_BUFFER_BYTES: usize = 8 * 1024;
 /// Delay after a failed accept, which is usually caused by a lack of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -56,6 +58,7 @@ pub(in crate::peers) struct Incoming {
 }
 
 impl Incoming {
+    /// Returns the next message, a description of an error, or `None` at the end of the stream.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, String>>> {
         loop {
             match self.decoder.next_message() {
@@ -65,15 +68,16 @@ impl Incoming {
             match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                 None => return Poll::Ready(None),
                 Some(Err(status)) => return Poll::Ready(Some(Err(status_text(&status)))),
-                // A frame without data holds the trailers. Their status only says that the stream has ended.
+                // A frame without data holds the trailers. They are ignored, because they only say that the stream has
+                // ended.
                 Some(Ok(frame)) => frame.data_ref().into_iter().for_each(|data| self.decoder.push(data)),
             }
         }
     }
 }
 
-/// Opens a stream to `addr` (`host:port`) on a new connection. The stream sends the messages of `out`. Does not wait
-/// for the peer's first message.
+/// Opens a stream to `addr` (`host:port`) on a new connection. The stream sends the messages that are queued in `out`.
+/// Does not wait for the peer's first message.
 ///
 /// # Errors
 /// Returns a description of the failure if the connection or the stream cannot be opened.
@@ -151,7 +155,7 @@ pub(in crate::peers) async fn serve(
     }
 }
 
-/// Accepts connections and sends them to `sockets` until its receiver is dropped.
+/// Accepts connections and sends them to tonic through the channel `sockets`. Returns when that channel is closed.
 ///
 /// Tonic's own accept loop is not used because it retries without a delay when file descriptors run out.
 async fn accept_loop(
@@ -191,7 +195,8 @@ async fn accept_loop(
 /// An accepted socket. Its reads and writes fail once its [`InboundConn`] is closed.
 struct InboundSocket {
     stream: tls::MaybeTlsStream,
-    /// Whether a read has completed. The first bytes are checked for an unexpected TLS handshake.
+    /// Whether at least one read has completed. The bytes of the first read are checked for an unexpected TLS
+    /// handshake.
     has_read: bool,
     conn: Arc<InboundConn>,
 }
@@ -207,6 +212,7 @@ impl InboundSocket {
         result
     }
 
+    /// Fails if `conn` is closed. Otherwise registers the task to be woken when `conn` is closed.
     fn check_open(&self, cx: &Context<'_>) -> io::Result<()> {
         if self.conn.poll_closed(cx).is_ready() { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) }
     }

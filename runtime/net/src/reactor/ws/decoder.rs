@@ -1,4 +1,7 @@
-//! Decodes a client's WebSocket frames by feeding the chunks that the reactor reads to a tungstenite context.
+//! Decodes a client's WebSocket frames.
+//!
+//! The reactor reads chunks of bytes from the socket. The decoder feeds them to a *context*: tungstenite's
+//! `WebSocketContext`, which implements the protocol without owning a socket.
 
 use bytes::Bytes;
 use std::io::{self, Cursor, Read, Write};
@@ -8,9 +11,9 @@ use tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
 use tungstenite::{Error, Message};
 use wukong_api::limits;
 
-/// Size of the context's read buffer, which is also the number of bytes that it takes from a chunk at a time.
-const READ_SIZE: usize = 1024;
-/// A decoder that has seen a longer frame is not reused, because its buffer never shrinks.
+/// Size in bytes of the context's read buffer. The context takes at most this many bytes from a chunk at a time.
+const READ_BUFFER_BYTES: usize = 1024;
+/// A decoder is not reused after a frame that is longer than this, because the decoder's buffer never shrinks.
 const REUSABLE_FRAME_BYTES_MAX: u64 = 64 * 1024;
 /// Maximum size of a client's frame header: 2 fixed bytes, 8 bytes of length and 4 bytes of mask.
 const HEADER_BYTES_MAX: usize = 14;
@@ -45,7 +48,7 @@ impl Default for Decoder {
         // Do not assemble a message that the state machine would reject as too long.
         let message_bytes_max = limits::INBOUND_BYTES_MAX;
         let config = WebSocketConfig::default()
-            .read_buffer_size(READ_SIZE)
+            .read_buffer_size(READ_BUFFER_BYTES)
             .write_buffer_size(0)
             .max_message_size(Some(message_bytes_max))
             .max_frame_size(Some(message_bytes_max));
@@ -68,10 +71,10 @@ impl Decoder {
         }
     }
 
-    /// Decodes `bytes` and returns the events that they complete.
+    /// Decodes `bytes` and returns an event for each message or control frame that is now complete.
     ///
-    /// The caller must exhaust the iterator. After [`Event::Close`] or [`Event::Violation`], it must instead stop and
-    /// discard the decoder.
+    /// The caller must exhaust the iterator. The exception is [`Event::Close`] or [`Event::Violation`], after which the
+    /// caller must stop and discard the decoder.
     pub fn decode<'a>(&'a mut self, bytes: &'a [u8]) -> impl Iterator<Item = Event> + 'a {
         self.position.advance(bytes);
         let mut chunk = ChunkIo { unread: bytes, output: Vec::new() };
@@ -85,7 +88,8 @@ impl Decoder {
         self.position.remaining == 0 && self.position.header_len == 0 && !self.position.in_message
     }
 
-    /// Returns `true` if the decoder is idle and its buffer is small enough to keep it for any client's next chunk.
+    /// Returns `true` if the decoder is idle and its buffer is small, so that the decoder can be kept and used for any
+    /// client.
     #[inline]
     #[must_use]
     pub fn is_reusable(&self) -> bool {
@@ -173,7 +177,8 @@ impl FramePosition {
             self.header_len += copied;
             self.header[before..self.header_len].copy_from_slice(&bytes[..copied]);
             let mut cursor = Cursor::new(&self.header[..self.header_len]);
-            // An incomplete header has consumed all remaining bytes. An invalid header is rejected by the context.
+            // If the header is incomplete, all of `bytes` has been copied to `self.header`, so there is nothing more to
+            // do. If the header is invalid, the context will report the error.
             let Ok(Some((header, len))) = FrameHeader::parse(&mut cursor) else { return };
             bytes = &bytes[cursor.position() as usize - before..];
             self.header_len = 0;

@@ -19,8 +19,8 @@ impl Forwarded {
     pub fn from_request(request: &httparse::Request<'_, '_>) -> Self {
         let joined_header = |name: &str| {
             let lines = request.headers.iter().filter(|h| h.name.eq_ignore_ascii_case(name));
-            // Keep values that are not UTF-8. They stop the search in `client_addr`, without hiding the addresses to
-            // their right.
+            // Keep a value even if it is not valid UTF-8. The search in `client_addr` then stops at the invalid entry,
+            // but can still use the addresses to the right of it.
             lines.map(|h| String::from_utf8_lossy(h.value).into_owned()).collect::<Vec<_>>().join(",")
         };
         let forwarded = joined_header("x-forwarded-for");
@@ -30,8 +30,9 @@ impl Forwarded {
 
     /// Returns the client's address.
     ///
-    /// A client can forge the headers. The search therefore starts at the socket's `peer` and moves through the list
-    /// from right to left only while the current address is a trusted proxy. The first untrusted address is the client.
+    /// A client can forge the headers, so an entry is believed only if a trusted proxy added it. The search starts at
+    /// `peer`, the remote address of the socket. While the current address is a trusted proxy, the search moves to the
+    /// next reported address, from right to left. It ends at the first untrusted address, or at the last valid one.
     #[must_use]
     pub fn client_addr(&self, peer: SocketAddr, proxies: &TrustedProxies) -> SocketAddr {
         let mut client = peer;
@@ -45,6 +46,7 @@ impl Forwarded {
         client
     }
 
+    /// Parses one entry of `hops`. An entry without a port gets the port from `X-Real-Port`.
     fn parse_hop(&self, hop: &str) -> Option<SocketAddr> {
         let unbracketed = hop.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(hop);
         let without_port = unbracketed.parse::<IpAddr>().ok().map(|ip| SocketAddr::new(ip, self.port));

@@ -27,8 +27,8 @@ impl EncodedHeader {
 
 /// Returns the header for sending `body` as a single-frame message.
 ///
-/// The message type is text if `body` starts with `{`, which marks a JSON document, and binary otherwise. In the binary
-/// protocol only a PING could start with that byte, and the server never sends one.
+/// The message type is text if `body` starts with `{`, which marks a JSON document, and binary otherwise. In WuKongIM's
+/// binary protocol, only a PING packet could start with that byte, and the server never sends that packet.
 #[inline]
 #[must_use]
 pub fn data_header(body: &[u8]) -> EncodedHeader {

@@ -24,10 +24,13 @@ fn generate_frame(rng: &mut FuzzRng) -> Vec<u8> {
         0 => "群".into(),
         1 => rng.bytes(200),
         2 if rng.one_in(16) => rng.bytes(70_000),
+        // The payload of a close frame with code 1000.
         3 => vec![0x03, 0xE8],
         _ => rng.bytes(8),
     };
     let mut out = data_header(&payload).as_bytes().to_vec();
+    // The first byte holds the FIN bit (0x80) and the opcode: 0 continuation, 1 text, 2 binary, 8 close, 9 ping, 0xA
+    // pong.
     out[0] = match rng.below(12) {
         0 => rng.u64() as u8,
         1 => 0x88,
@@ -51,7 +54,7 @@ fn generate_stream(rng: &mut FuzzRng) -> Vec<u8> {
         rng.corrupt(&mut out);
     }
     if rng.one_in(16) {
-        // Add a long header, which may exceed the request size limit.
+        // Add a long header, which may exceed the request size limit. Offset 16 is the end of the request line.
         let filler = ["X: ", &"y".repeat(rng.below(10_000)), "\r\n"].concat();
         out.splice(16.min(out.len())..16.min(out.len()), filler.into_bytes());
     }

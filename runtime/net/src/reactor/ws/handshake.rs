@@ -10,7 +10,7 @@ use tungstenite::handshake::derive_accept_key;
 use wukong_proto::ForeignProtocol;
 use wukong_util::access::Origins;
 
-/// Maximum size of an upgrade request in bytes. It is above the usual limit for unauthenticated connections because
+/// Maximum size of an upgrade request in bytes. This is more than an unauthenticated client may otherwise send, because
 /// browsers add all cookies of the site. Other servers also allow 8 KiB.
 const REQUEST_BYTES_MAX: usize = 8 * 1024;
 const HEADERS_MAX: usize = 64;
@@ -63,7 +63,8 @@ impl Handshake {
 
     /// Appends received bytes, and validates the request once it is complete.
     pub fn feed(&mut self, bytes: &[u8]) -> HandshakeProgress {
-        // The size limit applies only to the request. The bytes after it are bounded by the size of one read.
+        // The size limit applies only to the request, not to WebSocket frames that follow it. Those need no limit here,
+        // because they all come from the current read.
         let before = self.received.len();
         self.received.extend_from_slice(bytes);
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
@@ -138,6 +139,8 @@ fn accept(request: &httparse::Request<'_, '_>) -> Result<String, Refusal> {
     }
 }
 
+/// Builds an HTTP error response with `reason` as its body. `headers` holds additional header lines, each ending in
+/// CRLF.
 fn refuse(status: &str, headers: &str, reason: &'static str) -> Refusal {
     let length = reason.len() + 1;
     let response = format!(
@@ -160,6 +163,7 @@ fn header<'r>(request: &'r httparse::Request<'_, '_>, name: &str) -> Option<&'r 
     header_values(request, name).next()
 }
 
+/// Returns `true` if a header called `name` has `token` among its comma-separated values, ignoring case.
 fn has_token(request: &httparse::Request<'_, '_>, name: &str, token: &str) -> bool {
     header_values(request, name).flat_map(|v| v.split(',')).any(|t| t.trim().eq_ignore_ascii_case(token))
 }

@@ -1,8 +1,8 @@
 //! A sans-IO implementation of the server side of WebSocket (RFC 6455), built on tungstenite.
 //!
-//! The reactor does all socket I/O. A [`Decoder`] owns buffers, so a connection keeps one only while a message is
-//! partially received. An idle connection has no buffer. Sending is stateless: a frame header is written before the
-//! state machine's bytes, which are not copied.
+//! The reactor (a shard's event loop) does all socket I/O. A [`Decoder`] owns buffers, so a connection keeps a decoder
+//! only while a message is partially received. An idle connection has no buffer. Sending is stateless: the reactor
+//! writes a frame header and then the payload, without copying the payload.
 
 mod decoder;
 mod forwarded;

@@ -1,19 +1,24 @@
 //! Tests that `ChannelCheck` detects each kind of violation and reports no false positives.
+//!
+//! `no` is the number that the load generator gives a message, counting from 0. `seq` is the sequence number that the
+//! server assigns. A receiver is a client connection that receives the channel's messages.
 
 use super::*;
 
+/// A channel with one sender and one receiver, and the violations found in it.
 struct Fixture {
-    pair: ChannelCheck,
+    check: ChannelCheck,
     violations: Violations,
 }
 
 impl Fixture {
+    /// Creates a channel in which `count` messages have been sent. Message `no` was scheduled for time `no * 10`.
     fn with_sent(count: u64) -> Fixture {
-        let mut pair = ChannelCheck::new("a to b".into(), 1, 1);
+        let mut check = ChannelCheck::new("a to b".into(), 1, 1);
         for no in 0..count {
-            assert_eq!(pair.on_send(no * 10), no);
+            assert_eq!(check.on_send(no * 10), no);
         }
-        Fixture { pair, violations: Violations::default() }
+        Fixture { check, violations: Violations::default() }
     }
 
     fn ack(&mut self, no: u64, seq: u64) -> AckOutcome {
@@ -22,20 +27,22 @@ impl Fixture {
 
     fn ack_with(&mut self, no: u64, seq: u64, reason: ReasonCode) -> AckOutcome {
         let ack = SendAck { message_id: seq as i64 + 100, message_seq: seq, reason, ..SendAck::default() };
-        self.pair.on_ack(no, &ack, &mut self.violations)
+        self.check.on_ack(no, &ack, &mut self.violations)
     }
 
     fn recv(&mut self, no: u64, seq: u64) -> DeliveryOutcome {
         self.recv_with(no, seq, Flags::RED_DOT, true)
     }
 
+    /// Delivers message `no` to the receiver. `intact` is `true` if the payload arrived unchanged.
     fn recv_with(&mut self, no: u64, seq: u64, flags: Flags, intact: bool) -> DeliveryOutcome {
         let recv = Recv { message_id: seq as i64 + 100, message_seq: seq, flags, ..Recv::default() };
-        self.pair.on_recv(0, no, &recv, intact, &mut self.violations)
+        self.check.on_recv(0, no, &recv, intact, &mut self.violations)
     }
 
+    /// Ends the run and returns the kinds of violations found, in sorted order.
     fn violation_kinds(mut self) -> Vec<&'static str> {
-        self.pair.finish(&mut self.violations);
+        self.check.finish(&mut self.violations);
         self.violations.counts().keys().copied().collect()
     }
 }
@@ -55,9 +62,10 @@ fn clean_run_has_no_violations() {
     }
     assert_eq!(fixture.recv_with(999, 1004, Flags::DUP, true), DeliveryOutcome::Retry);
     assert_eq!(fixture.recv_with(3, 8, Flags::DUP, true), DeliveryOutcome::Retry);
-    assert_eq!((fixture.pair.unacked(), fixture.pair.undelivered(), fixture.pair.accepted()), (0, 0, (1000, 0)));
-    assert_eq!(fixture.pair.sent_count(), 1000);
-    assert!(fixture.pair.sent.len() <= 64);
+    assert_eq!((fixture.check.unacked(), fixture.check.undelivered(), fixture.check.accepted()), (0, 0, (1000, 0)));
+    assert_eq!(fixture.check.sent_count(), 1000);
+    // Only the last 64 completed messages are kept.
+    assert!(fixture.check.sent.len() <= 64);
     assert_eq!(fixture.violation_kinds(), [""; 0]);
 }
 
@@ -67,7 +75,7 @@ fn missing_acks_and_deliveries_are_reported_at_finish() {
     fixture.ack(0, 1);
     fixture.recv(0, 1);
     fixture.ack(1, 2);
-    assert_eq!((fixture.pair.unacked(), fixture.pair.undelivered()), (1, 2));
+    assert_eq!((fixture.check.unacked(), fixture.check.undelivered()), (1, 2));
     assert_eq!(fixture.violation_kinds(), ["acked but not delivered", "no SENDACK"]);
 }
 
@@ -118,7 +126,7 @@ fn late_delivery_counts_as_overtaken_not_lost_or_duplicated() {
     fixture.recv(0, 1);
     fixture.recv(2, 3);
     assert_eq!(fixture.recv(1, 2), DeliveryOutcome::Violation);
-    assert_eq!((fixture.pair.unacked(), fixture.pair.undelivered()), (0, 0));
+    assert_eq!((fixture.check.unacked(), fixture.check.undelivered()), (0, 0));
     assert_eq!(fixture.violation_kinds(), ["delivered out of order"]);
 }
 
@@ -147,14 +155,14 @@ fn inconsistent_acks_and_deliveries_are_detected() {
 #[test]
 fn rejected_message_must_not_be_delivered() {
     let mut fixture = Fixture::with_sent(4);
-    let (limit, system) = (ReasonCode(22), ReasonCode(15));
-    assert_eq!(fixture.ack_with(0, 0, limit), AckOutcome::Refused(limit));
-    assert_eq!((fixture.pair.unacked(), fixture.pair.undelivered()), (3, 3));
-    fixture.ack_with(1, 0, system);
-    // `SystemError` leaves the outcome unknown, so delivering this message is not a violation.
+    let (rate_limit, system_error) = (ReasonCode(22), ReasonCode(15));
+    assert_eq!(fixture.ack_with(0, 0, rate_limit), AckOutcome::Refused(rate_limit));
+    assert_eq!((fixture.check.unacked(), fixture.check.undelivered()), (3, 3));
+    fixture.ack_with(1, 0, system_error);
+    // Reason code 15 (`SystemError`) does not say whether the message was stored, so delivering it is not a violation.
     assert_eq!(fixture.recv(1, 1), DeliveryOutcome::First { due: 10, is_last: false });
     fixture.recv(2, 2);
-    fixture.ack_with(2, 0, limit);
+    fixture.ack_with(2, 0, rate_limit);
     fixture.ack(3, 3);
     fixture.recv(3, 3);
     assert_eq!(fixture.violation_kinds(), ["rejected but delivered"]);

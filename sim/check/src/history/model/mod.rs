@@ -1,9 +1,13 @@
-//! A model of the server state that results from the API calls of a run.
+//! A model of the server state that results from the API calls of a simulation run.
 //!
-//! For any time range, the model tells which users may have been on a list, which values a flag may have had, and which
-//! reason codes a SEND may have received. A call without a response may or may not have taken effect, and concurrent
-//! calls may have taken effect in either order. Each query therefore returns a set of possible values, and an oracle
-//! reports a violation only for a value outside that set.
+//! For any time range, the model tells which users may have been on a channel's member, deny or allow list, which
+//! values a channel flag may have had, and which reason codes a SEND may have received. It also tracks *membership
+//! rows*. Such a row links a user to a channel and is stored in the user's slot. The server updates it through the
+//! outbox, so it can lag behind the channel's member list.
+//!
+//! A call without a response may or may not have taken effect, and concurrent calls may have taken effect in either
+//! order. Each query therefore returns a set of possible values, and an oracle reports a violation only for a value
+//! outside that set.
 
 mod register;
 mod rows;
@@ -57,7 +61,8 @@ impl ListHistory {
     }
 }
 
-/// Returns whether a member change that started during `op` may have been applied first, through another node.
+/// Returns whether a change to the member list of channel `key` started during `op`. In a cluster, such a change may go
+/// through another node and be applied before `op`.
 fn may_be_overtaken(h: &History, key: &ChannelKey, op: Op) -> bool {
     let changes = |c: &Call| {
         matches!(
@@ -83,7 +88,7 @@ enum FlagWrite {
 pub struct Model {
     lists: BTreeMap<(ChannelKey, ListKind), ListHistory>,
     flags: BTreeMap<ChannelKey, Vec<Change<FlagWrite>>>,
-    /// Whether each channel has a record.
+    /// Whether each channel has a `ChannelRecord`, the stored row that makes the channel exist.
     records: BTreeMap<ChannelKey, Register<bool>>,
     system_uids: BTreeMap<Text, Register<bool>>,
     /// The token and the device level, by uid and device flag.
@@ -114,10 +119,10 @@ impl Model {
         m
     }
 
-    /// Applies the possible side effects of a rejected list replacement.
+    /// Applies the possible side effects of `call` if it is a rejected replacement of a whole member or deny list.
     ///
-    /// A long list is staged in several steps, and the call is rejected if another replacement overtakes it. The users
-    /// staged before that may already have a membership row.
+    /// The server stages a long list in several steps, and rejects the call if another replacement overtakes it. By
+    /// then, the server may already have changed the membership rows of the staged users.
     fn apply_staged(&mut self, h: &History, call: &Call) {
         let ApiRequest::ChangeList { channel, list, change: change @ ListChange::Set(uids) } = &call.request else {
             return;
@@ -133,8 +138,8 @@ impl Model {
     #[must_use]
     pub fn op(&self, call: &Call) -> Option<Op> {
         let unknown = || {
-            // The call can outlive the node that received it, in a shard message or a Raft log. It may take effect
-            // until the cluster has been fault-free for longer than the call can take.
+            // The call can outlive the node that received it, in a shard message or a Raft log. It may still take
+            // effect until the cluster has had no fault for twice the call timeout.
             if let Some(fault_windows) = &self.fault_windows {
                 return Op {
                     started: call.started,
@@ -142,8 +147,8 @@ impl Model {
                     certain: false,
                 };
             }
-            // After a process exits, its unfinished change is either on disk or lost. All later changes are ordered
-            // after it.
+            // On a standalone node, the change is either on disk or lost once the process exits. It cannot take effect
+            // after that.
             let end = self.crashes.partition_point(|at| *at < call.started);
             Op { started: call.started, ended: self.crashes.get(end).copied().unwrap_or(u64::MAX), certain: false }
         };
@@ -161,7 +166,8 @@ impl Model {
                 self.records.entry(channel.clone()).or_default().push(Change { op, value: true });
             }
             ApiRequest::Disband { channel } => {
-                // Disbanding a channel that has no record does not create one.
+                // Disbanding has no effect if the channel has no `ChannelRecord`, so the change is certain only if the
+                // channel certainly exists.
                 let exists = self.exists(channel, op.started, op.ended);
                 let op = Op { certain: op.certain && !exists.no, ..op };
                 self.flags.entry(channel.clone()).or_default().push(Change { op, value: FlagWrite::Disbanded });
@@ -208,6 +214,7 @@ impl Model {
             ListChange::Add(uids) | ListChange::Remove(uids) | ListChange::Set(uids) => uids,
         };
         let is_person_channel = key.kind == channel_type::PERSON;
+        // Changing the member list creates the `ChannelRecord`. Changing another list may or may not create it.
         let certain = op.certain && list == ListKind::Members;
         self.records.entry(key.clone()).or_default().push(Change { op: Op { certain, ..op }, value: true });
         if !is_person_channel && key.kind != channel_type::LIVE && list != ListKind::Allowed {
@@ -225,9 +232,10 @@ impl Model {
         }
     }
 
-    /// Returns how long the membership rows may lag behind the response to `op`.
+    /// Returns how long after the response to `op` the membership rows may still be outdated, in nanoseconds.
     ///
-    /// Each page of rows needs a sync, so slow-disk faults extend this time.
+    /// The server updates the rows in batches, and each batch needs a disk sync. Slow-disk faults therefore extend this
+    /// time.
     fn slack(h: &History, op: Op) -> u64 {
         let slack = OUTBOX_DELAY_MAX + h.pause_max + h.stall_max;
         let slow = h
@@ -278,14 +286,15 @@ impl Model {
         for uid in &h.users {
             let row_change = match (list, named.contains(uid), adds) {
                 (ListKind::Members, true, true) if matches!(change, ListChange::Add(_)) => {
-                    // An existing member keeps the row unchanged, but a concurrent call may remove that member from the
-                    // list.
+                    // Adding an existing member leaves the row unchanged. The change is therefore certain only if the
+                    // user was certainly not a member during the call.
                     let new = self.is_member(key, uid, op.started, op.ended).is_impossible();
                     rows::RowChange::joined(Op { certain: op.certain && new, ..op }, rows_updated_at, call, true)
                 }
                 (ListKind::Members, true, true) => rows::RowChange::joined(op, rows_updated_at, call, false),
-                // A previous member is removed. The row ends when the replaced list is cleaned up, and that list may
-                // come from a call that started later.
+                // A replacement removes every previous member that it does not name. The member's row ends later, when
+                // the server cleans up the replaced list. A concurrent call that started later may have written that
+                // list.
                 (ListKind::Members, false, _) if matches!(change, ListChange::Set(_)) => {
                     let member = self.is_member(key, uid, op.started, op.ended);
                     let ended = rows_updated_at.max(op.ended.saturating_add(Self::slack(h, op)));
@@ -308,7 +317,7 @@ impl Model {
                     }
                 }
                 (ListKind::Denied, false, _) if matches!(change, ListChange::Set(_)) => {
-                    // A user who was on the replaced deny list may get an active row again.
+                    // A user who was on the replaced deny list, and is not on the new one, may get an active row again.
                     if self.on_list(key, ListKind::Denied, uid, 0, op.ended) == Maybe::NO {
                         continue;
                     }
@@ -332,7 +341,7 @@ impl Model {
         self.on_list(key, ListKind::Members, uid, from, to)
     }
 
-    /// Returns whether channel `key` may have had a record in `from..=to`.
+    /// Returns whether channel `key` may have existed (had a `ChannelRecord`) in `from..=to`.
     #[must_use]
     pub fn exists(&self, key: &ChannelKey, from: u64, to: u64) -> Maybe {
         self.records.get(key).map_or(Maybe::NO, |r| register::possible_flag(r, from, to))
@@ -373,7 +382,8 @@ impl Model {
             .map_or_else(|| vec![none.clone()], |r| register::possible_values(r, &none, from, to))
     }
 
-    /// Returns whether `uid` may have been issued a token by some time in `from..=to`, even if it was revoked later.
+    /// Returns whether `uid` may have been issued a token at any time up to `to`, even if the token was revoked later.
+    /// The result is certain only if a token was certainly issued before `from`.
     ///
     /// The first value is for device flag `flag`, and the second is for all other device flags.
     #[must_use]
@@ -394,8 +404,9 @@ impl Model {
 
     /// Returns whether an API call may have disconnected the devices of `uid` with device flag `flag` in `from..=to`.
     #[must_use]
-    pub fn may_quit(&self, uid: &Text, flag: u8, from: u64, to: u64) -> bool {
+    pub fn may_have_disconnected(&self, uid: &Text, flag: u8, from: u64, to: u64) -> bool {
         let Some(all) = self.tokens.get(&(uid.clone(), flag)) else { return false };
+        // Both revoking a token and setting a token with the master device level (1) disconnect the devices.
         let quits = |c: &&Change<(Text, u8)>| c.value.0.is_empty() || c.value.1 == 1;
         all.iter().filter(quits).any(|c| c.op.started <= to && (c.op.ended >= from || c.op.ended == u64::MAX))
     }
@@ -434,7 +445,8 @@ impl Model {
         self.row_from(RowState::default(), key, uid, completion, (from, to))
     }
 
-    /// Like [`Self::row`], for a channel whose first message creates the rows of both participants.
+    /// Like [`Self::row`], but for a person or agent channel. The first message in such a channel creates the rows of
+    /// both participants, so the row is initially active.
     #[must_use]
     pub fn pair_row(&self, key: &ChannelKey, uid: &Text, completion: Completion, from: u64, to: u64) -> RowState {
         self.row_from(RowState::pair(), key, uid, completion, (from, to))

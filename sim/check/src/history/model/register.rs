@@ -1,5 +1,7 @@
-//! Registers whose writes took effect at an unknown time within an interval, and the values that such a register may
-//! hold.
+//! Computes the values that a register may have held during a time range.
+//!
+//! A *register* is a single value, such as a channel flag, that API calls overwrite. The exact time of each write is
+//! unknown. Only an interval that contains that time is known.
 
 /// The interval in which a change took effect, in nanoseconds since the start of the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +21,7 @@ pub struct Change<T> {
     pub value: T,
 }
 
-/// All writes to one value.
+/// A register, represented by all writes to it.
 pub type Register<T> = Vec<Change<T>>;
 
 /// A three-valued boolean: the set of values that a condition may have had during a time range.

@@ -1,6 +1,10 @@
-//! Models the possible states of a membership row, which links a user to a channel.
+//! Models the possible states of a membership row, which links a user to a channel and holds the user's cursors.
 //!
-//! Cursors are modeled as ranges, because rows are created and updated while other users append messages.
+//! A row is *active* while the user is a member. It is *ended*, but not deleted, when the user is removed or put on the
+//! deny list.
+//!
+//! Cursors are modeled as ranges. A cursor is usually set to the channel's last seq, which is not known exactly while
+//! other users append messages.
 
 use super::register::{Maybe, Op};
 use crate::history::{Call, ChannelIx, Event, History};
@@ -48,7 +52,7 @@ pub struct RowState {
     pub read: SeqRange,
     /// Seq up to which messages are neither shown nor counted as unread.
     pub hidden_up_to: SeqRange,
-    /// Seq of the command channel after which commands are for this user. `u64::MAX` until the user first joins.
+    /// The user gets the commands above this seq of the command channel. `u64::MAX` until the user first joins.
     pub commands: SeqRange,
 }
 
@@ -74,9 +78,11 @@ impl RowState {
 
     /// Returns the state after a call sets the read cursor to `read`.
     ///
-    /// An active row becomes `moved`. If there is no row, one is created (semantics 6.3). An ended row stays ended.
+    /// If the row is active, the result is the state `moved`. If there is no row, one is created (semantics 6.3). An
+    /// ended row stays ended.
     fn with_read_cursor(self, read: SeqRange, moved: Self) -> Self {
-        // The user was on no list, so the command cursor is unknown until the user really joins.
+        // The call creates a row for a user who is not a member, so the command cursor is unknown until the user joins
+        // the channel.
         let new = Self { read, commands: SeqRange::new(0, u64::MAX), ..Self::pair() };
         let moved = Self { live: Maybe::YES, ..moved };
         let left = Self { live: Maybe::NO, ..self };
@@ -115,8 +121,8 @@ impl RowState {
 
 #[derive(Clone, Copy, Debug)]
 enum RowChangeKind {
-    /// The user joined. Holds the last seq of the channel, the last seq of its command channel, and whether the change
-    /// was an addition to the list (not a replacement of it).
+    /// The user joined. Holds the last seq of the channel, the last seq of its command channel, and a flag that is
+    /// `true` if the call added to the member list and `false` if it replaced the list.
     Joined(SeqRange, SeqRange, bool),
     /// The user was removed from the deny list.
     Readmitted,
@@ -145,8 +151,8 @@ fn last_seq(call: &Call, index: usize) -> SeqRange {
 
 /// Returns, for each stored seq of channel `target`, whether an audience hides that message from `uid`.
 ///
-/// The result is ambiguous if another message reused the seq after a crash or a log truncation. The map is empty if no
-/// message of the channel has an audience.
+/// A seq maps to `Maybe::ANY` if it was used for both a hidden and a visible message. A seq can be reused after a crash
+/// or a log truncation. The map is empty if no message of the channel has an audience.
 pub fn hidden_seqs(h: &History, target: ChannelIx, uid: &str) -> BTreeMap<u64, Maybe> {
     let mut seqs = BTreeMap::new();
     if h.intents.iter().all(|i| i.audience.is_empty() || i.channel != Some(target)) {
@@ -168,8 +174,8 @@ pub fn hidden_seqs(h: &History, target: ChannelIx, uid: &str) -> BTreeMap<u64, M
 }
 
 impl RowChange {
-    pub fn joined(op: Op, rows_updated_at: u64, call: &Call, is_new: bool) -> Self {
-        Self { op, rows_updated_at, kind: RowChangeKind::Joined(last_seq(call, 0), last_seq(call, 1), is_new) }
+    pub fn joined(op: Op, rows_updated_at: u64, call: &Call, is_addition: bool) -> Self {
+        Self { op, rows_updated_at, kind: RowChangeKind::Joined(last_seq(call, 0), last_seq(call, 1), is_addition) }
     }
 
     pub const fn readmitted(op: Op, rows_updated_at: u64) -> Self {
@@ -182,8 +188,10 @@ impl RowChange {
 
     pub fn moved(op: Op, to: CursorMove, call: &Call, hidden: &BTreeMap<u64, Maybe>) -> Self {
         let unread = if let CursorMove::Unread(n) = to { n } else { 0 };
-        let skip_unread = |last: u64, counts: fn(Maybe) -> bool| {
-            let hidden = hidden.range(..=last).rev().filter(|(_, is_hidden)| counts(**is_hidden));
+        // Returns the cursor that leaves `unread` visible messages up to `last`. Hidden messages are not unread, so
+        // each one above the cursor moves the cursor back by one.
+        let skip_unread = |last: u64, counts_as_hidden: fn(Maybe) -> bool| {
+            let hidden = hidden.range(..=last).rev().filter(|(_, is_hidden)| counts_as_hidden(**is_hidden));
             hidden.fold(last.saturating_sub(unread), |to, (seq, _)| to.saturating_sub(u64::from(*seq > to)))
         };
         let last = last_seq(call, 0);
@@ -227,6 +235,7 @@ impl RowChange {
     }
 }
 
+/// Returns whether a change that ends the membership had started by time `at`.
 pub fn may_have_ended(changes: &[RowChange], at: u64) -> bool {
     changes.iter().any(|t| matches!(t.kind, RowChangeKind::Ended) && t.op.started <= at)
 }
@@ -234,7 +243,7 @@ pub fn may_have_ended(changes: &[RowChange], at: u64) -> bool {
 /// Selects the moment from which a change to a membership row counts as complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Completion {
-    /// The API response. Use this if the caller itself allows time for the rows to be updated.
+    /// The API response. Use this if the oracle already allows time for the rows to be updated after the response.
     Response,
     /// The time by which the rows have certainly been updated.
     RowsUpdated,

@@ -1,5 +1,5 @@
 //! Computes the reason codes that the server may return for a SEND (semantics 4.4, 4.6), given the time range in which
-//! it was authorized.
+//! the server checked the sender's permissions.
 
 use super::{Maybe, Model};
 use crate::history::{BACKEND, History, IntentIx, SendDefect};
@@ -18,7 +18,7 @@ pub struct PossibleReasons {
 }
 
 impl PossibleReasons {
-    /// Adds a check that rejects the SEND with `reason` if `fails` is true.
+    /// Adds a check that rejects the SEND with `reason`. `fails` says whether the check may have failed.
     fn check(&mut self, fails: Maybe, reason: ReasonCode) {
         if !self.decided && fails.yes {
             self.reasons.insert(reason);
@@ -26,7 +26,8 @@ impl PossibleReasons {
         self.decided |= !fails.no;
     }
 
-    /// Adds a rule that accepts the SEND and skips the remaining checks if `holds` is true.
+    /// Adds a rule that accepts the SEND and skips the remaining checks. `holds` says whether the rule may have
+    /// applied.
     fn pass(&mut self, holds: Maybe) {
         if !self.decided && holds.yes {
             self.reasons.insert(ReasonCode::SUCCESS);
@@ -41,14 +42,15 @@ impl PossibleReasons {
     }
 }
 
-/// Returns whether `uid` belongs to a visitor, which is marked by the suffix `___vstr`.
+/// Returns whether `uid` belongs to a visitor. The uid of a visitor ends with `___vstr`.
 #[must_use]
 pub fn is_visitor(uid: &str) -> bool {
     uid.ends_with("___vstr")
 }
 
 impl Model {
-    /// Returns the reason codes that `intent` may receive if the server authorized it between `from` and `to`.
+    /// Returns the reason codes that the message `intent` may receive if the server checked the sender's permissions
+    /// between `from` and `to`.
     #[must_use]
     pub fn possible_reasons(&self, h: &History, intent: IntentIx, from: u64, to: u64) -> PossibleReasons {
         let i = &h.intents[intent as usize];
@@ -68,6 +70,7 @@ impl Model {
         let (key, uid) = (&c.key, &h.users[i.from as usize]);
         let unchecked = i.device == BACKEND && !i.check_permissions;
         if !unchecked {
+            // A user's own flags, such as a ban, are stored on the person channel whose ID is the uid.
             let user_channel = ChannelKey { id: uid.clone(), kind: t::PERSON };
             if i.check_permissions {
                 v.check(self.flag(&user_channel, |f| f.ban, from, to), ReasonCode::BAN);
@@ -90,6 +93,7 @@ impl Model {
         v
     }
 
+    /// Adds the checks that depend on the channel type, such as membership and the deny and allow lists.
     fn check_sender(
         &self,
         h: &History,
@@ -104,15 +108,15 @@ impl Model {
             t::AGENT => v.check(Maybe::from_bool(!c.users.contains(&from_user)), ReasonCode::NOT_ALLOW_SEND),
             t::PERSON => {
                 let peer = c.users.iter().copied().find(|u| *u != from_user).unwrap_or(from_user);
-                let receiver = ChannelKey { id: h.users[peer as usize].clone(), kind: t::PERSON };
-                v.pass(self.is_system(&receiver.id, from, to));
-                v.check(self.on_list(&receiver, ListKind::Denied, uid, from, to), ReasonCode::IN_BLACKLIST);
-                let allowed = self.on_list(&receiver, ListKind::Allowed, uid, from, to);
+                let recipient = ChannelKey { id: h.users[peer as usize].clone(), kind: t::PERSON };
+                v.pass(self.is_system(&recipient.id, from, to));
+                v.check(self.on_list(&recipient, ListKind::Denied, uid, from, to), ReasonCode::IN_BLACKLIST);
+                let allowed = self.on_list(&recipient, ListKind::Allowed, uid, from, to);
                 let whitelist_only =
-                    self.flag(&receiver, |f| f.whitelist_only, from, to).and(Maybe::from_bool(peer != from_user));
+                    self.flag(&recipient, |f| f.whitelist_only, from, to).and(Maybe::from_bool(peer != from_user));
                 v.check(whitelist_only.and(allowed.not()), ReasonCode::NOT_IN_WHITELIST);
                 if self.person_whitelist {
-                    let allow_stranger = self.flag(&receiver, |f| f.allow_stranger, from, to);
+                    let allow_stranger = self.flag(&recipient, |f| f.allow_stranger, from, to);
                     v.check(allowed.or(allow_stranger).not(), ReasonCode::NOT_IN_WHITELIST);
                 }
             }

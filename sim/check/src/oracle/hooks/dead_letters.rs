@@ -1,7 +1,11 @@
 //! Checks DEAD-LETTER: every dead letter is justified, and it remains until the operator retries or drops it.
 //!
-//! A dead letter is justified if its item exceeded the max retry age, or failed five times in single-item calls while
-//! the receiver accepted other items. The oracle of each feed checks that no item is abandoned without a dead letter.
+//! An *item* is one event in a hook call, and a *fact* is the smallest part of an item that the oracles track. A dead
+//! letter is justified if its item exceeded the max retry age, or failed five times in single-item calls while the
+//! receiver accepted other items. Conversely, a *poison item*, which the simulated receiver always rejects, must not be
+//! retried forever.
+//!
+//! The oracles of the individual feeds check that no item is abandoned without a dead letter.
 
 use super::{Fact, FactOutcome, fact_outcomes, task_facts};
 use crate::history::hooks::{DeadLetterRecord, HookExchange};
@@ -20,6 +24,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     for (id, record) in &h.hooks.dead_letters {
         let (remains, removal_requested) =
             (h.hooks.remaining_dead_letters.contains(id), record.dropped || record.retried.is_some());
+        // A dead letter may disappear only if the operator requested that. It must be gone if the server confirmed the
+        // request.
         if if remains { record.done } else { !removal_requested } {
             return violation(
                 INVARIANT,
@@ -56,10 +62,12 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
                 DeadLetterCause::MaxRetryAge => {
                     exceeds_max_retry_age(h, feed, record, earliest_pending_time(h, &first_read_at, *fact))
                 }
-                // These runs inject no corruption, and a temporary read error must not count as corruption.
+                // The simulator injects no corruption, and the server must not treat a temporary read error as
+                // corruption.
                 DeadLetterCause::Unreadable => false,
             };
-            // If a channel was deleted, the task's generation is unknown, so one justified fact is enough.
+            // If a channel was deleted, the oracle cannot tell which of its generations the task belongs to. `facts`
+            // then covers all generations, so one justified fact is enough.
             if let Some(fact) = facts.iter().find(|f| !is_justified(f))
                 && !(h.has_deletes && facts.iter().any(is_justified))
             {
@@ -74,9 +82,9 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     Ok(h.hooks.dead_letters.len() as u64)
 }
 
-/// Counts the single-item calls for a fact that failed up to `created_by`.
+/// Counts the failed single-item calls for a fact that were made no later than the time `created_by`.
 ///
-/// A failure counts only if the receiver accepted another call from the same process since the previous counted
+/// A failure counts only if the receiver has accepted another call from the same process since the previous counted
 /// failure.
 fn count_failures(outcome: &FactOutcome<'_>, accepted_calls: &[&HookExchange], created_by: u64) -> usize {
     let failed = |exchange: &&&HookExchange| matches!(exchange.timely_result(), None | Some(HookResult::Failed(_)));
@@ -105,8 +113,9 @@ fn count_failures(outcome: &FactOutcome<'_>, accepted_calls: &[&HookExchange], c
 
 /// Returns whether a poison item should have become a dead letter but did not.
 ///
-/// This is the case if the item failed in too many single-item calls from one leader, each after a successful call from
-/// the same shard.
+/// This is the case if the receiver rejected the item more than `HOOK_POISON_FAILURES_MAX` times in single-item calls,
+/// and accepted another call before each rejection. Only calls from the shard that first sent the item count, and only
+/// until the next leader change.
 fn is_overdue(h: &History, feed: &Feed, outcome: &FactOutcome<'_>) -> bool {
     let Some(first) = outcome.calls.first().filter(|_| outcome.poison && outcome.dead_letters.is_empty()) else {
         return false;
@@ -151,13 +160,14 @@ fn earliest_pending_time(h: &History, first_read_at: &[u64], fact: Fact<'_>) -> 
     }
 }
 
-/// Returns whether the task may have reached the max retry age, and the feed had a failed call, before the dead letter
-/// was created.
+/// Returns whether the max retry age justifies a dead letter. Two conditions must hold at the time of its creation: the
+/// task may have been old enough, and at least one call of the feed had not succeeded.
 fn exceeds_max_retry_age(h: &History, feed: &Feed, record: &DeadLetterRecord, pending_since: u64) -> bool {
     // Across a restart the server measures age by the wall clock. After a clock jump, allow any age up to the length of
     // the run.
     let has_clock_jump = h.faults.iter().any(|(kind, ..)| *kind == FaultKind::ClockJump);
     let age = if has_clock_jump { record.created_by } else { record.created_by.saturating_sub(pending_since) };
+    // Allow 1% for clock drift.
     age >= feed.max_retry_age.0 / 100 * 99
         && h.hooks.calls_of(feed).any(|exchange| exchange.at <= record.created_by && !exchange.succeeded())
 }

@@ -1,9 +1,12 @@
-//! Checks INV-52: a message is stored or delivered only if its interceptors allowed that same message, and it has the
-//! payload that they produced.
+//! Checks INV-52: a message is stored or delivered only if its interceptors allowed that same message, and the message
+//! has the payload that the interceptors produced.
 //!
-//! If an interceptor gives no verdict within the time budget, its failure policy applies. An interceptor may be skipped
-//! only if its circuit breaker may be open or the budget is used up. The `send_order`, `send_refusals` and
-//! `idempotent_acks` oracles check order and resends, as they do without interceptors.
+//! A *verdict* is an interceptor's decision to allow or deny a message. If an interceptor gives no verdict in time, its
+//! failure policy applies: *fail-open* accepts the message, and *fail-closed* rejects it. The server may skip an
+//! interceptor only if the interceptor's circuit breaker may be open or the message's time budget is used up.
+//!
+//! The `send_order`, `send_refusals` and `idempotent_acks` oracles check order and resends, with or without
+//! interceptors.
 
 use crate::clock::MS;
 use crate::history::fault_windows::FaultWindows;
@@ -24,7 +27,7 @@ use wukong_proto::{ReasonCode, Text};
 const INVARIANT: &str = "INV-52";
 /// Total time that all interceptors have for one message.
 const TIME_BUDGET: u64 = INTERCEPT_TIMEOUT.as_nanos() as u64;
-/// Time for which an open circuit breaker blocks calls before it allows a probe.
+/// Time for which an open circuit breaker blocks calls before it allows a single trial call (a probe).
 const COOLDOWN: u64 = BREAKER_COOLDOWN.as_nanos() as u64;
 /// A shard that is not delayed by a fault notices an expired deadline within this time.
 const TIMER_SLACK: u64 = 100 * MS;
@@ -59,11 +62,13 @@ impl<'a> InterceptorCalls<'a> {
         all
     }
 
+    /// Returns all interceptor calls for the user who sent `intent`, including the calls for that user's other
+    /// messages.
     fn calls_for_sender(&self, intent: IntentIx) -> impl Iterator<Item = &&'a HookExchange> {
         self.by_sender.get(&self.h.users[self.h.intents[intent as usize].from as usize]).into_iter().flatten()
     }
 
-    /// Returns the calls for a message that were made up to `to`.
+    /// Returns the calls for a message that were made no later than the time `to`.
     fn calls_for_message(&self, intent: IntentIx, to: u64) -> impl Iterator<Item = &&'a HookExchange> {
         self.calls_for_sender(intent).filter(move |exchange| {
             exchange.at <= to && exchange.send_check().and_then(|c| tag(&c.payload)) == Some(intent)
@@ -76,17 +81,19 @@ impl<'a> InterceptorCalls<'a> {
         self.h.hooks.interceptors.iter().filter(move |c| Some(c.exclude_type) != kind)
     }
 
-    /// Returns whether the server may have skipped `interceptor` between `from` and `to`, because its breaker was open
-    /// or earlier interceptors used up the time budget.
+    /// Returns whether the server may have skipped `interceptor` between the times `from` and `to`, because the
+    /// interceptor's breaker was open or earlier interceptors used up the time budget.
     fn may_skip(&self, interceptor: &Interceptor, from: u64, to: u64) -> bool {
         let breaker_open = self
             .breaker_open_spans
             .iter()
             .any(|(receiver, a, b)| *receiver == interceptor.receiver() && *a <= to && from <= *b);
+        // Allow for a clock that runs 0.1% fast.
         breaker_open || to.saturating_sub(from) >= TIME_BUDGET / 1000 * 999
     }
 
-    /// Returns whether an interceptor, called up to `to`, denied the message with `reason`.
+    /// Returns whether an interceptor denied the message with `reason`, in a call that was made no later than the time
+    /// `to`.
     pub fn was_denied(&self, intent: IntentIx, reason: ReasonCode, to: u64) -> bool {
         self.calls_for_message(intent, to)
             .any(|exchange| exchange.result.as_ref().is_some_and(|(_, a)| *a == HookResult::Denied(reason)))
@@ -97,11 +104,11 @@ impl<'a> InterceptorCalls<'a> {
     /// This happens if a fail-closed interceptor gave no verdict, or if the message waited too long behind other
     /// messages from the same sender.
     pub fn may_lack_verdict(&self, intent: IntentIx, from: u64, to: u64) -> bool {
-        let ahead = self
+        let overlapping_calls = self
             .calls_for_sender(intent)
             .filter(|exchange| exchange.at <= to && exchange.finished_at() >= from)
             .count();
-        (to - from >= TIME_BUDGET && ahead >= intercept_concurrency(self.h.shards))
+        (to - from >= TIME_BUDGET && overlapping_calls >= intercept_concurrency(self.h.shards))
             || self.interceptors(intent).filter(|c| !c.fail_open).any(|c| {
                 self.calls_for_message(intent, to)
                     .any(|exchange| exchange.call.to == c.receiver() && !exchange.succeeded())
@@ -109,8 +116,8 @@ impl<'a> InterceptorCalls<'a> {
             })
     }
 
-    /// Returns the time until which calls made up to `to` may have delayed the message's sender, or 0 if there were
-    /// none.
+    /// Returns the time until which interceptor calls may have delayed the sender of the message. Considers only calls
+    /// made no later than the time `to`, and returns 0 if there were none.
     pub fn delayed_until(&self, intent: IntentIx, to: u64) -> u64 {
         self.calls_for_sender(intent)
             .filter(|exchange| exchange.at <= to)
@@ -119,10 +126,11 @@ impl<'a> InterceptorCalls<'a> {
             .unwrap_or(0)
     }
 
-    /// Checks that the interceptor calls explain a message that was stored or delivered.
+    /// Checks that the interceptor calls justify a message that was stored or delivered. `from` is the time at which
+    /// the server first received the message, and `intercepted` is whether the message is subject to interceptors.
     ///
-    /// A cluster calls the interceptors again each time it retries a SEND (semantics 4.4.7), so it is enough that one
-    /// attempt explains the message.
+    /// A cluster calls the interceptors again each time it retries a SEND (semantics 4.4.7), so it is enough that the
+    /// calls of one attempt justify the message.
     fn check_passed(&self, id: i64, passed: &PassedMessage, from: u64, intercepted: Maybe) -> Result<(), String> {
         let calls = self.by_message.get(&id).map_or(&[][..], Vec::as_slice);
         if self.h.is_cluster()
@@ -135,8 +143,8 @@ impl<'a> InterceptorCalls<'a> {
         self.check_chain(calls, passed, from, intercepted)
     }
 
-    /// Checks that `calls` visit the message's interceptors in order, and that their verdicts produce its final
-    /// payload.
+    /// Checks that `calls` go to the message's interceptors in the configured order, and that the verdicts produce the
+    /// message's final payload.
     fn check_chain(
         &self,
         calls: &[&HookExchange],
@@ -144,6 +152,7 @@ impl<'a> InterceptorCalls<'a> {
         from: u64,
         intercepted: Maybe,
     ) -> Result<(), String> {
+        // The payloads that the message may have at this point in the chain. Empty if the message must be rejected.
         let mut payloads = vec![Bytes::from(payload(passed.intent, self.h.intents[passed.intent as usize].bytes))];
         let mut remaining = calls.iter().peekable();
         for interceptor in
@@ -191,8 +200,8 @@ fn possible_attempts<'a>(calls: &[&'a HookExchange]) -> Vec<Vec<&'a HookExchange
 
 /// Returns the periods in which the circuit breaker that guards `calls` may have been open.
 ///
-/// After `BREAKER_FAILURES` consecutive failures, the breaker may be open during each probe and for a cooldown after
-/// each further failure. A verdict closes it.
+/// The breaker may open at the `BREAKER_FAILURES`-th consecutive failure. From that call on, the breaker may be open
+/// during each call and for one cooldown after each failure. A verdict closes the breaker.
 fn possible_open_spans(fault_windows: &FaultWindows, calls: &[&HookExchange]) -> Vec<(Receiver, u64, u64)> {
     let mut by_end = calls.to_vec();
     by_end.sort_by_key(|exchange| exchange.finished_at());
@@ -207,8 +216,8 @@ fn possible_open_spans(fault_windows: &FaultWindows, calls: &[&HookExchange]) ->
             ));
         }
         if exchange.succeeded() && failures >= usize::from(BREAKER_FAILURES) {
-            // A verdict for another sender can end the series of failures while the probe of a blocked sender is still
-            // in flight.
+            // A breaker can be open for one sender only. A verdict for another sender then ends the series of failures,
+            // but the blocked sender's probe may still be in flight.
             let opened = by_end[n - failures + usize::from(BREAKER_FAILURES) - 1].finished_at();
             let probes = by_end[n + 1..].iter().filter(|probe| (opened..exchange.finished_at()).contains(&probe.at));
             spans.extend(probes.map(|probe| (exchange.call.to, probe.at, exchange.finished_at())));
@@ -260,6 +269,7 @@ fn sender(exchange: &HookExchange) -> Option<&Text> {
 }
 
 /// Returns whether a call has the correct sender, channel and `client_msg_no`, and a timeout within the time budget.
+/// The budget starts at `first_call_at`.
 ///
 /// Returns `None` if the call matches no known message or interceptor.
 fn is_valid_call(h: &History, exchange: &HookExchange, first_call_at: u64) -> Option<bool> {
@@ -286,6 +296,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let (interceptor_calls, first_read_at, fault_windows) =
         (InterceptorCalls::new(h), first_read_times(h), FaultWindows::new(h));
     for calls in interceptor_calls.by_message.values() {
+        // In a cluster, each retry of a SEND has a new time budget, so any call may be the first of its attempt.
         let budget_start = |exchange: &HookExchange| if h.is_cluster() { exchange.at } else { calls[0].at };
         if let Some(exchange) =
             calls.iter().find(|exchange| is_valid_call(h, exchange, budget_start(exchange)) != Some(true))
@@ -303,6 +314,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     for (id, passed) in h.hooks.passed.iter().chain(h.hooks.passed_again.iter().map(|((id, _), passed)| (id, passed))) {
         let (i, from) = (&h.intents[passed.intent as usize], first_read_at[passed.intent as usize]);
         let system = h.model().is_system(&h.users[i.from as usize], from, passed.at);
+        // Interceptors are not called for system accounts, nor for API sends that do not request a permission check.
         let intercepted =
             Maybe::from_bool(i.device != BACKEND || check_requested.contains(&passed.intent)).and(system.not());
         if let Err(reason) = interceptor_calls.check_passed(*id, passed, from, intercepted) {

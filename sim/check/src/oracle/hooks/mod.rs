@@ -1,8 +1,10 @@
 //! Oracles for hooks: the notifications that receivers get (INV-22, INV-23, ONLINE-STATUS, STREAM-END, DEAD-LETTER) and
 //! the calls to interceptors (INV-52).
 //!
-//! This file has the code that the feed oracles share. It splits hook calls and dead letters into facts and tracks the
-//! outcome of each fact. It also checks that an accepted fact is not delivered again without cause.
+//! This file has the code that the oracles of all feeds share. A hook call contains *items* (events), and each item
+//! consists of one or more *facts*, such as "this user was offline for this message". The code splits hook calls and
+//! dead letters into facts and tracks the outcome of each fact. It also checks that an accepted fact is not delivered
+//! again without cause.
 
 pub mod dead_letters;
 pub mod interceptors;
@@ -34,14 +36,14 @@ enum Fact<'a> {
     Offline(i64, &'a Text),
     /// A connection went online (`true`) or offline (`false`).
     Status(ConnIx, bool),
-    /// A lane of a stream ended. Holds the message's `client_msg_no` and the event key.
+    /// A lane of a streamed message ended. Holds the message's `client_msg_no` and the lane's key (`event_key`).
     StreamEnded(&'a Text, &'a Text),
 }
 
 /// Returns whether the oracles track `uid`.
 ///
-/// Large groups have thousands of members who never connect. Only a fixed sample of them is tracked, in addition to all
-/// simulated users.
+/// Large groups have thousands of members who never connect. The oracles track a fixed 1% sample of these members, and
+/// all simulated users.
 fn is_sampled(h: &History, uid: &Text) -> bool {
     Rng::fork(0, uid, 0).chance(10) || h.users.contains(uid)
 }
@@ -102,8 +104,8 @@ struct FactOutcome<'a> {
     calls: Vec<&'a HookExchange>,
     /// Slot whose leader delivers the fact.
     slot: u16,
-    /// The first acceptance of the fact, as `(index among all items of the feed, time)`. `None` if it was never
-    /// accepted.
+    /// The receiver's first acceptance of the fact, as `(position of the item among all items sent in the feed, time of
+    /// the call)`. `None` if the receiver never accepted the fact.
     accepted: Option<(usize, u64)>,
     /// Whether the fact was in a poison item, which the simulated receiver rejects on purpose.
     poison: bool,
@@ -112,7 +114,8 @@ struct FactOutcome<'a> {
 }
 
 impl FactOutcome<'_> {
-    /// Returns whether the receiver accepted the fact, or the fact is in a dead letter without a confirmed retry.
+    /// Returns whether the server no longer has to deliver the fact. This is the case if the receiver accepted the
+    /// fact, or if the fact is in a dead letter for which the server has not confirmed a retry.
     fn is_complete(&self) -> bool {
         self.accepted.is_some() || self.dead_letters.iter().any(|record| record.retried.is_none() || !record.done)
     }
@@ -158,8 +161,8 @@ fn includes_channel(h: &History, feed: &Feed, channel: ChannelIx) -> bool {
 /// The moments at which the server lost in-memory state.
 struct StateLosses {
     fault_windows: FaultWindows,
-    /// Process exits and leader changes, as `(time, start of the shutdown)`. The start is set only for a graceful
-    /// shutdown that drained all its work.
+    /// Process exits (standalone only) and leader changes, as `(time, start time of the shutdown)`. The second element
+    /// is `Some` only for a graceful shutdown that finished all its work.
     all: Vec<(u64, Option<u64>)>,
 }
 
@@ -178,10 +181,10 @@ impl StateLosses {
         Self { fault_windows: FaultWindows::new(h), all }
     }
 
-    /// Counts the state losses that may have discarded an update before it was durable.
+    /// Counts the state losses that may have discarded the result of an operation before that result was durable.
     ///
-    /// The operation started at `from`, the server knew its result at `known_at`, and persisting the result takes up to
-    /// `within`.
+    /// The operation started at `from`, the server knew the result at `known_at`, and persisting the result takes up to
+    /// `within` nanoseconds.
     fn count(&self, from: u64, known_at: u64, within: u64) -> usize {
         let span = from..=self.fault_windows.deadline(known_at, within);
         self.all.iter().filter(|(at, stop)| span.contains(at) && stop.is_none_or(|started| started <= known_at)).count()
@@ -189,8 +192,9 @@ impl StateLosses {
 
     /// Checks that an accepted fact is not delivered again without cause.
     ///
-    /// A duplicate is allowed if the shard did not get the result in time, if the shard lost the result before it was
-    /// durable, or if the operator retried a dead letter. `enqueue_count` is how often the fact may have been enqueued.
+    /// A duplicate is allowed if the shard did not get the call's result in time, if the shard lost the result before
+    /// it was durable, or if the operator retried a dead letter. `enqueue_count` is the number of times that the server
+    /// may have enqueued the fact. Calls from a deposed leader are ignored.
     fn check_no_duplicates(
         &self,
         h: &History,
@@ -199,7 +203,8 @@ impl StateLosses {
         outcome: &FactOutcome<'_>,
         enqueue_count: usize,
     ) -> Result<(), Violation> {
-        let mut recorded = Vec::new();
+        // The times of the acceptances that the server must have remembered.
+        let mut durable_acceptances = Vec::new();
         let mut calls = outcome
             .calls
             .iter()
@@ -208,11 +213,14 @@ impl StateLosses {
         while let Some(exchange) = calls.next() {
             let retries =
                 outcome.dead_letters.iter().filter(|record| record.retried.is_some_and(|at| at <= exchange.at)).count();
-            if recorded.len() >= enqueue_count + retries {
+            if durable_acceptances.len() >= enqueue_count + retries {
                 return violation(
                     invariant,
                     exchange.at,
-                    format!("{:?} got a duplicate of {fact:?}, accepted at {recorded:?} ns", exchange.call.to),
+                    format!(
+                        "{:?} got a duplicate of {fact:?}, accepted at {durable_acceptances:?} ns",
+                        exchange.call.to
+                    ),
                 );
             }
             let Some(last) = calls.peek().and(outcome.calls.last()) else { break };
@@ -221,7 +229,7 @@ impl StateLosses {
                 && !(self.count(exchange.at, exchange.finished_at(), h.hooks.durable_within) > 0
                     && self.all.iter().any(lost))
             {
-                recorded.push(exchange.finished_at());
+                durable_acceptances.push(exchange.finished_at());
             }
         }
         Ok(())

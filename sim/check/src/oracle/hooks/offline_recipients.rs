@@ -19,7 +19,7 @@ use wukong_api::store::Record;
 use wukong_proto::Text;
 
 const INVARIANT: &str = "INV-22";
-/// Maximum time to distribute a message in a run at normal speed.
+/// Maximum time to distribute a message in a run with low latencies and default page sizes (`normal_speed`).
 const DISTRIBUTE_TIMEOUT: u64 = 5 * SEC;
 
 /// The data needed to check one offline feed.
@@ -55,16 +55,18 @@ fn sampled_uids(h: &History) -> BTreeSet<&Text> {
     listed.filter(|uid| is_sampled(h, uid)).chain(&h.users).collect()
 }
 
-/// Returns the item's channel if its recipient list is full, so that the list may continue in another item.
+/// Returns the item's channel if the item's list of offline recipients is full. The remaining recipients may then be in
+/// another item.
 ///
-/// A list with one free place also counts as full, because the sender may have been removed from it.
+/// A list that is one entry below the limit also counts as full, because the server may have removed the sender from
+/// it.
 fn channel_if_list_full(item: &HookItem) -> Option<&ChannelKey> {
     let HookItem::Offline { channel, to, .. } = item else { return None };
     (to.len() + 1 >= OFFLINE_RECIPIENTS_MAX).then_some(channel)
 }
 
 impl OfflineOracle<'_> {
-    /// Returns whether `uid` must be reported as offline for a message that was distributed before `to`.
+    /// Returns whether `uid` must be reported as offline for a message that was distributed before the time `to`.
     fn should_be_reported(&self, intent: IntentIx, uid: &Text, to: u64) -> Maybe {
         let (h, from) = (self.h, self.first_read_at[intent as usize]);
         let i = &h.intents[intent as usize];
@@ -121,22 +123,23 @@ impl OfflineOracle<'_> {
             let Some(intent) = intent.filter(|_| !to.is_empty()) else {
                 return violation(INVARIANT, exchange.at, format!("unknown message or empty recipient list: {item:?}"));
             };
-            // A deposed leader distributes `no_persist` messages based on its stale state.
-            let replaced = record.seq == 0
+            // A deposed leader can still distribute `no_persist` messages (seq 0). Its state is stale, so its reports
+            // may be wrong.
+            let is_from_deposed_leader = record.seq == 0
                 && !is_slot_leader(h, h.slot(&channel.id), exchange.node(), self.first_read_at[intent as usize]);
             for uid in to.iter().map(|offline| &offline.uid) {
                 let fact = Fact::Offline(record.message_id, uid);
                 let Some(outcome) = self.outcomes.get(&fact).filter(|_| seen.insert(fact)) else { continue };
                 if *uid == record.from_uid
                     || !record.is_visible_to(uid)
-                    || !replaced && self.should_be_reported(intent, uid, exchange.at).is_impossible()
+                    || !is_from_deposed_leader && self.should_be_reported(intent, uid, exchange.at).is_impossible()
                 {
                     let message =
                         format!("{uid} was reported offline for {} seq {} (message {intent})", channel.id, record.seq);
                     return violation(INVARIANT, exchange.at, format!("{message}, but was online or not a recipient"));
                 }
-                // If a message needs several lists, some may already be recorded when it is redelivered after a state
-                // loss.
+                // The offline recipients of one message may need several lists. If the server loses state after it has
+                // stored only some of these lists, it distributes the message again and reports their recipients twice.
                 let from = self.first_read_at[intent as usize];
                 let repeats = if large_channels.contains(channel) { self.losses.count(from, u64::MAX, 0) } else { 0 };
                 self.losses.check_no_duplicates(h, INVARIANT, fact, outcome, 1 + repeats)?;
@@ -152,8 +155,8 @@ impl OfflineOracle<'_> {
         let stored = stored.filter_map(|(channel, r)| {
             Some((h.hooks.passed.get(&r.message_id)?.at, self.intent(Some(channel), r)?, r.message_id, Some(r)))
         });
-        // A report for a `no_persist` message is lost if the process ends. Without faults, the server must either
-        // deliver the report or count it as lost.
+        // A report for a `no_persist` message is lost if the process ends, so these messages are checked only in the
+        // absence of faults. The server must then either deliver the report or count it as lost.
         let has_counted_losses = h.hooks.lost.get(&self.feed.id()).is_some_and(|n| *n > 0);
         let is_fault_free =
             |at: u64| h.fault_free && !self.losses.fault_windows.is_disrupted(at, at + DISTRIBUTE_TIMEOUT);
@@ -176,7 +179,8 @@ impl OfflineOracle<'_> {
             for uid in uids.iter().filter(|uid| record.is_none_or(|r| r.is_visible_to(uid))) {
                 let missing = match self.outcomes.get(&Fact::Offline(id, uid)) {
                     Some(outcome) if outcome.is_complete() => false,
-                    // Deleting a channel also deletes the pending hook tasks of that generation.
+                    // Deleting a channel also deletes its pending hook tasks, so messages of a deleted generation need
+                    // no report.
                     _ => {
                         !h.generation_by_message.contains_key(&id)
                             && self.should_be_reported(intent, uid, to).is_certain()

@@ -1,8 +1,9 @@
 //! Checks ONLINE-STATUS (INV-31): the status lines of a user match real logins and disconnects, arrive in order, and
 //! have correct connection counts.
 //!
-//! Every online line is followed by its offline line. After a crash, the offline lines arrive before the user's newer
-//! lines. At the end of a run, a receiver therefore knows which users are online.
+//! A *status line* tells a receiver that one connection went online or offline. Every online line is followed by the
+//! offline line of the same connection. After a crash, the offline lines of the lost connections arrive before the
+//! user's newer lines. At the end of a run, a receiver therefore knows which users are online.
 
 use super::{Fact, FactOutcomes, StateLosses, fact_outcomes, feeds};
 use crate::history::{ConnInfo, ConnIx, History, Violation};
@@ -24,6 +25,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     for feed in feeds(h, FeedKind::Status) {
         let (outcomes, losses, presences) = (fact_outcomes(h, logs, feed), StateLosses::new(h), presences(h));
         checked += check_order(h, feed, &outcomes, &presences)?;
+        // Skip users who may have reached `STATUS_LINES_MAX` (two lines per connection), because the server then drops
+        // lines.
         for p in presences.values().filter(|all| 2 * all.len() < STATUS_LINES_MAX).flatten() {
             check_complete(h, &outcomes, &losses, p)?;
             for (fact, outcome) in outcomes.range(Fact::Status(p.conn, false)..=Fact::Status(p.conn, true)) {
@@ -34,7 +37,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// Replays the accepted status lines like a receiver that ignores duplicates, and checks their order and counts.
+/// Processes the accepted status lines as a receiver would, ignoring duplicates, and checks their order and their
+/// connection counts.
 fn check_order(
     h: &History,
     feed: &Feed,
@@ -49,7 +53,7 @@ fn check_order(
         })
         .collect();
     let (mut seen, mut online_by_uid) = (BTreeSet::new(), BTreeMap::<&Text, BTreeSet<usize>>::new());
-    let mut last = BTreeMap::new();
+    let mut last_line_by_conn = BTreeMap::new();
     let accepted = h.hooks.calls_of(feed).filter(|exchange| exchange.accepted);
     for (exchange, item) in accepted.flat_map(|exchange| exchange.items().iter().map(move |item| (exchange, item))) {
         let fail = |detail: &str| violation(INVARIANT, exchange.at, format!("{detail}: {item:?}"));
@@ -61,13 +65,16 @@ fn check_order(
         if !line.online && exchange.at < p.removed_between.0 && !p.may_have_dropped(exchange.at) {
             return fail("offline line for a connection that is still open");
         }
+        // The server may have dropped lines of this user to stay within the limit.
         if 2 * all.len() >= STATUS_LINES_MAX {
             continue;
         }
         if is_slot_leader(h, h.slot(uid), exchange.node(), exchange.at) {
-            last.insert(conn, (p, line.online));
+            last_line_by_conn.insert(conn, (p, line.online));
         }
-        // Skip duplicates and users with gaps. After a registry drop, a new report also looks like a duplicate.
+        // Skip duplicates and users with dead letters. Also skip a user if the registry may have dropped one of the
+        // user's open connections. That connection can be reported online again, and the new line looks like a
+        // duplicate.
         if !seen.insert((conn, line.online))
             || uids_with_gaps.contains(uid)
             || all.iter().any(|p| p.may_have_dropped(exchange.at))
@@ -90,7 +97,8 @@ fn check_order(
             return fail(&format!("wrong online counts; the lines so far leave {online_conns:?} online"));
         }
     }
-    for (p, online) in last.into_values().filter(|(p, _)| !has_dead_letter(outcomes, p.conn)) {
+    // The last line of each connection must match the connection's final state.
+    for (p, online) in last_line_by_conn.into_values().filter(|(p, _)| !has_dead_letter(outcomes, p.conn)) {
         let is_open = p.ended == u64::MAX;
         if if online { had_time_to_report(h, p.ended) } else { is_open } {
             return violation(
@@ -103,7 +111,7 @@ fn check_order(
     Ok(seen.len() as u64)
 }
 
-/// Returns whether a status line of `conn` is in a dead letter without a confirmed retry.
+/// Returns whether a status line of `conn` is in a dead letter for which the server has not confirmed a retry.
 fn has_dead_letter(outcomes: &FactOutcomes<'_>, conn: ConnIx) -> bool {
     let both = outcomes.range(Fact::Status(conn, false)..=Fact::Status(conn, true));
     both.flat_map(|(_, outcome)| &outcome.dead_letters).any(|record| record.retried.is_none() || !record.done)
@@ -114,14 +122,15 @@ fn had_time_to_report(h: &History, at: u64) -> bool {
     h.hooks.final_listing_at.is_some_and(|end| at.saturating_add(PROPAGATION_TIMEOUT) < end)
 }
 
-/// Checks that a connection has its online line and its offline line, where they are required.
+/// Checks that the online line and the offline line of a connection were reported, unless a line may have been lost for
+/// a valid reason.
 fn check_complete(
     h: &History,
     outcomes: &FactOutcomes<'_>,
     losses: &StateLosses,
     p: &Presence,
 ) -> Result<(), Violation> {
-    // The retry of a dead letter omits lines that are no longer true.
+    // When the operator retries a dead letter, the server omits the lines that no longer match the connection's state.
     let outdated = |online: bool| online && p.ended < u64::MAX || !p.possible_drops.is_empty();
     let is_reported = |online| {
         outcomes
@@ -129,14 +138,16 @@ fn check_complete(
             .is_some_and(|f| f.is_complete() || !f.dead_letters.is_empty() && outdated(online))
     };
     let record_delay = h.hooks.durable_within + STATUS_BATCH_DELAY.as_nanos() as u64;
-    // The manager can log in while the node is starting, and may disconnect before the node leads the slot.
-    let manager = h.users[h.conns[p.conn as usize].user as usize] == *MANAGER_UID;
+    // The manager account can log in while the node is still starting. It may disconnect before the node leads the
+    // account's slot, and then no line is created.
+    let is_manager = h.users[h.conns[p.conn as usize].user as usize] == *MANAGER_UID;
     let left_during_startup = |at| {
-        manager
+        is_manager
             && p.removed_between.0 <= losses.fault_windows.deadline(at, 0)
             && at < losses.fault_windows.deadline(at, 0)
     };
-    // A line can be lost with its leader. The presence resync recreates it if the connection is still open.
+    // A line can be lost if the slot's leader fails before the line is durable. In a cluster, the new leader's presence
+    // resync recreates the line if the connection is still open.
     let line_survives = |at| {
         (h.is_cluster() && p.ended == u64::MAX)
             || (losses.count(p.opened, at, record_delay) == 0 && !h.cluster.unstable.overlaps(p.opened, at))

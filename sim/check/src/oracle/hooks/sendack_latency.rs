@@ -1,5 +1,5 @@
-//! Checks the timing part of INV-52: a hook receiver never delays a SENDACK, and an interceptor call delays only the
-//! SENDACKs of the same sender.
+//! Checks the timing part of INV-52: the receiver of a feed never delays a SENDACK, and an interceptor call delays only
+//! the SENDACKs of the user whose message it checks.
 
 use super::interceptors::InterceptorCalls;
 use crate::clock::SEC;
@@ -9,8 +9,10 @@ use crate::oracle::{Logs, conn_lifetimes, observed_sends, violation};
 use std::collections::BTreeMap;
 use wukong_api::config::UserLimits;
 
-/// Maximum SENDACK latency in a run at normal speed. The longer timeouts of generated feeds and interceptors exceed it,
-/// so waiting for one of them is detected.
+/// Maximum SENDACK latency in a run with low latencies and default page sizes (`normal_speed`).
+///
+/// Many generated feeds and interceptors have a longer timeout than this. The oracle therefore detects a SENDACK that
+/// wrongly waits for such a call to time out.
 const ACK_TIMEOUT: u64 = 3 * SEC / 2;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {

@@ -1,5 +1,8 @@
-//! Checks INV-23: each feed of stored messages delivers every message once and in channel order, or turns it into a
-//! dead letter.
+//! Checks INV-23: each feed of stored messages delivers every message once and in channel order, or turns the message
+//! into a dead letter.
+//!
+//! A *poison item* is a message that the simulated receiver rejects until the receiver is repaired at the end of the
+//! run. It may block only the later messages of its own channel.
 //!
 //! `sim/src/world/hooks/receiver.rs` checks at the time of each call that the message is committed and unchanged.
 
@@ -39,7 +42,7 @@ fn check_channel(
     channel: ChannelIx,
     log: &[Record],
 ) -> Result<(), Violation> {
-    let (mut last, mut poisoned) = (None, false);
+    let (mut last, mut may_follow_poison) = (None, false);
     for r in log {
         let fail = |at, detail: &str| {
             violation(
@@ -56,32 +59,34 @@ fn check_channel(
             }
         }
         let Some(outcome) = outcome.filter(|f| f.is_complete()) else {
-            // Messages of a deleted generation need not be delivered.
+            // Messages of a deleted generation of the channel need not be delivered. Such a message may have been a
+            // poison item, so it may have blocked the later messages.
             if h.generation_by_message.contains_key(&r.message_id) {
-                poisoned = true;
+                may_follow_poison = true;
                 continue;
             }
             return fail(u64::MAX, "neither accepted nor a dead letter");
         };
-        poisoned |= outcome.poison && outcome.dead_letters.is_empty();
+        may_follow_poison |= outcome.poison && outcome.dead_letters.is_empty();
         let Some((number, at)) = outcome.accepted.filter(|_| outcome.dead_letters.is_empty()) else { continue };
         if last.replace(number).is_some_and(|previous| previous > number) {
             return fail(at, "accepted before an earlier message");
         }
-        if !poisoned && was_blocked_by_poison(h, feed, at) {
+        if !may_follow_poison && was_blocked_by_poison(h, feed, at) {
             return fail(at, "blocked by a poison item that does not precede it in its channel");
         }
     }
     Ok(())
 }
 
-/// Returns whether an item was accepted only after the receiver was repaired and stopped rejecting poison items.
-fn was_blocked_by_poison(h: &History, feed: &Feed, accepted: u64) -> bool {
-    h.hooks.repaired_at.is_some_and(|at| at <= accepted)
+/// Returns whether the feed had poison items, and the acceptance time `accepted_at` is after the receiver was repaired.
+fn was_blocked_by_poison(h: &History, feed: &Feed, accepted_at: u64) -> bool {
+    h.hooks.repaired_at.is_some_and(|at| at <= accepted_at)
         && h.hooks.calls_of(feed).any(|exchange| !exchange.poison.is_empty())
 }
 
-/// Checks that a feed with pending items is never idle for longer than `CALL_DELAY_MAX`, up to its first failed call.
+/// Checks that a feed with pending items never goes without a call for longer than `CALL_DELAY_MAX`. The check ends at
+/// the feed's first failed call.
 fn check_latency(h: &History, feed: &Feed, outcomes: &FactOutcomes<'_>, losses: &StateLosses) -> Result<(), Violation> {
     let mut busy_until = 0;
     for exchange in h.hooks.calls_of(feed).take_while(|exchange| h.hooks.normal_speed && exchange.succeeded()) {

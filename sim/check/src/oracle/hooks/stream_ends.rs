@@ -1,5 +1,7 @@
-//! Checks STREAM-END: every lane of a stream that has ended is reported once, with the status and text that readers
-//! see. An open lane is never reported.
+//! Checks STREAM-END: every lane that has ended is reported once to each stream feed, with the status and text that
+//! readers see. A lane that is still open is never reported.
+//!
+//! A *lane* is one stream of updates to a message, such as the text of an AI reply.
 
 use super::{Fact, StateLosses, fact_outcomes, feeds};
 use crate::history::{History, Violation};
@@ -14,7 +16,7 @@ use wukong_api::tables::events::FINISH_LANE;
 
 const INVARIANT: &str = "STREAM-END";
 
-/// Returns the lanes that the final reads returned, each with its message and channel type.
+/// Returns the lanes found by the message syncs at the end of the run, each with its message and channel type.
 fn final_lanes(h: &History) -> BTreeMap<Fact<'_>, (&Lane, &Record, u8)> {
     let mut all = BTreeMap::new();
     for call in h.calls.iter().filter(|c| h.hooks.final_listing_at.is_some_and(|at| c.started >= at)) {
@@ -43,12 +45,12 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
                 return violation(INVARIANT, exchange.at, format!("stream feed got an item of another kind: {item:?}"));
             };
             let read = lanes.get(&Fact::StreamEnded(&e.client_msg_no, &e.event_key));
-            let same = read.is_none_or(|(lane, r, _)| {
+            let matches_final_read = read.is_none_or(|(lane, r, _)| {
                 (lane.status, &lane.snapshot, &r.from_uid) == (e.status, &e.snapshot, &e.from_uid)
                     && [0, r.message_id].contains(&e.message_id)
                     && e.audience == r.audience()
             });
-            if !same || !e.status.is_terminal() || e.channel.kind == feed.exclude_type {
+            if !matches_final_read || !e.status.is_terminal() || e.channel.kind == feed.exclude_type {
                 return violation(
                     INVARIANT,
                     exchange.at,
