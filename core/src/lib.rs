@@ -51,11 +51,12 @@
 //! drain(&mut shard);
 //!
 //! let client_key = Text::from("CQAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=");
-//! let mut hello = BytesMut::new();
-//! encode_connect(&Connect { version: 5, uid: Text::from("alice"), client_key, ..Connect::default() }, &mut hello)?;
+//! let mut connect_frame = BytesMut::new();
+//! let connect = Connect { version: 5, uid: Text::from("alice"), client_key, ..Connect::default() };
+//! encode_connect(&connect, &mut connect_frame)?;
 //! let conn = ConnId(1);
 //! shard.handle(now, Input::ConnOpened { conn, transport: Transport::Tcp, peer: ([127, 0, 0, 1], 9).into() });
-//! shard.handle(now, Input::ConnReceived { conn, bytes: hello.freeze() });
+//! shard.handle(now, Input::ConnReceived { conn, bytes: connect_frame.freeze() });
 //!
 //! let written = drain(&mut shard);
 //! assert_eq!(written[0][0] >> 4, 2, "the first frame should be a CONNACK (packet type 2)");

@@ -1,12 +1,12 @@
 //! Deletes obsolete rows in the background, one page at a time, so that large deletions do not delay other work.
 //!
-//! A *job* is one pending deletion, such as the log of a deleted channel. Each job is stored as a row in a *job list*,
-//! which is a table in the job's slot. A restarted process or a new leader reads the job list and continues the
-//! unfinished jobs.
+//! A *job* is one pending deletion, such as the deletion of a removed channel's log. Each job is stored as a row in a
+//! *job list*, which is a table in the job's slot. A restarted process or a new leader reads the job list and continues
+//! the unfinished jobs.
 //!
-//! A module that needs deletions implements [`Job`], which defines how to read the obsolete rows and the job list. That
-//! module also deletes each page that has been read, together with any related rows. [`Reclaimer`] provides the queue,
-//! the scheduling and the retries of failed reads.
+//! [`Reclaimer`] queues the jobs, starts their reads and retries failed reads. A module that uses it implements
+//! [`Job`], which defines how to read the obsolete rows and the job list. That module also performs the deletion of
+//! each page that has been read, together with any related rows.
 
 use crate::ctx::{Ctx, Timer};
 use crate::error::StoreFault;
@@ -56,10 +56,11 @@ pub fn parse_list_page<J: Job>(
     Ok((jobs.collect(), last.map(|number| number + 1)))
 }
 
-/// Records in `unread` that the scan of a numbered table of `slot`, such as its outbox, must continue at row `from`.
+/// Records in `unread` that the scan of a table of `slot` must continue at row number `from`. The table has numbered
+/// rows, like a job list or the slot's outbox.
 ///
-/// If `unread` already has a lower row number, that number is kept. A page that was requested during an earlier
-/// leadership can arrive late, and must not make the new scan skip rows.
+/// If `unread` already has a lower row number for `slot`, that number is kept. The reason is that a page that was
+/// requested during an earlier leadership can arrive late. Such a page must not make the new scan skip rows.
 pub fn mark_unscanned(unread: &mut BTreeMap<SlotId, u64>, slot: SlotId, from: u64) {
     unread.entry(slot).and_modify(|lowest| *lowest = from.min(*lowest)).or_insert(from);
 }
@@ -93,7 +94,7 @@ impl<J> Default for Reclaimer<J> {
 }
 
 impl<J: Job> Reclaimer<J> {
-    /// Returns the number of queued jobs plus the number of unread job lists.
+    /// Returns the number of queued jobs plus the number of job lists that wait to be read.
     #[must_use]
     pub fn len(&self) -> usize {
         self.jobs.len() + self.lists.len()

@@ -108,10 +108,11 @@ impl Shard {
         if config.shards == 0 || config.shards > 16 || config.shard.0 >= config.shards {
             return Err(BootError::ShardOutOfRange);
         }
-        // The cluster slot needs one more ID after those of the other slots.
+        // The cluster slot uses the ID that follows those of the regular slots, so that ID must still be available.
         if config.slots == 0 || config.slots == u16::MAX {
             return Err(BootError::SlotsOutOfRange);
         }
+        // A message is delivered to all connections of a user at once, and each connection needs one credit.
         assert!(config.shard_msg_credit >= limits::CONNS_PER_UID, "shard_msg_credit is too low for one delivery");
         let mut hash_rng = RngStream::fork(&seed.jitter, "hash");
         let salt = config.hash_salt;
@@ -151,8 +152,8 @@ impl Shard {
         })
     }
 
-    /// Enables the [`Timeline`], a ring buffer of recent events for diagnostics, with a size of `bytes`. The timeline
-    /// affects no output, so it is not part of the configuration.
+    /// Enables the [`Timeline`], a ring buffer of recent events for diagnostics. `bytes` is the size of the buffer. The
+    /// timeline affects no output, so it is not part of the configuration.
     #[must_use]
     pub fn with_timeline(mut self, bytes: usize) -> Self {
         self.ctx.timeline = Timeline::new(bytes);
@@ -168,9 +169,9 @@ impl Shard {
             return;
         }
         self.needs_flush = true;
-        // If work is already queued, handle the input but do not run a turn. `poll_output` runs the next turn.
-        // Otherwise, during the delivery to a large group, each of thousands of RECVACKs would wait for a full turn of
-        // that delivery.
+        // If work is already queued, handle the input but do not run a turn, and leave that to `poll_output`. For
+        // example, the delivery to a large group causes thousands of RECVACK inputs. If each of them ran a turn, the
+        // next one would have to wait for a full turn of that delivery.
         let has_backlog = !(self.ctx.run_queue.is_empty() && self.ctx.loopback.is_empty());
         match input {
             Input::ConnOpened { conn, transport, peer } => self.conns.open(&mut self.ctx, conn, transport, peer.ip()),
@@ -227,6 +228,7 @@ impl Shard {
             self.conns.flush(&mut self.ctx);
             self.ctx.return_credit_to_others();
             self.ctx.flush_links();
+            // A link to another node has capacity again, so resume the Raft groups that were paused.
             if self.ctx.links.take_drained() {
                 let Self { ctx, channels, slots, .. } = self;
                 slots.resume(ctx);
@@ -239,8 +241,9 @@ impl Shard {
         self.ctx.pop_output()
     }
 
-    /// Returns the latest time at which the driver must pass `Input::Deadline`, and the kind of timer. Returns `None`
-    /// if no timer is set or the shard has halted.
+    /// Returns the latest time at which the driver must pass `Input::Deadline`, and the kind of timer. If work is still
+    /// queued, that time is the current time. Returns `None` if there is no work and no timer, or if the shard has
+    /// halted.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<(Instant, TimerKind)> {
         if self.ctx.halted {
@@ -590,9 +593,9 @@ impl Shard {
     /// command receives its outcome.
     fn on_applied_change(&mut self, slot: SlotId, index: u64, change: AppliedChange) {
         let Self { ctx, users, channels, slots, outbox, .. } = self;
-        // In a cluster, only a leader that is ready to serve broadcasts invalidations. Changes applied before then need
-        // none, because other shards invalidate their caches when the leader announces its new epoch. A standalone node
-        // makes no such announcement, so it always broadcasts.
+        // In a cluster, only a leader that is ready to serve broadcasts cache invalidations. Changes that it applied
+        // before it was ready need no broadcast, because other shards invalidate their caches when the leader announces
+        // its new epoch. A standalone node makes no such announcement, so it always broadcasts.
         let should_broadcast = slots.leads(slot) || ctx.config.is_standalone();
         match change {
             AppliedChange::Channel { channel, record, outbox_entry, obsolete_lists } => {
@@ -600,7 +603,7 @@ impl Shard {
                 if channel.kind == channel_type::PERSON {
                     users.on_record_changed(ctx, &channel.id, record.flags);
                     // The API call that made the change also broadcasts this invalidation, but that call may already
-                    // have ended.
+                    // have ended. The call ID 0 means that no API call waits for this broadcast.
                     if should_broadcast {
                         system::broadcast_invalidation(ctx, 0, &Invalidation::User(channel.id));
                     }
@@ -618,6 +621,7 @@ impl Shard {
                 channels.on_messages_deleted(ctx, &channel, (slot, generation));
             }
             AppliedChange::HookTasks(changed) => self.feeds.on_tasks_changed(ctx, slot, changed),
+            // The list of system accounts has changed. Reload it, which also sends it to the other shards.
             AppliedChange::System if should_broadcast => self.system_accounts.read(ctx),
             AppliedChange::System => {}
             AppliedChange::Cluster => self.cluster.iter_mut().for_each(|cluster| cluster.read(ctx)),
@@ -681,9 +685,9 @@ impl Shard {
     fn check_ready(&mut self) {
         let needs_system_uids = !self.ready && self.slots.is_ready() && self.ctx.system_uids.is_none();
         if needs_system_uids && self.ctx.config.is_standalone() && self.slots.hosts(SlotId(0)) {
-            // Slot 0 normally loads the system accounts when it becomes leader. If the slot has stopped, for example
-            // because of corruption, that never happens, so load them here. In a cluster, another node leads the slot
-            // and sends them.
+            // The system accounts are normally loaded when this shard becomes the leader of slot 0. If the slot has
+            // stopped, for example because of corruption, that never happens, so load them here. A cluster does not
+            // need this, because another node leads the slot and sends the accounts.
             self.system_accounts.read_if_idle(&mut self.ctx);
         }
         if !self.ready

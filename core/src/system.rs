@@ -4,7 +4,7 @@
 //! The leader of slot 0 reads the accounts when it becomes leader, when the link to another node comes up, and after
 //! every change. It broadcasts the full list in an [`Invalidation`], which is a message that updates a shard's caches.
 //! An API call that changes the accounts responds only after every shard of every node has acknowledged the new list,
-//! or the leases on the old list have expired.
+//! or the leases that allow shards to use the old list have expired.
 
 use crate::ctx::{Ctx, LoadWaiter, Timer};
 use crate::error::StoreFault;
@@ -102,7 +102,8 @@ impl SystemAccounts {
 
     /// Handles a loaded page of accounts. `results` is `None` if the read failed, in which case it is retried later.
     ///
-    /// After the last page, returns the invalidation that carries the full list, and the API calls that waited for it.
+    /// After the last page, returns the invalidation that carries the full list, and the API calls that waited for the
+    /// list. Returns `None` after any other page and after a failed read.
     pub fn on_rows(&mut self, ctx: &mut Ctx, results: Option<Vec<QueryResult>>) -> Option<(Invalidation, Vec<u64>)> {
         let page = match QueryResult::page(results) {
             Ok((rows, more)) => {
@@ -110,7 +111,8 @@ impl SystemAccounts {
                 uids.map(|uids| (uids, rows.last().filter(|_| more).map(|(last, _)| keys::after(last))))
             }
             // At startup, treat a corrupt page as the end of the list. Otherwise the node would never become ready.
-            // This is safe: the unread accounts become regular users, and no user gains privileges.
+            // This is safe: the accounts that could not be read are treated as regular users, and no user gains
+            // privileges.
             Err(StoreFault::Corrupt) if ctx.system_uids.is_none() => Some((Vec::new(), None)),
             _ => None,
         };
@@ -133,8 +135,9 @@ impl SystemAccounts {
         };
         let invalidation = Invalidation::SystemUids(self.read_epoch, Arc::from(uids));
         let calls = core::mem::take(&mut self.waiting_calls);
-        // A waiting API call that changed the accounts broadcasts the list itself. In a cluster, broadcast it here too:
-        // the call may already have ended, and the other nodes would then never receive the list.
+        // A waiting API call that changed the accounts broadcasts the list itself, so a standalone node does not need
+        // this broadcast. In a cluster, always broadcast here: the waiting call may already have ended, and the other
+        // nodes would then never receive the list.
         if calls.is_empty() || !ctx.config.is_standalone() {
             broadcast_invalidation(ctx, 0, &invalidation);
         }
@@ -166,8 +169,8 @@ pub fn broadcast_invalidation(ctx: &mut Ctx, call: u64, invalidation: &Invalidat
 pub fn on_invalidate(ctx: &mut Ctx, reply_to: Address<u64>, invalidation: Invalidation) {
     match invalidation {
         Invalidation::User(uid) => ctx.invalidate_contacts(&uid),
-        // The acknowledgment is all that is needed. A former leader has already stopped using its cache when this
-        // message arrives.
+        // The acknowledgment is all that is needed. This invalidation is for data that only a slot's leader caches, and
+        // a former leader has already stopped using its cache when this message arrives.
         Invalidation::FormerLeader => {}
         // Ignore a list from an earlier leader of slot 0.
         Invalidation::SystemUids(epoch, _) if epoch < ctx.system_uids_source.epoch => {}

@@ -5,8 +5,12 @@
 //!
 //! The requests use these concepts:
 //!
+//! - A *channel* is a log of messages. A message's position in the log is its *seq*. A *person channel* is the chat
+//!   between two users.
 //! - A channel has three *lists* of users (member list, deny list and allow list) and a [`ChannelRecord`] with its
 //!   flags.
+//! - A *conversation* is one user's view of a channel. Its *read cursor* is the seq up to which the user has read.
+//! - A message with an *audience* is visible only to the users in that audience, not to all members of the channel.
 //! - A *command* is a message for the client application, not for the user. It has the `sync_once` flag.
 //! - An *event* updates a message that was already sent, for example to stream a bot's reply. The events of a message
 //!   are grouped into independent streams called *lanes*.
@@ -66,7 +70,8 @@ pub enum ApiRequest {
     ///
     /// The request goes to the shard that owns the connection. The connection may already be closed.
     CloseConn {
-        /// The connection to close. If the node id in `conn.shard` is 0, the connection belongs to this process.
+        /// The connection to close. If the node id in `conn.shard` is 0, the connection belongs to the node that
+        /// receives the request.
         conn: ConnRef,
         /// If `true`, sends DISCONNECT with reason 12 (`CONNECT_KICK`) and closes after 2 s. If `false`, closes
         /// immediately.
@@ -264,8 +269,8 @@ pub enum ApiRequest {
 
 /// A message that a backend sends through the API (http-api 4.1).
 ///
-/// Unless `check` is set, the message is sent with the privileges of the system device. The channel's flags (such as a
-/// ban) still apply, but its member list, deny list and allow list do not.
+/// Unless `check` is set, the message is sent with the server's own privileges. The channel's flags (such as a ban)
+/// still apply, but its member list, deny list and allow list do not.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SendRequest {
     /// The sender. Empty means the system uid.
@@ -274,8 +279,9 @@ pub struct SendRequest {
     pub channel_id: Text,
     /// The channel type. 0 if `channel_id` is empty.
     pub channel_type: u8,
-    /// If `channel_id` is empty, the exact recipients of a command. Otherwise the message's audience: the message is
-    /// stored in the channel's log but hidden from all other members.
+    /// If `channel_id` is empty, these users are the recipients of a command. Otherwise they are the message's
+    /// audience: the message is stored in the channel's log but hidden from all other members. An empty list then means
+    /// the whole channel.
     pub subscribers: Vec<Text>,
     /// The header flags, such as `no_persist` and `sync_once`.
     pub flags: Flags,
@@ -349,8 +355,8 @@ pub struct EventSync {
     pub include_private: bool,
     /// The id of the message with which the lanes will be shown, or 0 to return the lanes without a check.
     ///
-    /// Lanes are looked up by `client_msg_no`, which several messages can share. If this id is not 0 and the lanes
-    /// belong to a different message that has an audience, they are omitted.
+    /// Lanes are looked up by `client_msg_no`, which several messages can share. The check keeps the lanes of a message
+    /// with an audience private: they are omitted if this id names a different message.
     pub for_message_id: i64,
 }
 
@@ -413,8 +419,8 @@ pub struct MessageSync {
 pub struct ConversationSync {
     /// The user whose conversations are read.
     pub uid: Text,
-    /// If positive, only messages above the user's read cursor are returned, except in channels with a nonzero seq in
-    /// `last_seqs`.
+    /// If positive, only messages above the user's read cursor are returned. For a channel with a nonzero seq in
+    /// `last_seqs`, that seq is used instead of the read cursor.
     pub version: i64,
     /// The seq of the last message that the client has received in each channel, as (channel id in client form, channel
     /// type, seq).
@@ -464,8 +470,8 @@ pub enum ApiResponse {
     Readable(Vec<(ChannelKey, u64)>),
     /// The channel's flags and list sizes, or `None` if the channel has no [`ChannelRecord`].
     Channel(Option<Box<ChannelRecord>>),
-    /// The commands, each with its channel in stored form, and the events of those commands. The commands of each
-    /// channel are in ascending seq order.
+    /// The unacknowledged commands, each with its channel in stored form. The commands of each channel are in ascending
+    /// seq order. The second field holds the events of those commands.
     Commands(Vec<(ChannelKey, Record)>, Events),
     /// The outcome of [`ApiRequest::AppendEvent`].
     Event(EventResponse),
@@ -477,7 +483,8 @@ pub enum ApiResponse {
     Retention(Box<RetentionResponse>),
 }
 
-/// The events of each message that has or may have events, by message id (http-api 5.4).
+/// The events of the messages in a response, by message id (http-api 5.4). A message that cannot have events has no
+/// entry.
 ///
 /// If a lane has newer text that exists only in memory, the entry contains that text instead of the stored text.
 pub type Events = BTreeMap<i64, Box<MessageEvents>>;
@@ -510,8 +517,8 @@ pub struct EventResponse {
     pub from_uid: Text,
     /// The key of the lane that received the event.
     pub event_key: Text,
-    /// The seq of the event. Text deltas are not stored and have no seq of their own, so for a delta this is the seq of
-    /// the lane's last stored event.
+    /// The seq of the event. Text deltas are not stored individually and have no seq of their own. For a delta, this is
+    /// the seq of the lane's last stored event.
     pub seq: u64,
     /// The status of the lane after the event.
     pub status: LaneStatus,
@@ -646,6 +653,7 @@ impl ApiRequest {
             Self::FindMessages { seqs, ids, client_msg_nos, .. } => {
                 let matches_max = limits::SAME_CLIENT_MSG_NO_MAX as usize * client_msg_nos.len();
                 page_bytes(seqs.len() + ids.len() + matches_max)
+                    // The last term covers the storage read in flight, which holds at most `FIND_PAGE` messages.
                     + limits::PAYLOAD_MAX * matches_max.min(limits::FIND_PAGE)
             }
             Self::LastMessage { .. } => page_bytes(1),
@@ -657,10 +665,10 @@ impl ApiRequest {
         }
     }
 
-    /// Returns the local shard that must receive the request. For most requests, this is the shard that the request's
-    /// slot maps to.
+    /// Returns the shard of this node that must receive the request. For most requests, this is the shard that the
+    /// request's slot maps to. `slots` is the total number of slots, and `shards` is the number of shards on this node.
     ///
-    /// In a cluster, that shard forwards the request to the slot's leader.
+    /// If another node leads the slot, the returned shard forwards the request to that leader.
     #[must_use]
     pub fn target_shard(&self, slots: u16, shards: u8) -> ShardId {
         match self {
@@ -709,7 +717,8 @@ impl ApiRequest {
             Self::FindMessages { locator, .. } | Self::LastMessage { locator } => {
                 channel_slot(&locator.login_uid, &locator.channel_id, locator.channel_type)
             }
-            // The stream session is stored in the slot that the client form of the channel id hashes to.
+            // The message's stream session is stored in the slot that the client form of the channel id hashes to, so
+            // the id is not converted here.
             Self::AppendEvent(e) => key_slot(&e.channel_id),
             Self::EventSync(q) => channel_slot(&q.from_uid, &q.channel_id, q.channel_type),
             Self::MessageSync(q) => channel_slot(&q.login_uid, &q.channel_id, q.channel_type),

@@ -46,11 +46,11 @@ pub struct ShardConfig {
     /// The maximum total size of this shard's client output buffers, in bytes. Above it, the connection with the
     /// largest buffer is closed. Defaults to `limits::OUTPUT_BUFFER_TOTAL_MAX`.
     pub output_buffer_max: usize,
-    /// The limit on the payload bytes of unacknowledged RECVs, summed over all connections. When the sum exceeds it,
-    /// each connection is limited to an equal share of this value. Defaults to `limits::UNACKED_TOTAL_BYTES_MAX`.
+    /// The limit on the payload bytes of unacknowledged RECVs, summed over all connections. When the sum exceeds this
+    /// limit, each connection may use only an equal share of the limit. Defaults to `limits::UNACKED_TOTAL_BYTES_MAX`.
     pub unacked_max: usize,
-    /// The maximum number of clean rows in each slot's row cache (the overlay). It does not affect results (decisions
-    /// A4).
+    /// The maximum number of clean (already durable) rows in each slot's row cache, which is called the overlay. It
+    /// does not affect results (decisions A4).
     pub overlay_rows_max: usize,
     /// The maximum number of channels in memory. Defaults to `limits::CHANNELS_MAX`.
     pub channels_max: usize,
@@ -61,11 +61,12 @@ pub struct ShardConfig {
     pub replicas: Vec<Replica>,
     /// The cluster id. Frames from nodes of another cluster are dropped.
     pub cluster: u128,
-    /// The cluster state that this node expects to find in the cluster slot (see [`Self::cluster_slot`]). `None` means
-    /// that there is no cluster slot.
+    /// The cluster state that this node expects to find in the cluster slot (see [`Self::cluster_slot`]). It holds the
+    /// cluster's identity and shared settings. `None` means that there is no cluster slot.
     pub state: Option<ClusterState>,
-    /// The maximum number of [`Work`](crate::shard_msg::Work) messages in flight to one shard. It must be at least
-    /// `limits::CONNS_PER_UID`, and does not affect results.
+    /// The maximum number of [`Work`](crate::shard_msg::Work) messages in flight to one shard. A work message carries a
+    /// login or a chat message to its next processing stage. The value must be at least `limits::CONNS_PER_UID`, and
+    /// does not affect results.
     pub shard_msg_credit: usize,
     /// The maximum number of bytes of shard messages in one frame to another node. A larger batch is sent in fragments.
     /// It does not affect results. Defaults to `limits::SHARD_LINK_FRAGMENT_BYTES`.
@@ -94,14 +95,16 @@ pub struct ShardConfig {
     /// The minimum time for which the rows of a deleted message are retained, so that a resend is recognized as a
     /// duplicate. `None` means that the rows are never pruned.
     pub prune_delay: Option<Duration>,
-    /// The size of a connection's output buffer, in bytes, at which the connection counts as lagging. Defaults to
+    /// The size of a connection's output buffer, in bytes, at which the connection counts as *lagging*. A lagging
+    /// connection *misses* new stored messages: they are not buffered, but read from the log later. Defaults to
     /// `limits::OUTBOUND_LAGGING_BYTES`.
     pub outbound_lagging: usize,
     /// The size of a connection's output buffer, in bytes, above which the connection is closed. Defaults to
     /// `limits::OUTBOUND_BYTES_MAX`.
     pub outbound_max: usize,
-    /// The maximum number of messages that a connection may miss once it has been lagging for
-    /// `limits::LAGGING_TIMEOUT`. Above it, the connection is closed. Defaults to `limits::MISSED_MESSAGES_MAX`.
+    /// The maximum number of missed messages (see `outbound_lagging`) of a connection that has been lagging for
+    /// `limits::LAGGING_TIMEOUT`. Above it, the connection is closed. The limit is multiplied by
+    /// `limits::MISSED_READING_FACTOR` while the client is still reading. Defaults to `limits::MISSED_MESSAGES_MAX`.
     pub missed_max: usize,
     /// The maximum number of conversations in one response. Defaults to `limits::CONVERSATIONS_MAX`.
     pub conversations_max: u32,
@@ -174,8 +177,8 @@ impl ShardConfig {
 
     /// Returns the cluster slot, which replicates the cluster state, or `None` if there is no such slot.
     ///
-    /// The ordinary slots have the ids `0..slots`, and the cluster slot has the id `slots`. It has no route, users or
-    /// channels.
+    /// The ordinary slots have the ids `0..slots`, and the cluster slot has the id `slots`. The cluster slot has no
+    /// users or channels, and no entry in the routing table.
     #[must_use]
     pub fn cluster_slot(&self) -> Option<SlotId> {
         self.state.as_ref().map(|_| SlotId(self.slots))
@@ -240,8 +243,8 @@ pub struct ShardTimeouts {
     pub refused_close: Duration,
     /// The time from a kick until the server closes the connection.
     pub kick_close: Duration,
-    /// The time from replacing the token of a master device until the server closes the user's connections of that
-    /// device type.
+    /// The delay before the server closes a user's connections of one device type, after the token of that device type
+    /// was replaced with a token of level master.
     pub token_kick_close: Duration,
     /// The time after which a SEND without an outcome fails with `SYSTEM_ERROR`. It must be equal on all nodes.
     pub send: Duration,
@@ -278,7 +281,7 @@ pub struct BootInfo {
 pub enum TimerKind {
     /// The shard has work that is ready to run, so the deadline is the current time.
     Run,
-    /// A timer of connections, forwarded SENDs or presence.
+    /// A timer of client connections, of SENDs that were forwarded to another shard, or of online status tracking.
     Conn,
     /// The resend timer for unacknowledged RECVs.
     Retry,
@@ -286,7 +289,7 @@ pub enum TimerKind {
     Channel,
     /// A timer of slots, such as for leases or leadership transfers.
     Slot,
-    /// A timer of the links to other nodes: frames are waiting for credit, or credit must be returned.
+    /// A timer of the links to other nodes: a frame or an acknowledgment must be sent, or a stalled link must be reset.
     Link,
     /// A timer of API calls, requests to slot leaders or hook calls.
     Call,

@@ -91,7 +91,7 @@ pub enum Input {
     PeerDown {
         /// The node at the other end of the link.
         node: NodeId,
-        /// The incarnation of that node's process.
+        /// The incarnation of that node's process. The incarnation counts the process starts on a data directory.
         incarnation: Incarnation,
         /// The way in which the link ended.
         end: LinkEnd,
@@ -108,12 +108,12 @@ pub enum Input {
     /// Disk space became low, or is available again.
     ///
     /// While space is low, the shard accepts no new writes: SENDs fail with `SystemError`, and API writes fail with
-    /// `StoreFault::Full`. Writes that were already accepted, and the shard's internal state, are still persisted.
+    /// `StoreFault::Full`. The shard still persists its internal state and the writes that it has already accepted.
     DiskSpace {
         /// Whether disk space is low from now on.
         low: bool,
     },
-    /// The deadline from `poll_timeout` has passed. Sending this input early has no effect.
+    /// The deadline that `StateMachine::poll_timeout` returned has passed. Sending this input early has no effect.
     Deadline,
     /// Starts a graceful shutdown: the shard finishes pending work, closes its connections and accepts no new work.
     Shutdown,
@@ -131,8 +131,8 @@ pub enum Input {
     Limits(ShardLimits),
     /// A message from another shard of this node.
     ///
-    /// This input is not recorded, because replaying the sending shard produces it again. It must remain the last
-    /// variant. If another variant followed a skipped one, serde would give it different numbers when serializing and
+    /// This input is not recorded, because replaying the sending shard produces it again. The variant must remain the
+    /// last one: serde gives a variant that follows a skipped variant different numbers when serializing and
     /// deserializing.
     #[serde(skip)]
     ShardMsg {

@@ -94,7 +94,8 @@ pub enum Observation {
         /// Whether the previous process started the installation, and this process finished it at startup.
         at_boot: bool,
     },
-    /// A channel's data cannot be read. The channel rejects all requests until a later request reloads it successfully.
+    /// A channel's data cannot be read. The channel rejects requests until it is reloaded successfully. A later request
+    /// triggers the reload.
     ChannelStopped {
         /// The stopped channel.
         channel: wukong_base::ids::ChannelKey,
@@ -116,7 +117,8 @@ pub enum Observation {
         /// The error, or empty if the interceptor has recovered.
         error: Text,
     },
-    /// The shard stopped retrying some hook events and stored them as a dead letter.
+    /// The shard stopped retrying some hook events. It stored them as a *dead letter*, which an operator can retry or
+    /// drop.
     DeadLetter {
         /// The feed that could not deliver the events.
         feed: Feed,

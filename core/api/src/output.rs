@@ -1,5 +1,5 @@
-//! The outputs of a shard. Outputs for the same [`Destination`] are ordered (FIFO); different destinations are
-//! independent.
+//! The outputs of a shard. Outputs for the same [`Destination`] are ordered (FIFO). Different destinations are
+//! independent, except that a read waits for earlier writes (see [`Effect::Load`]).
 
 use crate::api::ApiResponse;
 use crate::api::hooks::HookCall;
@@ -18,7 +18,7 @@ pub type Frames = SmallVec<[Bytes; 2]>;
 /// The urgency of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PersistClass {
-    /// The write triggers a sync and completes after it.
+    /// The write triggers a sync (fsync) and completes after that sync.
     Sync,
     /// The write may wait briefly to share a sync with other writes. It completes with the sync that covers it.
     Lazy,
@@ -34,7 +34,8 @@ pub enum Effect {
         /// The urgency of the sync.
         class: PersistClass,
     },
-    /// Reads from the store. The read sees all earlier writes of the shard.
+    /// Reads from the store. The read sees all earlier writes of the shard, unless `Load::needs_only_durable` returns
+    /// `true`. In that case, it may miss writes that are still in flight.
     Load(Load),
 }
 
@@ -104,7 +105,8 @@ pub enum Output {
     Observation(Observation),
 }
 
-/// The target of an [`Output`]. Outputs for one destination keep their order; different destinations are independent.
+/// The target of an [`Output`]. Outputs for one destination keep their order. Different destinations are independent,
+/// except that a read waits for earlier writes (see [`Effect::Load`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Destination {
     /// A client connection.

@@ -1,8 +1,8 @@
 //! A shard's routing table: the known leader of each slot.
 //!
 //! When a shard starts or stops leading a slot, it notifies all shards of all connected nodes. It also announces its
-//! slots to each node that connects later. The table may still be stale. A shard that receives a request for a slot
-//! that it does not lead says so in its response.
+//! slots to each node that connects later. The table may still be stale, so a request can reach a shard that no longer
+//! leads the slot. That shard then responds that it is not the leader.
 
 use crate::config::ShardConfig;
 use alloc::vec::Vec;

@@ -18,20 +18,22 @@ pub trait StateMachine: Send + 'static {
     fn handle(&mut self, now: Now, input: Input);
     /// Returns the next output, or `None` if there is none.
     fn poll_output(&mut self) -> Option<Output>;
-    /// Returns the latest time at which the caller must pass [`Input::Deadline`], or `None` if no timer is set.
+    /// Returns the time at which the caller must pass [`Input::Deadline`] to [`Self::handle`], or `None` if no timer is
+    /// set.
     fn poll_timeout(&self) -> Option<Instant>;
     /// Returns whether the shard accepts new work (see [`Input::is_new_work`]).
     fn wants_input(&self) -> bool;
     /// Returns the maximum number of bytes to read from this connection and pass in one input.
     ///
-    /// 0 means that the data must stay in the socket for now, and `usize::MAX` means no limit. Any other value means
-    /// that the connection is not authenticated.
+    /// 0 means that the data must stay in the socket for now, and `usize::MAX` means no limit. Only an unauthenticated
+    /// connection has a limit between these two values.
     fn read_capacity(&self, conn: ConnId) -> usize;
     /// Returns whether to read from this connection. If `false`, the data must stay in the socket for now.
     fn wants_bytes(&self, conn: ConnId) -> bool {
         self.read_capacity(conn) > 0
     }
-    /// Returns the unauthenticated connection that has waited longest, if there is one.
+    /// Returns the unauthenticated connection that has been open longest, if there is one. At a connection limit, the
+    /// runtime closes this connection in order to accept a new one.
     fn oldest_unauthenticated(&self) -> Option<ConnId> {
         None
     }
@@ -83,14 +85,17 @@ pub struct MetricsSnapshot {
     pub counters: Vec<(&'static str, u64)>,
     /// Gauges, as (stable name, value).
     pub gauges: Vec<(&'static str, u64)>,
-    /// The counters of the Raft links to other nodes, as (stable name, value). Empty until the first frame is sent.
+    /// The counters of the Raft links to other nodes, as (stable name, value). Empty until the shard has sent its first
+    /// frame to another node.
     pub links: Vec<(&'static str, u64)>,
     /// The shard's histograms.
     pub histograms: Histograms,
 }
 
-/// Executes the storage effects of a shard. Unless a method returns the completion directly, the shard receives it
-/// later as an [`Input::Completed`].
+/// Executes the storage effects (writes and reads) of a shard.
+///
+/// The result of an operation is a [`Completion`]. Unless a method returns the completion directly, the shard receives
+/// it later as an [`Input::Completed`].
 pub trait Store: Send + 'static {
     /// Starts writing a batch. The completion carries the id `op`.
     fn persist(&mut self, op: OpId, batch: WriteBatch, class: PersistClass);

@@ -64,7 +64,7 @@ pub struct SlotReport {
     /// The voting members of the slot.
     pub voters: Vec<NodeId>,
     /// The voters that cannot currently take over the leadership, because they are unresponsive or their logs are far
-    /// behind the leader's.
+    /// behind the leader's log.
     pub behind: Vec<NodeId>,
     /// The target of a leadership transfer in progress, if any.
     pub moving_to: Option<NodeId>,

@@ -1,8 +1,16 @@
 //! Per-shard event counters.
 //!
 //! The runtime exports each field of [`Counters`] as the Prometheus counter `wukongim_<field>_total`, so the field
-//! names are public and must stay stable. docs/reference/glossary.md defines terms such as push, credit, lease and
-//! quiesce.
+//! names are public and must stay stable.
+//!
+//! The descriptions use the following terms. docs/reference/glossary.md defines the others.
+//!
+//! - A *shard message* is an internal message between two shards, not a chat message.
+//! - A *work message* is a shard message that carries a login or a chat message. Sending it uses one *credit*, which is
+//!   the unit of backpressure between shards.
+//! - A *leader request* is a shard message that asks the leader of a slot for a response.
+//! - A channel *quiesces* when it is idle: its Raft group stops all timers and messages.
+//! - A connection is *lagging* if its client reads more slowly than messages arrive.
 
 /// Declares a struct of `u64` counters, with an `iter` method that yields the name and value of each counter.
 #[macro_export]
@@ -46,7 +54,8 @@ counters! {
     presence_resyncs_timed_out,
     /// Connections registered again during a presence resync.
     connections_reregistered,
-    /// Connections closed because a presence registry was once rebuilt without them, so they may have missed messages.
+    /// Connections closed because a slot leader had rebuilt its presence registry without them. Their clients may have
+    /// missed messages.
     connections_missed_by_registry,
     /// Connections closed because their node could not reach a quorum or the leader of the user's slot.
     connections_partitioned,
@@ -76,8 +85,8 @@ counters! {
     sends_after_gap,
     /// Routed messages whose outcome remained unknown.
     sends_outcome_unknown,
-    /// Messages rejected because the target slot had too many buffered messages, or its leader's shard had no credit
-    /// left.
+    /// Messages rejected because too many messages were buffered for the target slot, or because there was no credit to
+    /// send them to the slot's leader.
     forwards_refused,
     /// SENDACK frames that reported success.
     sendacks_success,
@@ -95,7 +104,7 @@ counters! {
     recv_retries,
     /// Message events (EVENT frames) sent to clients.
     events_sent,
-    /// Message events dropped without being pushed, because their channel was overloaded or not led here.
+    /// Message events dropped without being pushed, because their channel was overloaded or this shard did not lead it.
     events_dropped,
     /// RECVACK frames received from clients.
     recvacks,
@@ -107,7 +116,8 @@ counters! {
     pushes_retried,
     /// Reads of the channel log to reload the messages of a pending push (cluster only).
     pushes_from_log,
-    /// Abandoned pushes of messages that are not stored; some recipients may have missed these messages (cluster only).
+    /// Abandoned pushes of transient (not stored) messages. Some recipients may have missed these messages (cluster
+    /// only).
     pushes_abandoned,
     /// Pushes that this shard did not accept because slot leadership had moved (cluster only).
     pushes_refused,
@@ -166,17 +176,18 @@ counters! {
     channels_evicted,
     /// Reads of a quiesced channel served from storage without waking its Raft group (cluster only).
     reads_quiesced,
-    /// Requests that ask other voters where the logs of quiesced channels end, sent to confirm reads of these channels.
+    /// Requests that ask other voters where their logs of quiesced channels end. The responses confirm reads of these
+    /// channels.
     head_requests,
     /// Reads of a quiesced channel that no quorum confirmed, and that therefore fell back to a Raft read.
     reads_unconfirmed,
-    /// Local channel logs made obsolete because their channel generation was deleted.
+    /// Local channel logs marked as obsolete because their channel was deleted.
     generations_ended,
     /// Deleted messages whose rows were removed from storage.
     messages_pruned,
-    /// Tombstones sent to followers in place of pruned messages.
+    /// Tombstones (empty log entries) sent to followers in place of pruned messages.
     tombstones_sent,
-    /// Commands proposed to slot logs.
+    /// Entries proposed to the Raft logs of slots.
     slot_entries,
     /// Heartbeat rounds started to confirm slot leadership; each round covers a batch of reads.
     slot_confirmations,
@@ -190,7 +201,8 @@ counters! {
     /// Outbox entries completed. Each means that a change of a channel's member list was written to the membership rows
     /// of all affected users.
     outbox_completed,
-    /// Times that a shard requested or renewed a lease, which allows it to use cached data of a node's slots.
+    /// Times that the shard requested or renewed a lease. A lease allows the shard to use the data that it has cached
+    /// from the slots of one node.
     lease_renewals,
     /// Times that an operation had to wait for a lease.
     lease_waits,

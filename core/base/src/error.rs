@@ -73,7 +73,7 @@ pub enum Refusal {
     /// The text accumulated from the lane's delta events was lost in a restart, or was dropped because the lane was
     /// idle. The caller must send a snapshot event with the full text.
     StreamLost,
-    /// The message or the shard has reached its limit for stream data.
+    /// The message or the shard has reached its limit for the data of lanes.
     StreamFull,
     /// A policy rejected the call. Holds the reason code to return (http-api 2.6).
     Reason(ReasonCode),
@@ -168,7 +168,8 @@ pub enum CloseReason {
     Violation,
     /// The CONNECT was rejected. A CONNACK is sent before the close.
     ConnectRefused,
-    /// A transient fault prevented the login. No CONNACK is sent, so that the client reconnects (decisions D6).
+    /// A transient fault prevented the login. The server sends no CONNACK, because the client then reconnects by itself
+    /// (decisions D6).
     ConnectUnavailable,
     /// The client did not send a complete CONNECT in time.
     FirstFrameTimeout,

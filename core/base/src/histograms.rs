@@ -50,8 +50,8 @@ impl Histogram {
 
 /// Returns the microseconds that have elapsed since a SEND with this `deadline` was decoded.
 ///
-/// The start time is `deadline - send_timeout`. The SEND does not carry the start time itself, because that time could
-/// be earlier than the zero point of another node's monotonic clock.
+/// The SEND was decoded at `deadline - send_timeout`. A forwarded SEND carries its deadline instead of that start time,
+/// because the start time could be earlier than the zero point of the receiving node's monotonic clock.
 pub fn since_send(now: Instant, deadline: Instant, send_timeout: Duration) -> u32 {
     let elapsed = (now + send_timeout).since(deadline);
     u32::try_from(elapsed.as_micros()).unwrap_or(u32::MAX)

@@ -1,7 +1,7 @@
 //! Page and batch sizes for work that is done in several steps.
 //!
 //! Results must not depend on these sizes: code that processes one page is responsible for continuing with the next. To
-//! test this, the simulator uses sizes as small as two, so that every list, log and queue crosses page boundaries.
+//! test this, the simulator uses sizes as small as two, so that even short lists, logs and queues need several pages.
 //!
 //! Each size has a default in [`limits`], where it is described in more detail.
 
@@ -39,23 +39,24 @@ page_sizes! {
     log = limits::LOG_PAGE,
     /// Entries per append batch, and per response to a follower.
     append = limits::APPEND_ENTRIES_MAX,
-    /// Messages per push.
+    /// Messages per push (a batch that a channel's leader sends to the slots of the recipients).
     push = limits::PUSH_ENTRIES_MAX,
-    /// Entries between two writes of a channel's head row.
+    /// Entries between two writes of a channel's head row (the stored summary of its log).
     head = limits::HEAD_INTERVAL_ENTRIES,
     /// Events processed from one queue before the next queue runs.
     drain = limits::DRAIN_EVENTS_MAX,
-    /// Missed messages per catch-up read for a lagging connection.
+    /// Missed messages per read when a slow connection catches up.
     catch_up = limits::CATCH_UP_PAGE,
-    /// Messages per read of a lookup call.
+    /// Messages per read of an API call that looks up individual messages.
     find = limits::FIND_PAGE,
-    /// Messages whose event rows are read together.
+    /// Messages whose rows of stream events are read together.
     events = limits::EVENT_ROWS_PAGE,
     /// Bytes per read when expired messages are skipped. A page always has at least one message.
     scan_bytes = limits::SCAN_PAGE_BYTES,
-    /// Audience index rows per read.
+    /// Rows per read of the audience index, which lists the messages that only some members may see.
     audience = limits::AUDIENCE_PAGE,
-    /// Consecutive messages hidden from the viewer that are read together with the messages around them.
+    /// Consecutive hidden messages (those that the viewing user may not see) that are still read together with the
+    /// messages around them. A longer run is skipped.
     hidden = limits::HIDDEN_READ_MAX,
     /// Channels that one API call reads concurrently.
     call_reads = limits::CALL_READS_MAX,
@@ -71,13 +72,13 @@ page_sizes! {
     loads = limits::LOADS_MAX,
     /// Keys per load.
     load_keys = limits::LOAD_KEYS_MAX,
-    /// Uids per slot command that changes a member, allow or deny list.
+    /// Uids per slot log entry that changes a member, allow or deny list.
     command_uids = limits::COMMAND_UIDS_MAX,
     /// Entries per read of a slot log while the slot is loading.
     slot_log = limits::SLOT_LOG_PAGE,
     /// Dirty channels (channels that may have unfinished work) per read by a new slot leader.
     dirty = limits::DIRTY_PAGE,
-    /// Outbox entries per read by a new slot leader.
+    /// Outbox entries (member list changes that are not yet applied to the users' rows) per read by a new slot leader.
     outbox = limits::OUTBOX_PAGE,
     /// Outbox entries in flight per shard.
     outbox_in_flight = limits::OUTBOX_IN_FLIGHT_MAX,
@@ -93,17 +94,18 @@ page_sizes! {
     anti_entropy = limits::ANTI_ENTROPY_PAGE,
     /// Rows per anti-entropy response.
     anti_entropy_rows = limits::ANTI_ENTROPY_RESPONSE_ROWS,
-    /// Hook rows per read or slot command.
+    /// Hook rows that one read returns or one slot log entry changes.
     hook_rows = limits::HOOK_ROWS,
     /// Hook tasks in memory per feed.
     hook_tasks = limits::HOOK_TASKS_MAX,
-    /// Channels that record their hook tasks in one turn. The number is raised if very many channels are waiting.
+    /// Channels that record their hook tasks in one iteration of the shard's event loop. The shard exceeds this number
+    /// if very many channels are waiting.
     hook_channels = limits::HOOK_CHANNELS_PER_TURN,
     /// Recently appended log rows that a shard caches for delivery to hooks.
     recent_cache = limits::RECENT_CACHE_ROWS,
     /// Concurrent channel log reads for lagging followers.
     log_reads = limits::LOG_READS_MAX,
-    /// Channels notified per batch when a peer comes back up.
+    /// Channels per batch that are notified that a peer node has reconnected.
     peer_up = limits::PEER_UP_PAGE,
     /// Rows per chunk of a slot snapshot.
     snapshot = limits::SNAPSHOT_CHUNK_ROWS,

@@ -13,10 +13,13 @@ pub struct Replica {
     pub store: StoreId,
 }
 
-/// The leader and members of a channel's Raft group. The channel's slot stores this row (cluster-and-raft 4.18).
+/// The leader and members of a channel's Raft group. It is a row in the slot that the channel belongs to, and changes
+/// only through that slot's log (cluster-and-raft 4.18).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assignment {
-    /// The generation of the channel. It increases when a deleted channel is recreated.
+    /// Distinguishes the channel from earlier, deleted channels with the same id. The value is the index of the slot
+    /// log entry that created the channel, so a recreated channel has a higher generation, but generations are not
+    /// consecutive.
     pub generation: u64,
     /// The current epoch of the group.
     pub epoch: Epoch,
@@ -30,13 +33,14 @@ pub struct Assignment {
     pub voters_out: Vec<Replica>,
     /// The replicas that copy the log but do not vote.
     pub learners: Vec<Replica>,
-    /// The seq up to which the log no longer has to be retained. It is stored but not used yet.
+    /// The seq (message sequence number) up to which the log no longer has to be retained. It is stored but not used
+    /// yet.
     pub retention_floor: u64,
     /// Whether the channel is deleted. This row then remains to record the deletion, and all data of this generation
     /// and of older ones is stale.
     pub deleted: bool,
-    /// An upper bound for the last seq in the logs of deleted generations. A new generation still starts at seq 1
-    /// (cluster-and-raft S80).
+    /// An upper bound for the last seq in the logs of deleted generations. It is stored and sent to other nodes, but no
+    /// decision depends on it: a new generation always starts at seq 1 (cluster-and-raft S80).
     pub last_seq: u64,
     /// Whether this generation has a `Deletions` row, which lists deleted messages. The flag is not sent to other
     /// nodes; each node reads it from its own replica of the slot.
@@ -50,7 +54,8 @@ impl Assignment {
         self.voters.contains(&r) || self.voters_out.contains(&r) || self.learners.contains(&r)
     }
 
-    /// Returns the newest generation whose data is stale.
+    /// Returns the highest generation number that is stale. All data of this generation or a lower one belongs to a
+    /// deleted channel. A generation with exactly this number need not have existed.
     #[must_use]
     pub const fn last_stale_generation(&self) -> u64 {
         if self.deleted { self.generation } else { self.generation.saturating_sub(1) }

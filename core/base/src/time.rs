@@ -58,7 +58,8 @@ impl WallTime {
     }
 }
 
-/// A millisecond clock that approximates the wall clock but never goes backward, even across restarts.
+/// A millisecond clock that approximates the wall clock but never goes backward, even across restarts. It provides the
+/// timestamps in message ids.
 ///
 /// All shards of a process see the same value. The clock starts at the wall time, or at the highest value that it
 /// reached in earlier processes if that is later. In the second case, it runs at half speed until the wall time has

@@ -277,8 +277,8 @@ pub struct TimelineSnapshot {
     blocks: Vec<(Arc<Block>, usize)>,
     /// The byte position after the last step.
     pub end: u64,
-    /// The time of the newest overwritten step. No step recorded after this time had been overwritten when the snapshot
-    /// was taken.
+    /// The time of the newest overwritten step. The timeline still had all steps after this time when the snapshot was
+    /// taken.
     pub since: Instant,
     /// Whether some steps at or after the requested position had already been overwritten.
     pub truncated: bool,

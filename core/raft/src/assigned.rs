@@ -4,7 +4,9 @@
 //! leader and the members, and sends them as an [`Assignment`]. This module applies assignments, performs *handovers*
 //! (planned leader changes), and *quiesces* idle groups so that they need no timers or messages.
 //!
-//! The *application* is the code that drives the [`RaftGroup`]. It may evict a replica from memory and reload it later.
+//! Replication is pull-based: a follower reports its position in a *fetch*, and the leader responds with the entries
+//! that follow. The *application* is the code that drives the [`RaftGroup`]. It may evict a replica from memory and
+//! reload it later.
 
 use super::config::{Config, Replica};
 use super::group::{Mode, Op, Output, RaftGroup, Report, Role};
@@ -22,9 +24,11 @@ use wukong_base::time::Instant;
 pub struct Handover {
     /// The voter that should become the next leader.
     pub target: Replica,
-    /// Incarnation and sequence number of the target's last fetch before the handover started.
+    /// The target's incarnation (number of process starts) and fetch sequence number, from its last fetch before the
+    /// handover started.
     ///
-    /// Only a newer fetch can complete the handover, because the target may have restarted and lost entries since then.
+    /// Only a newer fetch can complete the handover, because the target may have restarted and lost entries since that
+    /// last fetch.
     pub fetch_at_start: (Incarnation, u64),
     /// The time at which the handover times out. Once `fenced` is set, the time at which the next [`Report::NeedElect`]
     /// is sent.
@@ -35,7 +39,8 @@ pub struct Handover {
     pub target_lost: bool,
 }
 
-/// Number of unacknowledged `Quiesce` messages after which the leader quiesces without waiting for that peer.
+/// The maximum number of times that the leader sends `Quiesce`. After that, it quiesces without the missing
+/// acknowledgments.
 const QUIESCE_ATTEMPTS_MAX: u32 = 5;
 
 /// The part of a replica's state that is specific to assigned mode.
@@ -98,9 +103,11 @@ impl RaftGroup {
             Some(_) if assigned_to_me && self.role == Role::Follower && self.assigned.last_led_epoch < a.epoch => {
                 self.report(Report::NeedElect { epoch: a.epoch });
             }
-            Some(_) if assigned_to_me && self.is_fenced_for_lost_target() => {
+            // The handover cannot complete, and this replica has already stepped down.
+            Some(_) if assigned_to_me && self.has_lost_handover_target() => {
                 self.report(Report::NeedElect { epoch: a.epoch })
             }
+            // This replica has lost entries that it acknowledged, so it must not lead.
             Some(_) if assigned_to_me && self.role == Role::Corrupt => {
                 self.report(Report::NeedElect { epoch: a.epoch })
             }
@@ -113,12 +120,13 @@ impl RaftGroup {
     }
 
     /// Resumes leadership after this process quiesced, evicted and reloaded the replica. The epoch continues, so the
-    /// leader appends no new epoch marker (no-op item).
+    /// leader appends no new epoch marker (the equivalent of Raft's no-op entry).
     pub(super) fn on_resume(&mut self, a: Arc<Assignment>) {
         let me = (self.config.me, self.config.incarnation);
         let can_resume = self.config.mode == Mode::Assigned
             && self.role == Role::Follower
-            // A leader that stepped down must not resume, because it may have reported that to the slot.
+            // A replica that has led this epoch since it was loaded has stepped down, and must not resume. It may
+            // already have told the slot that it no longer leads.
             && self.assigned.last_led_epoch < a.epoch
             && a.leader == Some(me)
             && a.epoch == self.epoch
@@ -128,17 +136,19 @@ impl RaftGroup {
         if can_resume {
             self.become_leader();
             self.try_commit();
-        } else if self.is_fenced_for_lost_target() {
+        } else if self.has_lost_handover_target() {
             self.report(Report::NeedElect { epoch: self.epoch });
         }
     }
 
     /// Returns `true` if this replica led the current epoch, started a handover, and then lost the link to the target.
     ///
-    /// The replica has stepped down in that case, because a leader that has not stepped down discards the handover when
-    /// the link goes down. A new slot leader does not know about the handover and still considers this replica the
-    /// leader, so the replica must ask the slot for a new epoch.
-    fn is_fenced_for_lost_target(&self) -> bool {
+    /// This implies that the replica has stepped down: a replica that still leads discards the handover when the link
+    /// goes down.
+    ///
+    /// If the slot's leader changes, the new slot leader does not know about the handover. It still considers this
+    /// replica the channel's leader, so the replica must ask the slot for a new epoch.
+    fn has_lost_handover_target(&self) -> bool {
         self.assigned.last_led_epoch == self.epoch && self.assigned.handover.is_some_and(|h| h.target_lost)
     }
 
@@ -189,12 +199,12 @@ impl RaftGroup {
         }
     }
 
-    /// Responds to a fence request, with which the slot leader makes replicas reject older epochs before it chooses a
-    /// new leader (cluster-and-raft 4.4, P3).
+    /// Responds to a fence request. The slot leader sends this request before it chooses a new channel leader, to make
+    /// the replicas reject older epochs (cluster-and-raft 4.4, P3).
     ///
     /// The caller has already adopted the new epoch, and `send` holds the response until that epoch is durable. From
     /// then on, this replica acknowledges no entries of older epochs. The field values here are placeholders, which
-    /// `with_fence_state` replaces when the response is released.
+    /// `with_fence_state` replaces when the response is actually sent.
     pub(super) fn on_fence(&mut self, from: Replica) {
         self.send(from, Message::FenceResp { durable: Position::default(), hw: 0, corrupt: false });
     }
@@ -254,7 +264,7 @@ impl RaftGroup {
     }
 
     /// Handles the timeout of a handover. A leader that has not stepped down yet abandons the handover and continues to
-    /// lead.
+    /// lead. A leader that has stepped down asks the slot for a new epoch, and repeats that request periodically.
     pub(super) fn tick_handover(&mut self) {
         let Some(h) = self.assigned.handover.filter(|h| self.now >= h.deadline) else { return };
         let epoch = self.epoch;
@@ -283,10 +293,10 @@ impl RaftGroup {
         }
     }
 
-    /// Quiesces the group once it has been idle for `quiesce_after` and all entries are committed.
+    /// Quiesces the group once it has been idle for `quiesce_after` and all entries are committed and distributed.
     ///
-    /// The leader sends `Quiesce` to every up-to-date peer. It stops its timers when they have all acknowledged, or
-    /// after `QUIESCE_ATTEMPTS_MAX` attempts.
+    /// The leader sends `Quiesce` to every up-to-date peer. It stops its timers when these peers have all acknowledged,
+    /// or after `QUIESCE_ATTEMPTS_MAX` attempts.
     pub(super) fn tick_quiesce(&mut self) {
         let timing = self.config.timing;
         let (now, end) = (self.now, self.log.end());
@@ -395,7 +405,8 @@ impl RaftGroup {
         }
     }
 
-    /// Wakes the group for a reconnected peer, but only if the peer lags or has not acknowledged `Quiesce`.
+    /// Wakes the group for a reconnected peer, but only if the peer is missing entries or has not acknowledged
+    /// `Quiesce`.
     pub(super) fn on_peer_up(&mut self, peer: Replica) {
         if self.role != Role::Leader {
             return;

@@ -1,7 +1,8 @@
 //! Accepts proposals, advances the leader's commit index and reports proposal outcomes (cluster-and-raft 4.11, 4.12).
 //!
 //! The commit index is called `hw` (high watermark), and an *epoch* is a Raft term. An *epoch marker* is the first log
-//! item of a new leader, like Raft's no-op entry. In *assigned mode*, the slot leader chooses the group's leader.
+//! item of a new leader, like Raft's no-op entry. A channel's group runs in *assigned mode*: it holds no elections, and
+//! the leader of the channel's slot chooses the group's leader. A *mutant* is a deliberate bug that only tests enable.
 
 use super::config::Replica;
 use super::group::{Batch, Mode, Outcome, Output, RaftGroup, Report, Role};
@@ -99,7 +100,8 @@ impl RaftGroup {
         }
     }
 
-    /// Reports to the slot leader that this epoch's marker is committed. Used in assigned mode only.
+    /// Reports to the slot leader that this epoch's marker is committed. Under a joint configuration, also reports that
+    /// the slot may end joint consensus. Used in assigned mode only.
     pub(super) fn report_epoch_committed(&mut self) {
         let epoch = self.epoch;
         self.report(Report::Ready { epoch });
@@ -128,7 +130,7 @@ impl RaftGroup {
     /// Appends `batch` to the log, or rejects it. `ctx` is the application's id for the proposal, and is returned with
     /// the outcome.
     pub(super) fn on_propose(&mut self, ctx: u64, batch: Batch) {
-        // `RefuseKind::Version` also stands for an invalid request.
+        // Despite its name, `RefuseKind::Version` is the rejection for any invalid request.
         let refusal = if batch.is_empty() { Some(RefuseKind::Version) } else { self.proposal_refusal() };
         if let Some(kind) = refusal {
             return self.refuse_proposal(ctx, kind);

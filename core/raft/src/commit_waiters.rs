@@ -3,10 +3,11 @@
 use alloc::collections::VecDeque;
 use wukong_base::ids::Epoch;
 
-/// A queue of waiters in log order, each tagged with the epoch and index of the entry that it waits for.
+/// A queue of waiters in log order. Each waiter is tagged with the epoch (Raft term) and index of the entry that it
+/// waits for.
 ///
-/// Waiters are released by index; the epoch is not checked. The application must therefore call [`Self::drain`] when
-/// the leader steps down. Otherwise an entry of a later epoch at the same index could release a waiter.
+/// Waiters are released by index; the epoch is not checked. The caller must therefore call [`Self::drain`] when the
+/// leader steps down. Otherwise an entry of a later epoch at the same index could release a waiter.
 #[derive(Clone, Debug)]
 pub struct CommitWaiters<T> {
     queue: VecDeque<(Epoch, u64, T)>,

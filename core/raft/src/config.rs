@@ -155,8 +155,8 @@ impl Config {
 
 /// The configurations of a group that elects its own leader, from the last committed one to the latest.
 ///
-/// A configuration takes effect as soon as it is appended. The earlier ones are needed to roll back when the log is
-/// truncated.
+/// A configuration takes effect as soon as it is appended. The earlier ones are kept because a log truncation can
+/// remove the latest configuration, and an earlier one then becomes active again.
 #[derive(Clone, Debug)]
 pub struct ConfigHistory {
     /// Pairs of log index and configuration, in ascending order. The first is committed, or is the initial
@@ -245,7 +245,8 @@ mod tests {
     }
 
     /// Checks every configuration of up to five replicas, including joint ones, against the definition of a quorum.
-    /// Also checks that any two quorums intersect.
+    /// Also checks that the replicas outside a quorum never form a quorum, which implies that any two quorums
+    /// intersect.
     #[test]
     fn quorum_matches_definition_for_all_small_configs() {
         for voters in 1..32_u32 {
@@ -271,7 +272,8 @@ mod tests {
         }
     }
 
-    /// Invariant I19: every quorum of a configuration intersects every quorum of each valid successor.
+    /// Invariant I19: every quorum of a configuration intersects every quorum of the next configuration. Covers each
+    /// valid change of the voters among five replicas.
     #[test]
     fn quorums_of_successive_configs_intersect() {
         let is_quorum = |c: &Config, granted_mask: u32| c.has_quorum(|x| granted_mask & (1 << x.node.0) != 0);

@@ -1,6 +1,7 @@
 //! Leader election: pre-vote, vote and leader stickiness (cluster-and-raft 4.7, 4.8).
 //!
-//! An *epoch* is a Raft term. The *hard state* is the epoch and the vote, which must be durable.
+//! An *epoch* is a Raft term. The *hard state* is the epoch and the vote, which must be durable. Only groups in
+//! `Mode::Elected` (slots) hold elections. The leader of a channel's group is assigned by the channel's slot.
 
 use super::config::Replica;
 use super::group::{Mode, Op, RaftGroup, Role};
@@ -25,14 +26,15 @@ impl RaftGroup {
 
     pub(super) fn reset_election_timer(&mut self) {
         let election_timeout = self.config.timing.election_timeout;
-        // The preferred leader draws from half of the jitter range, so it tends to campaign first.
+        // The preferred leader's jitter is at most half as long as that of the other replicas, so it tends to campaign
+        // first.
         let jitter_range_ns = election_timeout.as_nanos() as u64 / if self.config.preferred { 2 } else { 1 };
         let jitter = self.random() % jitter_range_ns.max(1);
         self.election_at = self.now + election_timeout + core::time::Duration::from_nanos(jitter);
     }
 
-    /// Returns `true` if a leader is believed to be alive. This replica then rejects other candidates (leader
-    /// stickiness).
+    /// Returns `true` if this replica believes that a leader is alive, or cannot rule it out just after a restart. This
+    /// replica then rejects candidates (leader stickiness).
     pub(super) fn has_live_leader(&self) -> bool {
         let election_timeout = self.config.timing.election_timeout;
         let leader_alive = match self.role {
@@ -62,8 +64,8 @@ impl RaftGroup {
     /// Starts the pre-vote phase of an election. The epoch does not change yet.
     pub(super) fn pre_campaign(&mut self) {
         if self.self_vote_write.is_some() && self.role == Role::Candidate {
-            // This replica's vote for itself in the previous campaign is not durable yet. A write for a new epoch would
-            // be queued behind that write, so keep waiting.
+            // This replica's vote for itself in the previous campaign is not durable yet. A new campaign could not
+            // finish sooner, because its write would be queued behind that write. So keep waiting.
             return self.reset_election_timer();
         }
         self.role = Role::PreCandidate;
@@ -92,6 +94,7 @@ impl RaftGroup {
         if self.role == Role::Leader && !self.membership().is_member(from) && self.is_config_committed() {
             return self.send(from, Message::Refuse { kind: RefuseKind::Removed, leader: self.leader });
         }
+        // If this replica has also lost the leader and has priority over the sender, it campaigns instead.
         if next_epoch > self.epoch && self.try_campaign_first(from, pos) {
             self.send(from, Message::PreVoteResp { next_epoch, granted: false, leader: None });
             return self.pre_campaign();
@@ -121,7 +124,7 @@ impl RaftGroup {
             Role::PreCandidate if won => self.campaign(None),
             Role::Candidate if won => self.become_leader(),
             Role::PreCandidate | Role::Candidate if lost => {
-                // This round is lost. Retry when the running election timer expires.
+                // This round is lost. Retry when the election timer, which is already running, expires.
                 self.role = Role::PreCandidate;
                 self.votes.clear();
             }
@@ -134,7 +137,7 @@ impl RaftGroup {
     /// This replica's own vote is counted, and the vote requests are sent, only after the hard state is durable
     /// (cluster-and-raft 4.4, P1). `transfer` is set if the previous leader asked this replica to take over.
     pub(super) fn campaign(&mut self, transfer: Option<TransferToken>) {
-        // Drop the messages of the old epoch that are still waiting for a write.
+        // Drop the outgoing messages of the old epoch that are still held back until a write completes.
         self.journal.discard_held(|_| true);
         self.epoch = Epoch(self.epoch.0 + 1);
         self.role = Role::Candidate;
@@ -185,8 +188,8 @@ impl RaftGroup {
         }
     }
 
-    /// Handles the leader's resignation. The first replica in `successors` campaigns without waiting for the election
-    /// timeout.
+    /// Handles the leader's resignation. If this replica is the first in `successors`, it campaigns without waiting for
+    /// the election timeout.
     pub(super) fn on_end_epoch(&mut self, from: Replica, successors: &[Replica]) {
         if self.leader != Some(from) || self.role != Role::Follower {
             return;

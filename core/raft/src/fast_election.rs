@@ -2,7 +2,7 @@
 //! (cluster-and-raft 4.8).
 //!
 //! This module decides only when to start a pre-vote and which pre-vote requests to reject, so it does not affect
-//! safety.
+//! Raft's safety. An *epoch* is a Raft term.
 
 use super::config::Replica;
 use super::group::{Mode, RaftGroup, Role};
@@ -31,14 +31,17 @@ impl CampaignOrder {
 }
 
 impl RaftGroup {
-    /// Handles the loss of the link to `peer`. Schedules an early campaign if `peer` was the leader or no leader is
-    /// known. The followers start their campaigns one after another, in `order`, to avoid split votes.
+    /// Handles the loss of the link to `peer`. Aborts a handover (a planned change of a channel's leader) to that peer.
+    ///
+    /// Schedules an early campaign if `peer` was the leader. If no leader is known, does so unless this replica has
+    /// voted for a replica other than `peer`. The followers start their campaigns one after another, in `order`, to
+    /// avoid split votes.
     pub(super) fn on_peer_down(&mut self, peer: Replica, order: CampaignOrder) {
         self.abort_handover(peer);
         // Read leases are safe only if the followers elect no other leader before the election timeout has passed.
         let can_campaign_early = self.config.mode == Mode::Elected && !self.config.lease;
-        // If no leader is known, the candidate that this replica voted for takes the leader's place in this check. The
-        // typical case is the target of a leadership transfer that fails after it has deposed the leader.
+        // If no leader is known, treat the candidate that this replica voted for as the leader. In the typical case,
+        // that candidate is the target of a leadership transfer: it has deposed the old leader and has then crashed.
         let leader_lost = self.leader.or(self.voted_for).is_none_or(|r| r == peer);
         if !can_campaign_early || self.role != Role::Follower || !leader_lost {
             return;
@@ -56,8 +59,9 @@ impl RaftGroup {
     ///
     /// When two followers have both lost the leader, only one of them has priority, which avoids a split vote. The
     /// follower with the more up-to-date log has priority. If the logs are equal, the first in `CampaignOrder` has it.
-    /// This rule also gives a second chance to a replica whose pre-vote was rejected because it detected the loss
-    /// before the others did.
+    ///
+    /// This rule also gives a second chance to a replica that detected the loss first. The others rejected its first
+    /// pre-vote, because they still considered the leader alive.
     ///
     /// A replica uses its priority only once, so that a replica that cannot win does not block the other follower.
     pub(super) fn try_campaign_first(&mut self, other: Replica, pos: Position) -> bool {
@@ -67,14 +71,18 @@ impl RaftGroup {
         self.follower_state.campaign_order.take_if(has_priority).is_some()
     }
 
-    /// Detects the loss of the leader from a pre-vote request whose sender is in a higher `epoch` and has a log that
-    /// ends at `pos`.
+    /// Infers from a pre-vote request that the current leadership has ended. `epoch` is the sender's current epoch, and
+    /// `pos` is the end of its log. Does nothing unless `epoch` is higher than this replica's epoch and read leases are
+    /// disabled.
     ///
-    /// There are two cases. If the sender is this follower's leader, it has stepped down. If this replica is a leader
-    /// that requested a leadership transfer, the transfer has deposed it without its knowledge.
+    /// There are two cases:
     ///
-    /// The sender does not repeat the request before the election timeout. If this replica rejected the request because
-    /// it still believed in the old leader, the election would be delayed by that long.
+    /// - The sender is this follower's leader. The sender must then have stepped down.
+    /// - This replica is a leader that has started a leadership transfer. The transfer has then deposed this replica,
+    ///   which did not know that yet.
+    ///
+    /// Without this step, this replica would reject the request because it still considers the old leader alive. That
+    /// would delay the election by one election timeout, because the sender does not repeat the request earlier.
     pub(super) fn learn_from_pre_vote(&mut self, from: Replica, epoch: Epoch, pos: Position) {
         if self.config.mode != Mode::Elected || self.config.lease || epoch <= self.epoch {
             return;
@@ -86,7 +94,7 @@ impl RaftGroup {
         } else {
             return;
         }
-        // The sender's log is less up-to-date, so this replica will reject the request. It starts its own campaign
+        // If the sender's log is less up-to-date, this replica will reject the request. It then starts its own campaign
         // instead.
         if self.log.end() > pos {
             self.schedule_campaign(self.now);

@@ -2,10 +2,11 @@
 //!
 //! Replication is pull-based. The follower reports its position in a `Fetch`, appends the `Items` that the leader
 //! returns, and truncates its log when the leader responds with `Diverged`. An *item* is a log entry or an epoch
-//! marker, which starts a leader's epoch (Raft term). `hw` is the commit index.
+//! marker, which starts a leader's epoch (Raft term). A *position* is a pair of epoch and index. `hw` is the commit
+//! index.
 //!
 //! A replica is *corrupt* if it has lost entries that it acknowledged. It replicates like a follower, but neither votes
-//! nor counts toward a quorum until it has caught up.
+//! nor counts toward a quorum until it has caught up. Catching up is called *repair*.
 
 use super::config::Replica;
 use super::group::{Alarm, Mode, Op, RaftGroup, Role};
@@ -31,7 +32,7 @@ pub struct FollowerState {
     pub retry_backoff: Duration,
     /// Highest heartbeat sequence number received in this epoch.
     pub heartbeat_seq: u64,
-    /// Highest last log index that the leader has reported in this epoch.
+    /// The highest value that the leader has reported in this epoch as the last index of its log.
     pub leader_last_index: u64,
     /// The position up to which the log is known to match the leader's log. `None` until the leader of this epoch
     /// confirms a match.
@@ -41,7 +42,8 @@ pub struct FollowerState {
     /// The order in which followers campaign. Set when the link to the leader goes down. Cleared when a leader makes
     /// contact, or when this replica uses its priority over another candidate (see `try_campaign_first`).
     pub campaign_order: Option<super::fast_election::CampaignOrder>,
-    /// Number of entry bytes appended since the last moment at which no write was in flight.
+    /// Size in bytes of the entries appended since this replica last had no write in flight. Above
+    /// `Bounds::unsynced_bytes`, the follower drops new items.
     pub unsynced_bytes: usize,
     /// The position that a corrupt replica must have on disk to become a normal follower again. `None` until the leader
     /// has reported its log end.
@@ -50,7 +52,8 @@ pub struct FollowerState {
     pub repair_fetch_seq: u64,
     /// The epoch that was on disk when the replica was loaded. A leader of an older epoch cannot set `repair_target`.
     pub repair_epoch_min: Epoch,
-    /// Proposals left over from an earlier leadership. Used only by the `WaiterByIndex` mutant (M13).
+    /// Proposals left over from an earlier leadership. Used only by the `WaiterByIndex` mutant (M13), a deliberate bug
+    /// for tests.
     pub orphan_proposals: Vec<Proposal>,
 }
 
@@ -93,7 +96,8 @@ impl RaftGroup {
     pub(super) fn fetch(&mut self) {
         let Some(leader) = self.leader else { return };
         if self.is_installing() && self.follower_state.retry_at == Instant::NEVER {
-            // Contact with the leader was lost during a snapshot download and is now restored.
+            // The retry timer was stopped when contact with the leader was lost during the snapshot download. Contact
+            // is now restored, so continue the download.
             return self.resume_install();
         }
         if !matches!(self.role, Role::Follower | Role::Corrupt) || self.is_installing() || leader == self.config.me {
@@ -179,7 +183,8 @@ impl RaftGroup {
         if !self.accept_leader(from) {
             return;
         }
-        // A delayed message that was sent before the group quiesced must not wake the replica.
+        // A quiesced group is idle and runs no timers. A delayed message that was sent before the group quiesced must
+        // not wake the replica.
         let end = self.log.end();
         self.assigned.quiesced =
             was_quiesced && self.follower_state.validated == Some(end) && leader_last_index <= end.index;
@@ -188,8 +193,8 @@ impl RaftGroup {
             return;
         }
         if prev != self.log.end() {
-            // Either the message is delayed, or the leader does not know the current position because this replica
-            // restarted or a fetch was lost.
+            // The items do not follow this log. Either the message is delayed, or the leader does not know this
+            // replica's position, because this replica restarted or a fetch was lost.
             let duplicate = !items.is_empty() && prev < self.log.end() && !self.assigned.quiesced;
             if self.follower_state.retry_at == Instant::NEVER && (self.follower_state.validated.is_none() || duplicate)
             {
@@ -286,7 +291,8 @@ impl RaftGroup {
         self.fetch();
     }
 
-    /// Handles `Diverged`, the response to a fetch from `req_pos`: truncates the log toward `keep` and fetches again.
+    /// Handles `Diverged`, the leader's response to a fetch from `req_pos`. Removes the items with a higher epoch or a
+    /// higher index than `keep`, and fetches again. The logs may need several such rounds to match.
     pub(super) fn on_diverged(&mut self, from: Replica, req_pos: Position, keep: Position) {
         if !self.accept_leader(from) || req_pos != self.log.end() || self.is_installing() {
             return;
@@ -297,7 +303,8 @@ impl RaftGroup {
             new_end,
             self.log.end_after_truncate_by_index(new_end, keep),
         );
-        // Committed entries, including those covered by a snapshot, must never be truncated.
+        // Committed entries, including those covered by a snapshot, must never be truncated. A truncation that removes
+        // nothing is invalid too, because the next fetch would get the same response.
         if new_end.index < self.hw || new_end == self.log.end() {
             if self.role != Role::Corrupt {
                 self.alarm(Alarm::TruncateBelowCommit);
@@ -323,7 +330,8 @@ impl RaftGroup {
         self.tail.truncate(end.index, &mut self.truncated);
         self.config_history.roll_back(end.index);
         self.follower_state.validated = None;
-        // Fetches that are waiting for a write to complete report positions that this truncation removes, so drop them.
+        // A fetch that is held back until a write completes may report a position that this truncation removes. Drop
+        // all such fetches.
         self.journal.discard_held(|m| matches!(m.message, Message::Fetch(_)));
         self.persist([Op::Truncate(end)]);
     }
@@ -344,7 +352,7 @@ impl RaftGroup {
                 }
                 self.follower_state.retry_at = Instant::NEVER;
             }
-            // Other refusals need no action, because the retry timer is already running.
+            // Other refusals need no action. If a fetch needs a response, the retry timer sends it again.
             _ => {}
         }
     }

@@ -4,7 +4,7 @@
 //! elections, replication and snapshots.
 //!
 //! The *application* is the slot or channel that owns the replica and performs its I/O. An *epoch* is Raft's term. The
-//! *hard state* is the current epoch and the vote in that epoch.
+//! *hard state* is the current epoch and the vote in that epoch. A *mutant* is a deliberate bug that only tests enable.
 
 pub use super::io::{Alarm, Batch, Input, Items, Op, Ops, Outcome, Output, Report};
 pub use super::setup::{Bounds, GroupConfig, StoredState, Timing};
@@ -31,8 +31,8 @@ use wukong_base::time::Instant;
 pub enum Mode {
     /// The replicas elect the leader, as in the Raft paper. Slot groups use this mode.
     Elected,
-    /// The channel's slot assigns the leader. Before that, the slot *fences* a quorum of replicas: it makes them reject
-    /// older epochs. Channel groups use this mode.
+    /// The channel's slot assigns the leader. Before it does so, the slot *fences* a quorum of replicas: it makes them
+    /// reject older epochs. Channel groups use this mode.
     Assigned,
 }
 
@@ -73,13 +73,16 @@ pub struct RaftGroup {
     pub(super) now: Instant,
     /// The commit index (high watermark).
     pub(super) hw: u64,
-    /// Index up to which the leader's application has *distributed* the committed entries, that is, pushed them to
-    /// their recipients.
+    /// Index up to which the leader's application has *distributed* the committed entries, that is, pushed the chat
+    /// messages in them to their recipients.
     pub(super) distributed: u64,
     /// `Some` while this replica is the leader.
     pub(super) leader_state: Option<alloc::boxed::Box<LeaderState>>,
+    /// The bounds and epoch boundaries of the log, without the entries.
     pub(super) log: Log,
+    /// The writes in flight, and the outgoing messages that wait for them.
     pub(super) journal: Journal,
+    /// The newest log entries, which are kept in memory.
     pub(super) tail: Tail,
     /// The in-flight write that stores this candidate's vote for itself. The vote counts only when it is durable.
     pub(super) self_vote_write: Option<WriteToken>,
@@ -102,11 +105,12 @@ pub struct RaftGroup {
     pub(super) follower_state: FollowerState,
     /// The responses in the current vote or pre-vote round. `true` means that the vote was granted.
     pub(super) votes: Vec<(Replica, bool)>,
+    /// Unused: always `None`. The leadership transfer in progress is in `leader_state`.
     pub(super) transfer: Option<super::message::TransferToken>,
     pub(super) started_at: Instant,
     /// State of the random number generator.
     pub(super) rng: u64,
-    /// Highest incarnation seen from each peer.
+    /// The highest incarnation (number of process starts) seen from each peer.
     pub(super) incarnations: Vec<(Replica, Incarnation)>,
     /// ID of the next `Output::ReadLog` request.
     pub(super) next_request: u64,
@@ -277,8 +281,9 @@ impl RaftGroup {
         if m.to != self.config.me || !self.accept_incarnation(m.from, m.from_incarnation) {
             return;
         }
-        // Pre-vote messages are handled before the epoch check, because they normally do not change the epoch. A
-        // rejection from a higher epoch continues below, so that this replica adopts that epoch.
+        // Pre-vote messages are handled before the epoch check, because they normally do not change the epoch. The
+        // exception is a rejection from a higher epoch. It falls through to the epoch check, so that this replica
+        // adopts that epoch.
         match m.message {
             Message::PreVoteReq { next_epoch, pos } => {
                 self.learn_from_pre_vote(m.from, m.epoch, pos);
@@ -294,7 +299,8 @@ impl RaftGroup {
             return;
         }
         if m.epoch > self.epoch {
-            // Leader stickiness: while the leader is alive, reject other candidates and keep the current epoch.
+            // Leader stickiness: while the leader is alive, reject other candidates and keep the current epoch. The
+            // target of a leadership transfer is exempt.
             if let Message::VoteReq { transfer, .. } = m.message
                 && self.has_live_leader()
                 && !self.is_valid_transfer(m.epoch, transfer)
@@ -511,7 +517,7 @@ impl RaftGroup {
             self.config_history.commit_to(hw);
         }
         // Only a leader with peers keeps committed entries in memory, to replicate them. Other replicas drop them,
-        // because an entry can prevent its whole network frame from being freed.
+        // because a received entry can share the buffer of its network frame and keep that whole buffer allocated.
         let has_peers = self.leader_state.as_ref().is_some_and(|l| !l.peers.is_empty());
         self.tail.trim(hw, if has_peers { self.config.bounds.tail_bytes } else { 0 });
         self.out.push_back(Output::Committed { hw });

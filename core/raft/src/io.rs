@@ -3,7 +3,7 @@
 //! They are the interface between a replica and its *application*, which is the slot or channel that performs the I/O.
 //!
 //! Some variants apply to only one mode. An *elected* group (a slot) elects its leader. An *assigned* group (a channel)
-//! receives its epoch, leader and members from its slot, in an `Assignment`.
+//! receives its epoch (Raft term), leader and members from its slot, in an `Assignment`.
 
 use super::config::{Config, Replica};
 use super::group::Role;
@@ -85,8 +85,8 @@ pub enum Input {
         upto: u64,
         /// Maximum number of entries at and below `upto` to retain for members that may still need them.
         ///
-        /// A member that lags further needs a snapshot. While a member is catching up after a snapshot, `keep` is
-        /// multiplied by `limits::SNAPSHOT_CATCH_UP_FACTOR` for that member.
+        /// A member that is more than `keep` entries behind `upto` needs a snapshot. While a member is catching up
+        /// after a snapshot, `keep` is multiplied by `limits::SNAPSHOT_CATCH_UP_FACTOR` for that member.
         keep: u64,
     },
     /// The response to [`Output::ReadSnapshot`].
@@ -108,12 +108,12 @@ pub enum Input {
         /// and `Err` if it is corrupt.
         outcome: Result<bool, ()>,
     },
-    /// The response to [`Output::Restore`]: the state machine has been restored from the snapshot.
+    /// The response to [`Output::Restore`]: the application has restored its state from the snapshot.
     Restored,
     /// Applies an assignment that the slot has committed. Assigned mode only.
     Assign(Arc<Assignment>),
-    /// Resumes leadership in the assignment's epoch. This process led that epoch, evicted the idle replica from memory
-    /// and has now reloaded it. Assigned mode only (cluster-and-raft 4.19).
+    /// Resumes leadership in the assignment's epoch. Used when this process led that epoch, evicted the idle replica
+    /// from memory, and has now reloaded it. Assigned mode only (cluster-and-raft 4.19).
     Resume(Arc<Assignment>),
     /// Starts handing leadership over to another replica. Assigned mode only (cluster-and-raft 4.18).
     Handover {
@@ -124,16 +124,19 @@ pub enum Input {
     PeerUp(Replica),
     /// The link to a peer went down.
     ///
-    /// In elected mode, a follower campaigns without waiting for the election timeout if the peer was its leader or no
-    /// leader is known. This is disabled if leases are enabled. In assigned mode, a handover to the peer is aborted.
+    /// In elected mode, a follower campaigns without waiting for the election timeout if the peer was its leader. If no
+    /// leader is known, the follower does so unless it has voted for a different replica. Early campaigns are disabled
+    /// if read leases are enabled.
+    ///
+    /// In assigned mode, a handover to the peer is aborted.
     PeerDown {
         /// The unreachable peer.
         peer: Replica,
         /// The order in which the followers campaign.
         order: super::fast_election::CampaignOrder,
     },
-    /// Makes the leader resume replication to a peer that is missing entries, even if the group is idle. Anti-entropy
-    /// finds such peers, for example. Assigned mode only (cluster-and-raft 4.19).
+    /// Makes the leader resume replication to a peer that is missing entries, even if the group is idle. The
+    /// application finds such peers through anti-entropy, for example. Assigned mode only (cluster-and-raft 4.19).
     WakeForRepair(Replica),
 }
 
@@ -227,7 +230,7 @@ pub enum Alarm {
 /// A status report from the leader of an assigned group to the leader of the channel's slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Report {
-    /// The epoch marker is committed, so the leader is established.
+    /// The epoch marker is committed, so a quorum follows the new leader.
     Ready {
         /// The leader's epoch.
         epoch: Epoch,
@@ -341,7 +344,7 @@ pub enum Output {
         /// Whether this is the last chunk.
         last: bool,
     },
-    /// Restores the state machine from a received snapshot. The response is [`Input::Restored`].
+    /// Restores the application's state from a received snapshot. The response is [`Input::Restored`].
     Restore {
         /// The snapshot. It is already on disk, and so is the new base of the log.
         snapshot: Arc<Snapshot>,
@@ -349,7 +352,7 @@ pub enum Output {
     /// Sends a report to the slot leader. Assigned mode only.
     Report(Report),
     /// The leader has quiesced the group: the group is idle and its timers are stopped. The application may evict the
-    /// replica from memory after it has written the channel's head row.
+    /// replica from memory after it has written the channel's head row (the stored summary of the log).
     Quiesced {
         /// The peers that did not acknowledge `Quiesce` and may be missing entries.
         lagging: Vec<Replica>,

@@ -7,7 +7,7 @@ use super::message::Envelope;
 use alloc::collections::VecDeque;
 use wukong_base::ids::Position;
 
-/// The sequence number of a write. Each replica numbers its writes from 1.
+/// The sequence number of a write. Each replica numbers its writes starting at 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriteToken(pub u64);
 

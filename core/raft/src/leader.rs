@@ -2,7 +2,10 @@
 //!
 //! Replication is pull-based. The leader announces itself with `BeginEpoch`. Each peer then reports its position in a
 //! `Fetch`, and the leader responds with `Items`. An *item* is a log entry or an *epoch marker*, which a new leader
-//! appends in place of Raft's no-op entry.
+//! appends in place of Raft's no-op entry. An *epoch* is a Raft term.
+//!
+//! An *elected* group (a slot) elects its leader. An *assigned* group (a channel) receives its leader from its slot. An
+//! idle assigned group *quiesces*: it stops all timers and messages.
 
 use super::config::Replica;
 use super::group::{Mode, Op, Outcome, RaftGroup, Report, Role};
@@ -69,18 +72,17 @@ pub struct Progress {
     /// When the last fetch or snapshot request arrived from the peer. `None` if none has arrived during this
     /// leadership.
     pub last_seen: Option<Instant>,
-    /// When to send the next `BeginEpoch`. A request from the peer sets this to `Instant::NEVER`.
+    /// When to send the next `BeginEpoch`. A fetch or snapshot request from the peer sets this to `Instant::NEVER`.
     pub begin_epoch_at: Instant,
     /// Delay between `BeginEpoch` retries. Doubles after each retry.
     pub begin_epoch_backoff: Duration,
-    /// Whether the peer has acknowledged a `Quiesce` message for the current log end. That message tells it that the
-    /// group is idle.
+    /// Whether the peer has acknowledged a `Quiesce` message for the current log end.
     pub quiesce_acked: bool,
     /// Whether the peer has fetched a snapshot and has not caught up since. Compaction retains more entries for such a
     /// peer.
     pub catching_up: bool,
-    /// Whether `Diverged` was sent to the peer. Used only by the `SingleRoundRepair` mutant (M7), which compares the
-    /// logs only once.
+    /// Whether `Diverged` was sent to the peer. Used only by the `SingleRoundRepair` mutant (M7), a deliberate bug for
+    /// tests that compares the logs only once.
     pub diverged_sent: bool,
 }
 
@@ -120,7 +122,8 @@ pub struct LeaderState {
     pub transfer: Option<Transfer>,
     /// Sequence number of the last heartbeat sent.
     pub heartbeat_seq: u64,
-    /// Sequence number and send time of each heartbeat that a quorum has not acknowledged yet.
+    /// Sequence number and send time of each heartbeat that a quorum has not acknowledged yet. An assigned group
+    /// records them only if read leases are enabled.
     pub unacked_heartbeats: VecDeque<(u64, Instant)>,
     /// Send time of the latest heartbeat that a quorum has acknowledged. Initially the time when this replica became
     /// leader.
@@ -259,8 +262,8 @@ impl RaftGroup {
         self.emit_role();
     }
 
-    /// Starts tracking the progress of new members. Removed members stay tracked until they have learned of their
-    /// removal.
+    /// Starts tracking the progress of new members. Does not stop tracking removed members, because they may not have
+    /// learned of their removal yet.
     pub(super) fn refresh_peers(&mut self) {
         let (now, retry, me) = (self.now, self.config.timing.retry, self.config.me);
         let members = self.membership().members();
@@ -408,8 +411,8 @@ impl RaftGroup {
         }
     }
 
-    /// Sends `EndEpoch` to the other members and steps down. The message lists the voters as successors, most
-    /// up-to-date first.
+    /// Sends `EndEpoch` to the other members and steps down. The message lists the other voters as possible successors,
+    /// most up-to-date first.
     pub(super) fn resign(&mut self) {
         let me = self.config.me;
         let voters = self.membership().voters.clone();

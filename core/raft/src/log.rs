@@ -1,8 +1,8 @@
 //! The in-memory metadata of a Raft log: its base, its end and its epoch boundaries (cluster-and-raft 4.3).
 //!
-//! The *base* is the position just before the first entry that the log still has. Each epoch (Raft's term) starts with
-//! an *epoch marker*, which replaces the no-op entry of a new leader. Unlike an entry, a marker does not take up an
-//! index.
+//! A *position* is a pair of epoch (Raft's term) and index. The *base* is the position just before the first entry that
+//! the log still has. Each epoch starts with an *epoch marker*, which replaces the no-op entry of a new leader. Unlike
+//! an entry, a marker does not take up an index.
 
 use alloc::vec::Vec;
 use wukong_base::ids::{Epoch, Position};
@@ -37,9 +37,9 @@ impl Log {
 
     /// Appends the marker that starts `epoch`. `at` is the current last index.
     ///
-    /// The marker is retained even if its epoch has no entries. Without the marker, a later truncation could move the
-    /// end of this log back to an older epoch, although this replica helped to commit `epoch`. A candidate that lacks
-    /// committed entries could then win this replica's vote.
+    /// The marker is retained even if its epoch has no entries. Otherwise a later truncation could move the end of this
+    /// log back to an older epoch, although this replica has acknowledged the marker and so helped to commit earlier
+    /// entries. A candidate that lacks those committed entries could then win this replica's vote.
     ///
     /// # Panics
     ///
@@ -123,8 +123,8 @@ impl Log {
         self.markers.retain(|(e, at)| *e <= keep.epoch && *at <= keep.index);
     }
 
-    /// Computes the log end for the `SingleRoundRepair` mutant (M7), which retains entries by index and ignores their
-    /// epochs.
+    /// Computes the log end for the `SingleRoundRepair` mutant (M7). This deliberate bug for tests retains entries by
+    /// index and ignores their epochs.
     pub(super) fn end_after_truncate_by_index(&self, new_end: Position, keep: Position) -> Position {
         Position { index: new_end.index.max(self.end.index.min(keep.index)), ..new_end }
     }

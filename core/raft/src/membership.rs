@@ -29,12 +29,12 @@ impl RaftGroup {
                     epoch,
                 });
             }
-            // `Version` is the rejection for any invalid request.
+            // Despite its name, `Version` is the rejection for any invalid request.
             None => self.refuse_proposal(ctx, RefuseKind::Version),
         }
     }
 
-    /// Returns `Busy` if the leader cannot start `change` yet.
+    /// Returns `Some(Busy)` if the leader cannot start `change` yet, and `None` if it can.
     fn config_refusal(&self, change: &ConfChange) -> Option<RefuseKind> {
         let committed = self.is_epoch_committed();
         let committed = self.config.mutate(RaftMutant::ConfigBeforeEpochCommitted, committed, true);
@@ -86,8 +86,8 @@ impl RaftGroup {
         })
     }
 
-    /// Continues a membership change once its configuration is committed: leaves joint consensus, or resigns if the
-    /// leader is no longer a voter.
+    /// Continues a membership change once its configuration is committed. If that configuration is joint, the leader
+    /// appends the final one. Otherwise the leader resigns if it is no longer a voter.
     pub(super) fn maybe_finish_conf_change(&mut self) {
         if self.config.mode != Mode::Elected || !self.is_epoch_committed() || self.config_history.index() > self.hw {
             return;
@@ -100,8 +100,8 @@ impl RaftGroup {
         }
     }
 
-    /// Returns `true` if the active configuration is committed. Until then, the leader must not respond to a non-member
-    /// with `Removed`, because the removal could still be rolled back.
+    /// Returns `true` if the active configuration is committed. Until then, the leader must not reject a non-member
+    /// with `RefuseKind::Removed`, because the removal could still be rolled back.
     pub(super) fn is_config_committed(&self) -> bool {
         self.config_history.index() <= self.hw
     }

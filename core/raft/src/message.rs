@@ -1,9 +1,11 @@
-//! The messages that the replicas of a group exchange, and the log items that they carry (cluster-and-raft 4.6).
+//! The messages that the replicas of a Raft group exchange, and the log items that they carry (cluster-and-raft 4.6).
 //!
 //! Replication is pull-based: [`Message::Fetch`] and [`Message::Items`] replace Raft's `AppendEntries`.
 //!
-//! An *epoch* is Raft's term. An *elected* group (a slot) elects its leader. An *assigned* group (a channel) receives
-//! its epoch, leader and members from its slot, in an [`Assignment`].
+//! An *epoch* is Raft's term. A group runs in one of two modes. An *elected* group elects its leader. Such a group
+//! replicates a *slot*, which is a partition of the metadata. An *assigned* group replicates the messages of one
+//! channel. It receives its epoch, leader and members from the channel's slot, in an [`Assignment`]. The *application*
+//! is the slot or channel that owns a replica.
 
 use super::config::{Config, Replica};
 use alloc::sync::Arc;
@@ -42,13 +44,13 @@ pub struct Entry {
 pub enum Body {
     /// Application data, which Raft does not interpret.
     Data(Bytes),
-    /// The membership of an elected group from this entry on.
+    /// A new membership configuration of an elected group. It takes effect at this entry.
     Config(Arc<Config>),
 }
 
 impl Entry {
-    /// Returns the approximate size in bytes: a fixed overhead, plus the data or an estimate per member of a
-    /// configuration. All size limits use this value.
+    /// Returns the approximate size in bytes: a fixed overhead plus the size of the body. For a configuration, the body
+    /// size is estimated from the number of members. All size limits use this value.
     #[must_use]
     pub fn size(&self) -> usize {
         32 + match &self.body {
@@ -58,8 +60,8 @@ impl Entry {
     }
 }
 
-/// Authorizes the target of a leadership transfer to campaign while the leader is still alive. Valid only for the
-/// election that directly follows `epoch`.
+/// Authorizes the target of a leadership transfer to campaign while the leader is still alive. The token is valid only
+/// for an election in the epoch directly after `epoch`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransferToken {
     /// The epoch of the leader that started the transfer.
@@ -103,14 +105,16 @@ pub enum RefuseKind {
     Version,
 }
 
-/// A message with its header. The layer that sends it to another node adds the ID and the generation of the group.
+/// A message with its header. The header does not identify the group. The network layer adds the group's ID and
+/// generation (a number that distinguishes a channel from a deleted one with the same ID).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
     /// The replica that sends the message.
     pub from: Replica,
     /// The recipient. Any other replica ignores the message.
     pub to: Replica,
-    /// The incarnation (number of process starts) of the sender. Messages from its older incarnations are ignored.
+    /// The sender's incarnation, which is the number of times its process has started. The recipient ignores messages
+    /// from older incarnations of the sender.
     pub from_incarnation: Incarnation,
     /// The sender's current epoch, which is durable before the message is sent (cluster-and-raft 4.4, P6).
     pub epoch: Epoch,
@@ -153,7 +157,7 @@ pub enum Message {
     /// Announces that the sender leads the envelope's epoch. The leader repeats it until the recipient sends a
     /// [`Fetch`].
     BeginEpoch {
-        /// The last log index when the sender became leader.
+        /// The index of the sender's last log entry at the time when the sender became leader.
         marker_index: u64,
         /// The leader's commit index.
         hw: u64,
@@ -191,8 +195,8 @@ pub enum Message {
     Diverged {
         /// The position from the fetch. The follower ignores this message if its own log no longer ends there.
         req_pos: Position,
-        /// The position to truncate to. It is the end of the highest epoch in the leader's log that does not exceed
-        /// `req_pos.epoch`.
+        /// The position to truncate to. Among the epochs in the leader's log, the leader picks the highest one that
+        /// does not exceed `req_pos.epoch`. `keep` is the position at which that epoch ends.
         keep: Position,
     },
     /// Tells a follower to install a snapshot, because the entries that it needs are compacted.
@@ -227,7 +231,8 @@ pub enum Message {
     },
     /// Announces that the leader resigns.
     EndEpoch {
-        /// The other voters, ordered by durable position, highest first. The first one campaigns immediately.
+        /// The other voters, ordered by durable position, highest first. In elected mode, the first one starts a
+        /// pre-vote immediately.
         successors: Vec<Replica>,
     },
     /// Tells the target of a leadership transfer to campaign immediately, without a pre-vote.
@@ -247,9 +252,9 @@ pub enum Message {
         /// The index that must be applied before the read is served, or `None` if the read was rejected.
         index: Option<u64>,
     },
-    /// Asks a replica to persist the envelope's epoch and to reject older epochs from then on. The leader of the
-    /// channel's slot sends this to the replicas, and assigns a new channel leader after a quorum has responded.
-    /// Assigned mode only.
+    /// Asks a channel replica to persist the envelope's epoch and to reject older epochs from then on. The leader of
+    /// the channel's slot sends this message to the channel's replicas. After a quorum has responded, the slot leader
+    /// assigns a new channel leader. Assigned mode only.
     Fence,
     /// The response to [`Self::Fence`], sent once the new epoch is durable.
     FenceResp {
@@ -274,7 +279,7 @@ pub enum Message {
         pos: Position,
     },
     /// Wakes a replica that stopped its timers because the group was idle. A leader responds with [`Self::BeginEpoch`],
-    /// and a follower fetches from its leader.
+    /// and a follower fetches from its leader. The server handles this message but never sends it.
     Wake,
 }
 

@@ -3,6 +3,9 @@
 //! Before it serves a read, the leader must confirm that it is still the leader. It either sends a heartbeat and waits
 //! for a quorum to acknowledge it (Raft's `ReadIndex`), or relies on a *lease*: a period after an acknowledged
 //! heartbeat in which no other leader can be elected.
+//!
+//! To *serve* a read here means to return a commit index. The requester applies the log up to that index and then reads
+//! its own state. An *epoch* is Raft's term, and `hw` (high watermark) is the commit index.
 
 use super::config::Replica;
 use super::group::{Mode, Output, RaftGroup, Role};
@@ -161,8 +164,9 @@ impl RaftGroup {
 
     /// Extends the lease after a quorum has acknowledged the heartbeats up to `acked_seq`.
     ///
-    /// A voter rejects other candidates for `election_timeout` after it receives a heartbeat. The lease has the same
-    /// length but starts earlier, when the heartbeat was sent. It therefore ends before another leader can be elected.
+    /// A voter rejects other candidates for `election_timeout` after it receives a heartbeat. The lease lasts slightly
+    /// less than that, and it starts earlier, at the time when the heartbeat was sent. The lease therefore ends before
+    /// another leader can be elected. A leadership transfer is the exception, so `on_lease_read` checks for one.
     fn extend_lease(&mut self, acked_seq: u64) {
         let election_timeout = self.config.timing.election_timeout;
         let Some(lead) = self.leader_state.as_mut() else { return };
@@ -176,8 +180,8 @@ impl RaftGroup {
 
     /// Returns the latest time at which this replica is known to have been the leader.
     ///
-    /// A quorum acknowledged this epoch after that time, so no successor had been elected by that time. Returns `None`
-    /// if this replica is not the leader or its epoch marker is not committed.
+    /// A quorum still accepted this leader after the returned time, so no successor can have been elected before it.
+    /// Returns `None` if this replica is not the leader or its epoch marker (Raft's no-op entry) is not committed.
     #[must_use]
     pub fn confirmed_at(&self) -> Option<Instant> {
         self.leader_state.as_ref().filter(|lead| lead.epoch_committed).map(|lead| lead.confirmed_at)
@@ -185,12 +189,13 @@ impl RaftGroup {
 
     pub(super) fn on_lease_read(&mut self, ctx: u64) {
         let lease_enabled = self.config.lease && self.config.mode == Mode::Elected;
-        // The only voter needs no lease, because no other replica can be elected.
+        // A group with a single voter needs no lease, because no other replica can be elected.
         let sole_voter = self.membership().has_quorum(|r| r == self.config.me);
         let Some(lead) = self.leader_state.as_ref().filter(|_| lease_enabled) else {
             return self.refuse_local_read(ctx, RefuseKind::NotLeader);
         };
         let lease_held = sole_voter || self.now < lead.lease_until;
+        // The target of a leadership transfer can be elected before the lease ends.
         let lease_revoked = lead.transfer_requested;
         let lease_revoked = self.config.mutate(RaftMutant::LeaseAfterTransfer, lease_revoked, false);
         let valid = lead.epoch_committed && lease_held && !lease_revoked;

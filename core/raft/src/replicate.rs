@@ -1,8 +1,9 @@
 //! The leader's side of log replication: handles fetches, detects diverged logs and sends log items (cluster-and-raft
 //! 4.10).
 //!
-//! Replication is pull-based. A follower reports its position in a [`Fetch`], and the leader responds with the *items*
-//! (entries and epoch markers) that follow that position.
+//! Replication is pull-based. A follower reports its position (the end of its log) in a [`Fetch`], and the leader
+//! responds with the *items* that follow that position. An item is an entry or an *epoch marker*, which replaces the
+//! no-op entry of a new Raft leader. An *epoch* is Raft's term, and `hw` (high watermark) is the commit index.
 
 use super::config::Replica;
 use super::group::{Alarm, Mode, Output, RaftGroup, Role};
@@ -69,22 +70,24 @@ impl RaftGroup {
             p.resend_backoff = retry;
         }
         if self.assigned.quiesced && self.leader_state_mut().progress_mut(from).is_some_and(|p| p.durable != end) {
-            // The idle group had stopped its timers. Restart them, so that the follower can catch up.
+            // The group is quiesced: it stopped its timers because it was idle. Restart them, so that the follower can
+            // catch up.
             self.unquiesce();
         }
         self.maybe_send_timeout_now();
         self.maybe_finish_handover();
     }
 
-    /// Returns `true` if `Diverged` was already sent to `peer`. Used only by the `SingleRoundRepair` mutant (M7).
+    /// Returns `true` if `Diverged` was already sent to `peer`. Used only by the `SingleRoundRepair` mutant (M7), a
+    /// deliberate bug that the tests must detect.
     fn was_diverged_sent(&self, peer: Replica) -> bool {
         self.leader_state.as_ref().and_then(|l| l.progress(peer)).is_some_and(|p| p.diverged_sent)
     }
 
     /// Handles a fetch from a non-member. Returns `true` if the fetch was rejected.
     ///
-    /// In an elected group, the leader keeps replicating to a removed member until that member knows that its removal
-    /// is committed. An assigned group never rejects the fetch.
+    /// In an elected group (a slot), the leader keeps replicating to a removed member until that member knows that its
+    /// removal is committed. The leader of an assigned group (a channel) never rejects the fetch.
     fn refuse_non_member(&mut self, from: Replica, f: &Fetch) -> bool {
         let knows_removal = f.hw >= self.config_history.index() && self.config.mode == Mode::Elected;
         let knows_removal = self.config.mutate(RaftMutant::RemovedNotServed, knows_removal, true);
@@ -126,6 +129,8 @@ impl RaftGroup {
         p.heartbeat_seq = p.heartbeat_seq.max(f.heartbeat_seq);
         p.lost_acked_entries |= f.corrupt;
         let mut alarm = (restarted && p.lost_acked_entries && !f.corrupt).then_some(Alarm::AckedEntriesLost);
+        // Only a position in the current epoch counts as an acknowledgment. A position in an older epoch may belong to
+        // a diverged log.
         if f.durable.epoch == epoch {
             if f.durable.index > end.index {
                 self.alarm(Alarm::FollowerAhead);
@@ -149,10 +154,10 @@ impl RaftGroup {
         self.leader_state.as_mut().expect("only a leader has leader state")
     }
 
-    /// Sends the next items to `peers[i]`, if its position is known.
+    /// Sends the next items to `peers[i]`, if that peer's position is known.
     ///
     /// No items are sent if the peer is up to date, items are in flight, a log read is pending or the link is
-    /// congested. In those cases, sends an empty `Items` message if a response is due.
+    /// congested. In those cases, the peer receives an empty `Items` message if its `respond_now` flag is set.
     pub(super) fn replicate_to(&mut self, i: usize) {
         let Some(lead) = self.leader_state.as_mut() else { return };
         let Some(p) = lead.peers.get_mut(i) else { return };

@@ -1,7 +1,8 @@
-//! The settings and the stored state from which a replica is created.
+//! The settings and the stored state from which a Raft replica is created.
 //!
-//! The *application* is the slot or channel that owns the replica. An *assigned* leader is the leader of a channel,
-//! which is chosen by the channel's slot and not elected.
+//! The *application* is the slot or channel that owns the replica. A slot elects its leader. A channel has an
+//! *assigned* leader, which the channel's slot chooses. An *epoch* is Raft's term, and `hw` (high watermark) is the
+//! commit index.
 
 use super::config::{Config, Replica};
 use super::group::Mode;
@@ -19,14 +20,14 @@ pub struct Timing {
     /// Minimum time without contact from a leader before a follower campaigns (`T_min` in the spec). A leader also
     /// considers its quorum lost after this time without contact.
     pub election_timeout: Duration,
-    /// Time between two heartbeats. An assigned leader sends heartbeats only while reads are pending.
+    /// Time between two periodic heartbeats. An assigned leader sends heartbeats only while reads are pending.
     pub heartbeat_interval: Duration,
     /// Initial delay before an unanswered request is resent. The delay doubles with each retry, up to `retry_max`.
     pub retry: Duration,
     /// Maximum delay between two retries.
     pub retry_max: Duration,
-    /// Delay before the leader sends a new commit index in a message of its own. If new entries are sent during this
-    /// time, their message carries the index instead.
+    /// Delay before the leader sends a separate message to announce a new commit index. If the leader sends new entries
+    /// during this time, that message carries the index instead.
     pub hw_update_delay: Duration,
     /// Idle time after which an assigned leader quiesces the group, that is, stops its timers and messages.
     pub quiesce_after: Duration,
@@ -100,8 +101,8 @@ pub struct GroupConfig {
     pub timing: Timing,
     /// The limits on memory use and queue lengths.
     pub bounds: Bounds,
-    /// Whether lease reads are enabled. If so, followers always wait for the election timeout, even if the link to the
-    /// leader goes down.
+    /// Whether lease reads are enabled. If so, followers wait for the election timeout even if the link to the leader
+    /// goes down, because an earlier election could violate the leader's lease.
     pub lease: bool,
     /// Whether this replica is the preferred leader. The random part of its election timeout is halved, so it tends to
     /// campaign first.
@@ -129,11 +130,11 @@ impl GroupConfig {
 /// The state that the application loads from disk to create a replica.
 #[derive(Clone, Debug)]
 pub struct StoredState {
-    /// The epoch from the last durable hard state.
+    /// The last epoch that was persisted.
     pub epoch: Epoch,
     /// The candidate that the replica voted for in `epoch`, if any.
     pub voted_for: Option<Replica>,
-    /// The bounds and epoch markers of the stored log.
+    /// The start and end positions of the stored log, and its epoch markers (the positions at which epochs start).
     pub log: Log,
     /// An index that is known to be committed. It may be lower than the true commit index. It must not exceed the last
     /// log index, unless `corrupt` is set.
@@ -142,11 +143,12 @@ pub struct StoredState {
     pub distributed: u64,
     /// The last entries of the log, in order and without gaps. May be empty.
     ///
-    /// If the application stores extra rows for each entry, such as index rows, it must include all entries above `hw`.
-    /// After a truncation, it needs the removed entries to find and delete their rows.
+    /// If the application stores extra rows for each entry, such as index rows, `tail` must include all entries above
+    /// `hw`. These entries may be truncated later, and the application then needs their content to find and delete the
+    /// extra rows.
     pub tail: Vec<Entry>,
     /// The membership configurations, each with its log index, in ascending order. The first must be at or before the
-    /// base of the log.
+    /// base of the log (the last entry that compaction removed).
     pub configs: Vec<(u64, Arc<Config>)>,
     /// The snapshot that covers the compacted prefix of the log, if any.
     pub snapshot: Option<Arc<Snapshot>>,

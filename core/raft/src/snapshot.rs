@@ -1,7 +1,8 @@
 //! Log compaction and snapshot transfer (cluster-and-raft 4.15).
 //!
 //! The *base* of a log is the position of the last entry that compaction removed. The base of a snapshot is the
-//! position of the last entry that it includes.
+//! position of the last entry that the snapshot includes. The *application* is the slot or channel that owns the
+//! replica. An *epoch* is Raft's term, and `hw` (high watermark) is the commit index.
 //!
 //! A follower that needs compacted entries downloads a snapshot in chunks. It then persists the new log base and
 //! finally restores its state machine, in that order (cluster-and-raft 4.4, P7).
@@ -23,8 +24,8 @@ use wukong_base::mutants::RaftMutant;
 pub struct SnapshotInstall {
     /// The metadata of the snapshot being installed.
     pub snapshot: Arc<Snapshot>,
-    /// The epoch of the leader that sends the snapshot. If a newer leader appears, the follower first sends it a normal
-    /// `Fetch`, because that leader may still have the entries.
+    /// The epoch of the leader that sends the snapshot. If a newer leader appears during the download, the follower
+    /// first sends a normal `Fetch` to the new leader, which may still have the missing entries.
     pub epoch: Epoch,
     /// Number of bytes received so far, which is the offset of the next chunk.
     pub offset: u64,
@@ -37,15 +38,16 @@ pub struct SnapshotInstall {
 pub enum InstallPhase {
     /// A chunk has been requested or is being written.
     Fetching,
-    /// The download is complete, and the write with this token is persisting the new log base.
+    /// The download is complete, and the new log base is being persisted. The token identifies that write.
     Persisting(WriteToken),
     /// The application is restoring the state machine from the snapshot.
     Restoring,
 }
 
 impl RaftGroup {
-    /// Records a snapshot that the application has taken, and compacts the log. Retains the last `keep` of the entries
-    /// that the snapshot includes.
+    /// Records a snapshot that the application has taken, and compacts the log. Of the entries that the snapshot
+    /// includes, the last `keep` stay in the log. The snapshot is ignored if its base is not a committed position in
+    /// this log.
     pub(super) fn on_snapshot_taken(&mut self, snapshot: Arc<Snapshot>, keep: u64) {
         let new_base = snapshot.base.index.saturating_sub(keep).min(self.hw);
         let in_log = self.log.contains(snapshot.base) && !self.log.is_below_base(snapshot.base);
@@ -56,7 +58,8 @@ impl RaftGroup {
         self.compact_log(new_base);
     }
 
-    /// Compacts the log up to `upto`, but retains up to `keep` entries for members that may still need them.
+    /// Compacts the log up to index `upto`, but retains up to `keep` of those entries for members that may still need
+    /// them. Retains more for a member that is catching up after a snapshot.
     pub(super) fn on_compact(&mut self, upto: u64, keep: u64) {
         let (me, epoch, default_min_base) = (self.config.me, self.epoch, upto.saturating_sub(keep));
         let mut new_base = upto.min(self.hw);
@@ -99,12 +102,14 @@ impl RaftGroup {
     pub(super) fn offer_snapshot(&mut self, to: Replica) {
         let (now, retry) = (self.now, self.config.timing.retry);
         if self.assigned.quiesced {
-            // The idle group had stopped its timers. Restart them, so that the follower can catch up.
+            // The group is quiesced: it stopped its timers because it was idle. Restart them, so that the follower can
+            // catch up.
             self.unquiesce();
         }
         if let Some(p) = self.leader_state_mut().progress_mut(to) {
             p.pos = None;
-            // The offer may be lost, so resend `BeginEpoch` until the follower sends a request.
+            // The offer may be lost. `BeginEpoch` makes the follower fetch again, which causes a new offer, so resend
+            // `BeginEpoch` until the follower sends a request.
             p.begin_epoch_at = now + retry;
             p.begin_epoch_backoff = retry * 2;
         }
@@ -207,6 +212,8 @@ impl RaftGroup {
         self.out.push_back(Output::WriteSnapshot { snapshot, offset, bytes, last });
     }
 
+    /// Handles the result of writing a chunk. `Ok(true)` means that the snapshot is complete, and `Ok(false)` that more
+    /// chunks follow.
     pub(super) fn on_snapshot_written(&mut self, id: u64, outcome: Result<bool, ()>) {
         if !self.install.as_ref().is_some_and(|i| i.snapshot.id == id && i.phase == InstallPhase::Fetching) {
             return;
@@ -222,7 +229,8 @@ impl RaftGroup {
         }
     }
 
-    /// Starts the log after the downloaded snapshot, which is already durable (cluster-and-raft 4.4, P7).
+    /// Moves the log base to the base of the downloaded snapshot. The snapshot's data is already durable
+    /// (cluster-and-raft 4.4, P7).
     ///
     /// If the log contains the snapshot's base, the entries after that position are retained. Otherwise the whole log
     /// is discarded.
@@ -244,6 +252,7 @@ impl RaftGroup {
             self.log = Log::starting_at(snapshot.base);
             self.tail = Tail::default();
             self.follower_state.validated = None;
+            // A `Fetch` that has not been sent yet would report a position in the discarded log.
             self.journal.discard_held(|m| matches!(m.message, Message::Fetch(_)));
         }
         self.config_history.roll_back(self.log.end().index);

@@ -1,5 +1,7 @@
 //! Accessors that expose a replica's state to metrics, to tests and to the *application* (the slot or channel that owns
 //! the replica). They do not affect the protocol.
+//!
+//! An *epoch* is Raft's term. An *epoch marker* replaces the no-op entry of a new Raft leader.
 
 use super::config::Replica;
 use super::group::{RaftGroup, Role};
@@ -38,8 +40,8 @@ impl RaftGroup {
         self.hw
     }
 
-    /// Returns the index up to which the leader's application is known to have distributed the committed entries, that
-    /// is, pushed them to their recipients. It is at most [`Self::hw`].
+    /// Returns the index up to which the committed entries are known to be *distributed*, that is, pushed to their
+    /// recipients by the leader's application. The result is at most [`Self::hw`].
     #[must_use]
     pub const fn distributed(&self) -> u64 {
         self.distributed
@@ -77,14 +79,15 @@ impl RaftGroup {
         self.assigned.handover.is_some()
     }
 
-    /// Returns the last log index at the time when this replica started to lead the current epoch, or `None` if it is
-    /// not the leader.
+    /// Returns the index of the entry that was last in the log when this replica became leader, or `None` if this
+    /// replica is not the leader.
     #[must_use]
     pub fn marker_index(&self) -> Option<u64> {
         self.leader_state.as_ref().map(|l| l.marker_index)
     }
 
-    /// Returns the bounds and epoch markers of the log, including items that are not durable yet.
+    /// Returns the start and end positions of the log and its epoch markers. They include changes that are not durable
+    /// yet.
     #[must_use]
     pub const fn log(&self) -> &Log {
         &self.log
@@ -147,7 +150,8 @@ impl RaftGroup {
         self.is_quorum_active()
     }
 
-    /// Returns `true` if this is the leader and `peer` has acknowledged `Quiesce`.
+    /// Returns `true` if this is the leader and `peer` has acknowledged `Quiesce`, the message that stops the timers of
+    /// an idle group.
     #[must_use]
     pub fn is_peer_quiesced(&self, peer: Replica) -> bool {
         self.leader_state.as_ref().and_then(|l| l.progress(peer)).is_some_and(|p| p.quiesce_acked)
@@ -165,15 +169,15 @@ impl RaftGroup {
         self.leader_state.as_ref().map_or(0, |l| l.proposals.len() + l.reads.len()) + self.forwarded_reads.len()
     }
 
-    /// Returns `true` if the leader has quiesced the group, that is, stopped its timers and messages because it is
+    /// Returns `true` if this replica is quiesced, that is, it has stopped its timers and messages because the group is
     /// idle.
     #[must_use]
     pub fn is_quiesced(&self) -> bool {
         self.assigned.quiesced
     }
 
-    /// Returns `true` if this replica is passing its leadership to another: a transfer in a slot, or a handover in a
-    /// channel. Proposals are rejected during that time.
+    /// Returns `true` if this replica is passing its leadership to another replica. This is called a transfer in a slot
+    /// and a handover in a channel. Proposals are rejected during that time.
     #[must_use]
     pub fn is_transferring(&self) -> bool {
         self.assigned.handover.is_some() || self.leader_state.as_ref().is_some_and(|l| l.transfer.is_some())

@@ -1,7 +1,7 @@
 //! Leadership transfer in a group that elects its leader (cluster-and-raft 4.17).
 //!
 //! The leader stops accepting proposals and waits until the target has the entire log. It then sends `TimeoutNow`,
-//! which makes the target start an election immediately.
+//! which makes the target start an election for the next *epoch* (Raft's term) immediately.
 
 use super::config::Replica;
 use super::group::{Mode, Outcome, Output, RaftGroup, Role};
@@ -13,7 +13,7 @@ use wukong_base::time::Instant;
 /// A leadership transfer in progress. The leader rejects proposals until the transfer ends.
 #[derive(Clone, Copy, Debug)]
 pub struct Transfer {
-    /// The application's request ID, returned with the outcome.
+    /// The ID that the caller gave to the transfer request. It is returned with the outcome.
     pub ctx: u64,
     /// The voter that should become the leader.
     pub target: Replica,
@@ -29,7 +29,7 @@ impl RaftGroup {
         let valid_target = target != self.config.me && self.membership().voters.contains(&target);
         match self.leader_state.as_mut() {
             Some(_) if !valid_target || self.config.mode == Mode::Assigned => {
-                // `Version` is the rejection for any invalid request.
+                // Despite its name, `Version` rejects any invalid request, not only a version mismatch.
                 self.refuse_proposal(ctx, RefuseKind::Version)
             }
             Some(lead) if lead.transfer.is_some() => self.refuse_proposal(ctx, RefuseKind::Busy),

@@ -1,9 +1,10 @@
-//! The slot leader's side of anti-entropy: compares its channel replicas with those of each other member of the slot.
-//! It wakes the channels that differ, so that replication repairs them.
+//! The slot leader's side of anti-entropy, which finds idle channels whose replicas differ. The leader compares its
+//! channel replicas with those of each other member (node) of the slot's Raft group. It wakes the channels that differ,
+//! so that replication repairs them.
 //!
-//! A *row* is a [`ReplicaSummary`], which is built from a channel's stored head row. Each channel hashes to a *bucket*,
-//! and the *sum* of a bucket is a checksum of its rows. The leader compares the sums first, and then only the rows in
-//! the buckets that differ.
+//! A channel's stored *head row* summarizes its log on one replica. In this file, a *row* is the [`ReplicaSummary`]
+//! that is built from a head row. Each channel hashes to a *bucket*, and the *sum* of a bucket is a checksum of its
+//! rows. The leader compares the sums first, and then only the rows in the buckets that differ.
 
 use super::head_scan::{HeadScanner, ScanProgress, ScannedChannel};
 use super::{AntiEntropy, AntiEntropyEnv, BucketSums, add_to_sums, bucket_of, empty_sums, with_jitter};
@@ -28,8 +29,8 @@ enum Phase {
     /// Comparing the member's `rows` with the local rows.
     ///
     /// `upto` is the last channel that `rows` covers, or `None` if `rows` covers the rest of the slot. `done` means
-    /// that the comparison of these rows is finished. The next step then waits for a delay, which limits the rate at
-    /// which channels are woken.
+    /// that these rows have been compared and the comparison is waiting for `next_step_at`. This wait limits the rate
+    /// at which channels are woken.
     CompareRows { rows: Vec<ReplicaSummary>, upto: Option<ChannelKey>, done: bool },
 }
 
@@ -41,8 +42,9 @@ pub(super) struct Comparison {
     scan_id: u64,
     /// The reachable members that remain to be compared. The last element is the current member.
     ///
-    /// Each member is paired with the local sums over the channels that both this node and that member replicate. When
-    /// the member's sums arrive, they are subtracted from the local sums.
+    /// Each member is paired with the local bucket sums. These sums include only the channels that both this node and
+    /// that member replicate. When the member's sums arrive, they are subtracted from the local sums, so a nonzero
+    /// result marks a bucket that differs.
     members: Vec<(Replica, BucketSums)>,
     /// The buckets whose sums differ from those of the current member.
     differing_buckets: Buckets,
@@ -71,7 +73,8 @@ impl AntiEntropy {
         }
     }
 
-    /// Starts comparing the most overdue slot that this shard leads, if any is due.
+    /// Starts the next comparison, if one is due. Among the slots that this shard leads, chooses the one with the
+    /// earliest scheduled time.
     fn start_next_comparison(&mut self, env: &mut AntiEntropyEnv) {
         let now = env.ctx.now.mono;
         while let Some((slot, _)) = self.next_scan_at.iter().filter(|(_, at)| **at <= now).min_by_key(|(_, at)| **at) {
@@ -239,7 +242,7 @@ impl Comparison {
         self.scan_id == scan_id && self.members.last().is_some_and(|(r, _)| *r == from)
     }
 
-    /// Adds each channel in `scanned` to the local sums for every member that also replicates it. Skips active
+    /// Adds each channel in `scanned` to the local sums for every member that also replicates the channel. Skips active
     /// channels, because normal replication already updates their followers.
     fn add_local_rows(&mut self, env: &mut AntiEntropyEnv, scanned: &[ScannedChannel]) {
         let AntiEntropyEnv { ctx, slots, channels } = env;

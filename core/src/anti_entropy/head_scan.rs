@@ -1,7 +1,8 @@
-//! Scans the channel head rows of a slot, one page at a time. A *head row* summarizes a channel's log on this replica.
+//! Scans the channel head rows of a slot for anti-entropy, one page at a time. A *head row* summarizes a channel's log
+//! on this replica.
 //!
-//! Each page takes two loads (storage reads). The first is a range read of the head rows. The second reads each
-//! channel's dirty flag and its assignment, which lists the channel's replicas.
+//! Each non-empty page takes two loads (storage reads). The first is a range read of the head rows. The second reads
+//! each channel's dirty flag and its *assignment*, the row that lists the channel's replicas.
 
 use crate::channel::Channels;
 use crate::ctx::{Ctx, LoadWaiter};
@@ -79,8 +80,9 @@ impl HeadScanner {
 
     /// Handles a completed load. `results` is `None` if the load failed.
     ///
-    /// `remote_rows` are the summaries received from another member of the slot, in key order. If one of them names a
-    /// channel in this page's key range that has no local head row, the channel is added to the page.
+    /// `remote_rows` are the summaries received from another member of the slot, in key order. They may name a channel
+    /// that has no local head row. If that channel is in this page's key range, it is added to the page, so that the
+    /// caller notices the missing replica.
     pub fn on_loaded(
         &mut self,
         ctx: &mut Ctx,
@@ -143,8 +145,8 @@ impl ScannedChannel {
 
     /// Returns a summary of the local replica, or `None` if the head row or the assignment is missing.
     ///
-    /// If the replica is left over from a deleted channel with this ID (an older generation), starts removing the
-    /// replica and returns `None`.
+    /// The replica may be left over from a deleted channel with the same ID (an older generation). In that case, this
+    /// function starts to remove the replica and returns `None`.
     pub fn summarize(&self, ctx: &mut Ctx, slots: &mut Slots, channels: &mut Channels) -> Option<ReplicaSummary> {
         let (head, assignment) = (self.head.as_ref()?, self.assignment.as_ref()?);
         if head.generation <= assignment.last_stale_generation() {

@@ -1,10 +1,12 @@
 //! Anti-entropy: finds quiesced (idle) channels whose replicas differ (cluster-and-raft 4.19).
 //!
 //! A replica that was unreachable when its channel quiesced may be missing entries. Only the channel's leader knows
-//! this, and it forgets when it is evicted from memory or restarts. The slot leader therefore compares its replicas of
-//! the slot's quiesced channels with those of each other member of the slot. It does so once an hour, and soon after it
-//! becomes leader or a peer comes up. It wakes the channels that differ, and normal replication repairs them.
-//! Anti-entropy itself copies no entries.
+//! this. That knowledge is lost when the channel is evicted from memory or the leader's node restarts.
+//!
+//! The leader of each slot therefore compares its replicas of the slot's quiesced channels with those of each other
+//! *member* (node) of the slot's Raft group. It does so about once an hour, and also soon after it becomes leader or a
+//! peer comes up. It wakes the channels that differ, and normal replication repairs them. Anti-entropy itself copies no
+//! entries.
 //!
 //! The members compare *head rows*, each of which summarizes one channel's log. Each channel hashes to a *bucket*, and
 //! the *sum* of a bucket is a checksum of its rows.
@@ -79,12 +81,13 @@ fn add_to_sums(sums: &mut BucketSums, row: &ReplicaSummary) {
 /// slot leaders.
 #[derive(Clone, Debug)]
 pub struct AntiEntropy {
-    /// When to compare each slot next, by slot number. Slots that this shard no longer leads are skipped.
+    /// When to compare each slot next, by slot number. `Instant::NEVER` if no comparison is scheduled. Slots that this
+    /// shard no longer leads are skipped.
     next_scan_at: BTreeMap<u16, Instant>,
     /// The comparison in progress, if any.
     comparison: Option<compare::Comparison>,
     responder: serve::Responder,
-    /// The last ID assigned to a comparison or a load.
+    /// The last ID assigned to a comparison or a load (storage read).
     last_id: u64,
     /// The deadline of the armed timer, or `Instant::NEVER` if none is armed.
     timer_at: Instant,

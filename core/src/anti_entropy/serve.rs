@@ -1,9 +1,9 @@
-//! The responding side of anti-entropy: scans this node's channels in a slot, so that the slot leader can compare them
-//! with its own.
+//! The responding side of anti-entropy, which finds idle channels whose replicas differ. This side scans the node's
+//! channel replicas in one slot, so that the slot leader can compare them with its own.
 //!
-//! A *row* is a [`ReplicaSummary`], which is built from a channel's stored head row. Each channel hashes to a *bucket*,
-//! and the *sum* of a bucket is a checksum of its rows. The leader requests the sums first, and then the rows in the
-//! buckets that differ.
+//! A channel's stored *head row* summarizes its log on one replica. In this file, a *row* is the [`ReplicaSummary`]
+//! that is built from a head row. Each channel hashes to a *bucket*, and the *sum* of a bucket is a checksum of its
+//! rows. The leader requests the sums first, and then the rows in the buckets that differ.
 
 use super::head_scan::{HeadScanner, ScanProgress};
 use super::{AntiEntropy, AntiEntropyEnv, BucketSums, add_to_sums, bucket_of, empty_sums};
@@ -22,8 +22,8 @@ pub(super) struct ScanRequest {
     pub from: Replica,
     pub slot: SlotId,
     pub scan_id: u64,
-    /// `None` requests the bucket sums. `Some` requests rows, and holds the buckets to return and the channel after
-    /// which to start.
+    /// `None` requests the bucket sums. `Some((buckets, after))` requests the rows in `buckets`. The scan starts after
+    /// channel `after`, or at the first channel if `after` is `None`.
     pub row_filter: Option<(Buckets, Option<ChannelKey>)>,
 }
 
@@ -111,12 +111,13 @@ impl AntiEntropy {
         for entry in scanned {
             let Some(row) = entry.summarize(ctx, slots, channels) else { continue };
             match &active.request.row_filter {
-                // The leader does not replicate this channel, so there is nothing to compare.
+                // This node and the slot leader do not both replicate the channel, so there is nothing to compare.
                 _ if !entry.is_shared(local, active.request.from) => {}
                 // The sums omit active channels, because normal replication already updates their followers.
                 None if row.state == ReplicaState::Active => {}
                 None => add_to_sums(&mut active.sums, &row),
                 Some((buckets, _)) if buckets.contains(bucket_of(&row.channel)) => active.rows.push(row),
+                // The leader did not request this row's bucket.
                 Some(_) => {}
             }
             last_channel = Some(entry.channel);

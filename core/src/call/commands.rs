@@ -1,9 +1,11 @@
-//! Sync and acknowledgment of command messages, which are messages with the `sync_once` flag (semantics 6.5).
+//! Sync and acknowledgment of command messages (semantics 6.5). A *command* is a message with the `sync_once` flag.
+//! (The [`Command`] type is unrelated: it is an entry in a slot's Raft log.)
 //!
-//! No per-user row is written when a command is sent. Instead, a user has one command cursor per channel, and a sync
-//! reads the commands above the cursor in each of the user's channels. Before it responds, the sync stores the last
-//! returned seq of each channel in the user's [`UnackedCommands`] row. When the user acknowledges the sync, the cursors
-//! advance to the seqs in that row.
+//! Sending a command writes no row per recipient. Instead, a user has one *command cursor* per channel, which is the
+//! last seq (sequence number) that the user has acknowledged. A *sync* is an API call that reads the commands above the
+//! cursor in each of the user's channels. Before it responds, the sync stores the last returned seq of each channel in
+//! the user's [`UnackedCommands`] row. When the user acknowledges the sync, the cursors advance to the seqs in that
+//! row.
 
 use super::user_scan::{ParallelReads, next_page_key, user_page_query};
 use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, into_pages, into_rows};
@@ -37,17 +39,19 @@ pub(super) struct CommandSyncCall {
     after_key: Option<Bytes>,
     reads: ParallelReads,
     oldest: OldestCommands,
-    /// Whether the user still has an [`UnackedCommands`] row from an earlier sync.
+    /// Whether the user still has an [`UnackedCommands`] row from an earlier sync. If so, the row must be replaced even
+    /// if this sync returns no commands.
     has_unacked: bool,
     /// The commands to return. They are held here until the [`UnackedCommands`] row is committed.
     selected: Vec<(ChannelKey, Record)>,
-    /// The event summaries of the selected commands.
+    /// The event summaries of the selected commands. An event is a later update to a message, such as streamed text.
     events: Events,
 }
 
-/// Maps each uid to the call number of the user's newest sync that has selected the commands to return.
+/// Maps each uid to the call number of the user's newest sync. A sync is recorded here once it has selected the
+/// commands to return. Call numbers increase in the order in which the calls start.
 ///
-/// The client has most likely abandoned any call that is older than this sync. An older sync must therefore not
+/// The client has most likely abandoned any call that is older than the recorded sync. An older sync must therefore not
 /// overwrite the [`UnackedCommands`] row, and an older acknowledgment must not use the row. Otherwise the cursors would
 /// skip commands that the client never received.
 #[derive(Clone, Debug, Default)]
@@ -129,11 +133,14 @@ impl CommandSyncCall {
         let mut candidates: BTreeMap<ChannelKey, u64> = BTreeMap::new();
         for (key, row) in memberships.into_iter().filter(is_in_page) {
             let channel = keys::parse_membership(&key, &self.uid).ok_or(CORRUPT)?;
+            // `live` means that the user is currently a member. It is unrelated to `channel_type::LIVE` (a live stream
+            // chat).
             if Membership::decode(&row).map_err(|_| CORRUPT)?.live && channel.kind != channel_type::LIVE {
                 candidates.insert(channel.clone(), acked_seqs.get(&channel).copied().unwrap_or(0));
             }
         }
-        // A participant, such as either user of a person channel, can receive commands without having a membership row.
+        // A user who is named in the channel ID, such as either user of a person channel, can receive commands without
+        // having a membership row. The user's cursor row is then enough to include the channel.
         let is_participant = |c: &ChannelKey| kind::participants(c, false).any(|p| *p == *self.uid);
         candidates.extend(acked_seqs.into_iter().filter(|(c, _)| is_participant(c)));
         self.channels = candidates.into_iter().collect();
@@ -206,8 +213,8 @@ impl CommandSyncCall {
 /// A command that may be included in the response.
 #[derive(Clone, Debug)]
 struct CandidateCommand {
-    /// The highest [`Record::order_key`] of this command and the earlier commands of its channel. Sorting by this key
-    /// preserves seq order, so the response has no gaps within a channel.
+    /// The highest [`Record::order_key`] (time and message ID) among this command and the earlier commands of its
+    /// channel. Sorting by this key preserves seq order, so the response has no gaps within a channel.
     order_key: (u64, i64),
     /// The index of the command's channel in `OldestCommands::channels`.
     channel_index: usize,
@@ -226,11 +233,12 @@ struct OldestCommands {
     commands: Vec<CandidateCommand>,
     /// The total size of `commands` in bytes.
     bytes: usize,
-    /// The highest order key that may be returned, or `None` if there is no such limit. It is set when the read of a
-    /// channel stopped at the byte limit. The unread part of that channel may contain older commands than other
-    /// channels do, and older commands must be returned first.
+    /// The highest order key that may be returned, or `None` if there is no such limit. The cutoff is set when the read
+    /// of a channel stops at the byte limit. The unread commands of that channel may be older than the commands of
+    /// other channels, and older commands must be returned first.
     cutoff: Option<(u64, i64)>,
-    /// One entry per non-empty read: the channel, the number of commands read, and the last seq scanned.
+    /// One entry per read that scanned at least one seq: the channel, the number of commands read, and the last seq
+    /// scanned.
     channels: Vec<(ChannelKey, usize, u64)>,
 }
 
@@ -241,7 +249,8 @@ impl OldestCommands {
         }
         let (channel_index, mut order_key) = (self.channels.len(), (0, i64::MIN));
         self.channels.push((channel.clone(), response.records.len(), response.scanned.1));
-        // A read that is full after fewer than `limit` seqs has stopped at the byte limit.
+        // `full` means that the read reached its message limit or its byte limit. If the read scanned fewer than
+        // `limit` seqs, it must have been the byte limit.
         let is_truncated = response.full && response.scanned.1 - response.scanned.0 + 1 < self.limit as u64;
         for record in response.records {
             order_key = order_key.max(record.order_key());
@@ -290,7 +299,7 @@ impl OldestCommands {
         }
         let to_position = |((channel, read_count, scanned_to), (selected_count, last_seq))| {
             // If the response includes every command that was read from this channel, the cursor can advance to the end
-            // of the scanned range. It then also skips the commands that are hidden from the user.
+            // of the scanned range. The cursor then also skips the commands that are hidden from the user.
             let last_seq = if selected_count == read_count { scanned_to } else { last_seq };
             (last_seq > 0).then_some((selected_count == 0, channel, last_seq))
         };

@@ -1,11 +1,14 @@
-//! API calls that list a user's conversations (http-api 7, semantics 6.3, 6.4). Each conversation is built from one of
-//! the user's membership rows and the messages of that row's channel.
+//! API calls that list a user's conversations (http-api 7, semantics 6.3, 6.4). A user has one *membership row* per
+//! channel, which holds the user's read position. Each conversation is built from such a row and the messages of its
+//! channel.
 //!
-//! A sync loads all of the user's membership rows, page by page. If the response can hold all of these conversations,
-//! the sync reads their messages directly. Otherwise it first *ranks* the conversations: it reads the order key
-//! ([`Record::order_key`]) of each one's newest message, and keeps the most recent conversations.
+//! A *sync* is the call that returns the most recent conversations. It loads all of the user's membership rows, page by
+//! page. If the response can hold all of these conversations, the sync reads their messages directly. Otherwise it
+//! first *ranks* the conversations: it reads the newest message of each one, and keeps the conversations whose message
+//! has the highest *order key* ([`Record::order_key`], the time and the message ID).
 //!
-//! The size of a response is bounded. When a channel is read, it gets an equal share of the remaining byte budget.
+//! The size of a response is bounded. When a channel is read, it gets an equal share of the remaining byte budget. The
+//! read returns the channel's newest message even if that message exceeds the share.
 
 use super::user_scan::{ParallelReads, next_page_key, user_page_query};
 use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, into_pages, into_rows, invalid_channel};
@@ -41,7 +44,8 @@ struct ConversationRow {
     /// The order key of the newest visible message, or [`NO_MESSAGE_KEY`] if there is none. `None` until the row is
     /// ranked.
     newest_key: Option<(u64, i64)>,
-    /// The messages of the channel. `None` if they have not been read yet or were dropped to limit the response size.
+    /// The result of reading the channel's messages. `None` if they have not been read yet or were dropped to limit the
+    /// size of the API response.
     response: Option<Box<ReadResponse>>,
     /// The bytes reserved for the read of this channel, or 0 if no read is in flight.
     byte_budget: usize,
@@ -95,12 +99,13 @@ pub(super) struct ConversationSyncCall {
     after_key: Option<Bytes>,
     phase: Phase,
     reads: ParallelReads,
-    /// The total size in bytes of the channel responses stored in `rows`.
+    /// The total size in bytes of the read results (`ConversationRow::response`) in `rows`.
     bytes: usize,
     /// The sum of the byte budgets of the reads in flight.
     reserved_bytes: usize,
     /// The highest order key of a conversation that was dropped to limit the response size, or `None` if none was
-    /// dropped. A conversation that is read later is also dropped, unless its order key is higher.
+    /// dropped. A conversation whose read completes later is kept only if its order key is higher, or if it has no
+    /// messages.
     cutoff: Option<(u64, i64)>,
 }
 
@@ -146,7 +151,8 @@ pub(super) fn list_channels_after(
     .load_page(env, call)
 }
 
-/// Starts a sync of the given conversations. Each entry of `channels` is a client channel id and a channel type.
+/// Starts a sync of the given conversations. Each entry of `channels` is a channel id, in the form that the client
+/// uses, and a channel type.
 pub(super) fn sync_by_channels(
     env: &mut CallEnv<'_>,
     call: u64,
@@ -246,8 +252,8 @@ impl ConversationSyncCall {
     }
 
     /// Chooses the next step after a page of membership rows is loaded or ranked. If there are more rows than the
-    /// response can hold, ranks those that are not ranked yet. Otherwise loads the next page or, after the last page,
-    /// reads the messages.
+    /// response can hold and some are not ranked yet, ranks those rows. Otherwise loads the next page or, after the
+    /// last page, reads the messages.
     fn select_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         let (skip, take) = self.skip_and_take(env);
         let skip = env.ctx.mutate(Mutant::ConversationsPageSkipsFirst, skip, skip + usize::from(skip > 0));
@@ -269,7 +275,7 @@ impl ConversationSyncCall {
     }
 
     /// Continues after all loaded rows are ranked, and keeps only the most recent conversations. Conversations without
-    /// visible messages are dropped first, so they do not count toward the limit.
+    /// visible messages are removed before the limit is applied, so they do not count toward it.
     fn on_ranked(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         if self.query_kind == QueryKind::Newest {
             self.rows.retain(|row| row.newest_key != Some(NO_MESSAGE_KEY));
@@ -314,8 +320,8 @@ impl ConversationSyncCall {
                 continue;
             }
             let read_to = row.membership.read_seq.max(visibility_floor(&row.membership));
-            // Split the remaining budget evenly among the channels whose reads have not started. The client can fetch
-            // omitted messages with a message sync.
+            // Split the remaining budget evenly among the channels whose reads have not started. If messages do not
+            // fit, the client can fetch them later with the message sync API.
             let remaining_bytes = limits::CONVERSATION_BYTES_MAX.saturating_sub(self.bytes + self.reserved_bytes);
             let bytes = remaining_bytes / (self.rows.len() - index);
             (self.reserved_bytes, self.rows[index].byte_budget) = (self.reserved_bytes + bytes, bytes);
@@ -326,8 +332,9 @@ impl ConversationSyncCall {
 
     /// Stores the messages that were read for `rows[index]`.
     ///
-    /// If the total size exceeds the limit, reduces each conversation to its newest message. If the size is still too
-    /// large, drops the least recently active conversations.
+    /// If the total size exceeds `CONVERSATION_NEWEST_BYTES`, reduces each conversation to its newest message. If the
+    /// size is still too large, drops the least recently active conversations. A call that uses paging or lists its
+    /// conversations explicitly fails instead of dropping any.
     fn store_response(&mut self, index: usize, response: Box<ReadResponse>) -> Result<(), Refusal> {
         let Some(row) = self.rows.get_mut(index) else { return Ok(()) };
         self.reserved_bytes -= core::mem::take(&mut row.byte_budget);
@@ -342,8 +349,8 @@ impl ConversationSyncCall {
         self.bytes -=
             self.rows.iter_mut().filter_map(|row| row.response.as_deref_mut()).map(drop_older_messages).sum::<usize>();
         while self.bytes > limits::CONVERSATION_NEWEST_BYTES {
-            // Fail instead of dropping a conversation. The caller could not tell that a requested conversation is
-            // missing, or that paging has skipped one.
+            // Fail instead of dropping a conversation. Otherwise the client would not notice that a requested
+            // conversation is missing, or that paging has skipped one.
             if self.query_kind == QueryKind::ByChannels || self.query.page > 0 {
                 return Err(Refusal::invalid(
                     "the newest messages of these conversations exceed the response size limit: request fewer \
@@ -418,8 +425,9 @@ fn drop_older_messages(response: &mut ReadResponse) -> usize {
 fn filter_row(query: &ConversationSync, channel: ChannelKey, membership: Membership) -> Option<ConversationRow> {
     let client_channel_id = match channel.kind {
         channel_type::PERSON => Text::from(channel::peer(&channel.id, &query.uid)?),
-        // All other types use the stored id, even an agent channel. The user sends to an agent channel under their own
-        // uid, but reads it by the stored id of the user-agent pair (http-api 2.6).
+        // All other types use the stored id. This includes an agent channel (a chat between a user and a bot):
+        // the user sends to it with their own uid as the channel id, but reads it by its stored id, which names both
+        // the user and the agent (http-api 2.6).
         _ => channel.id.clone(),
     };
     if &*client_channel_id == channel::SYSTEM_UID {

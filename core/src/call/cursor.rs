@@ -1,5 +1,8 @@
-//! API calls that move a user's read cursor: clear unread, set unread and delete conversation (http-api 7.5 to 7.7,
-//! semantics 6.3).
+//! API calls that clear a conversation's unread count, set that count, or delete the conversation for one user
+//! (http-api 7.5 to 7.7, semantics 6.3).
+//!
+//! Each call moves a *cursor*, which is a seq (message sequence number) stored per user and channel. The first two
+//! calls move the read cursor. Deleting a conversation moves the seq up to which messages are hidden from the user.
 
 use super::{CallEnv, CallState, NextAction, StepResult, invalid_channel};
 use crate::api::CursorMove;
@@ -30,6 +33,7 @@ pub(super) fn move_cursor(
 ) -> StepResult {
     channel::check_uid(&uid).map_err(Refusal::invalid)?;
     let channel = channel::stored_key_for_read(&uid, channel_id, channel_type).map_err(|_| invalid_channel())?;
+    // A command channel holds a channel's `sync_once` messages, and is not a conversation.
     if channel.id.ends_with(channel::CMD_SUFFIX) {
         return Err(invalid_channel());
     }
@@ -54,6 +58,7 @@ impl MoveCursorCall {
             CursorMove::Unread(unread) => UserCommand::SetReadSeq {
                 uid,
                 channel,
+                // Deleted and hidden messages do not count as unread, so the cursor moves back past them too.
                 to: last_seq.saturating_sub(unread).saturating_sub(response.hidden),
                 allow_rewind: true,
                 now_ms,

@@ -1,5 +1,9 @@
 //! Executes one step of a message deletion on the leader of the channel's slot (semantics 6.9).
 //!
+//! A deletion selects messages by seq range, by an explicit list, by sender, or by a *retention rule*, which limits the
+//! age, count and total size of a channel's messages. A deletion by rule also selects *expired* messages, whose own
+//! lifetime (`expire`) has ended.
+//!
 //! A deletion goes through several stages ([`DeletionStage`]), and each stage takes one or more steps. Each step is a
 //! separate API call: its response contains the progress, which the caller sends back to run the next step.
 //!
@@ -29,7 +33,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::Text;
 
-/// The tables to scan, in order, for messages that have not been delivered to a hook receiver yet.
+/// The tables to scan, in order, for messages that have not been delivered to a hook receiver (such as a webhook) yet.
+/// A *hook task* is a row that lists such messages. A *dead letter* is a task that the server has stopped retrying.
 ///
 /// A hook task can become a dead letter during the scan, and a dead letter can become a task again. The dead letters
 /// are scanned twice, so that a row that moves in either direction is still found.
@@ -44,15 +49,16 @@ const TOO_MANY_DELETED_RANGES: Refusal = Refusal::invalid(
 pub(super) struct DeleteMessagesCall {
     deletion: Deletion,
     slot: SlotId,
-    /// The channel's head row on this replica, or `None` if it is not loaded yet. The row may be out of date, but its
-    /// high watermark never includes uncommitted entries.
+    /// The head row, which summarizes the channel's log on this replica, or `None` if it is not loaded yet. The row may
+    /// be out of date, but its high watermark (`hw`) never includes uncommitted entries.
     head: Option<ChannelHead>,
     /// The deletions that were committed before this step.
     existing: Deletions,
-    /// Whether any message of the channel has stored events.
+    /// Whether any message of the channel has stored events (later updates to the message, such as streamed text).
     has_events: bool,
-    /// The messages to delete and their `client_msg_no` values. `Some` only while the dedup rows of these values are
-    /// being loaded. Those rows show whether other messages have the same `client_msg_no`.
+    /// The messages to delete, and the `client_msg_no` of each one that may have events. `Some` only while the dedup
+    /// rows (the deduplication index) for these `client_msg_no` values are being loaded. The dedup rows show whether
+    /// other messages have the same `client_msg_no`.
     selected: Option<(Deletions, Vec<Text>)>,
 }
 
@@ -97,8 +103,8 @@ fn into_page(result: Option<QueryResult>) -> Result<Page, Refusal> {
 
 /// Returns `true` if the message is older than `age_ms`. Returns `false` if `age_ms` is 0, which means no age limit.
 ///
-/// The message must be old enough by both the wall clock and the steady clock ([`Ctx::steady_ms`]), so that a forward
-/// jump of the wall clock does not delete messages.
+/// The message must be old enough by both the wall clock and the steady clock ([`Ctx::steady_ms`]), which does not
+/// follow jumps of the wall clock. A forward jump therefore does not delete messages.
 fn is_older_than(ctx: &Ctx, record: &Record, age_ms: u64) -> bool {
     let is_older_steady = record.steady_ms().saturating_add(age_ms) < ctx.steady_ms();
     let is_older_steady = ctx.mutate(Mutant::AgeUsesWallClockOnly, is_older_steady, true);
@@ -110,7 +116,7 @@ impl DeleteMessagesCall {
         Ok(NextAction::Wait(CallState::DeleteMessages(self)))
     }
 
-    /// Responds with the updated deletion, whose next step runs `stage`.
+    /// Ends this step and responds with the updated [`Deletion`]. The next step will run `stage`.
     pub fn finish_step(mut self, stage: DeletionStage) -> StepResult {
         self.deletion.progress.stage = stage;
         respond(RetentionResponse::Delete(self.deletion))
@@ -122,7 +128,7 @@ impl DeleteMessagesCall {
 
     /// Returns the stage that follows the `Scan` stage.
     ///
-    /// The `Fence` stage waits until no former leader can still serve the deleted messages. Retention rules and dry
+    /// The `Fence` stage waits until no former leader can still serve the deleted messages. Deletions by rule and dry
     /// runs skip this stage, because they do not promise that the messages are unreadable when the deletion ends.
     const fn final_stage(&self) -> DeletionStage {
         if self.is_by_rule() || self.deletion.dry_run { DeletionStage::Done } else { DeletionStage::Fence }
@@ -181,7 +187,8 @@ impl DeleteMessagesCall {
         if progress.stage == DeletionStage::Start {
             (progress.generation, progress.rule) = (generation, rule);
         }
-        // Generation 0 means that the channel does not exist or is deleted.
+        // Stop if the channel does not exist or is deleted (generation 0), or if there is nothing to delete. Also stop
+        // if the channel was recreated or its rule has changed since the first step.
         if generation == 0 || keeps_all || (progress.generation, progress.rule) != (generation, rule) {
             return self.finish_step(DeletionStage::Done);
         }
@@ -218,9 +225,10 @@ impl DeleteMessagesCall {
         let (limit, progress) = (u64::from(env.ctx.config.page_sizes.delete), &mut self.deletion.progress);
         let kind = match (progress.stage.clone(), self.deletion.selection.clone()) {
             (DeletionStage::Start, Selection::Rule(_)) => {
+                // Keep the messages above `distributed`, which may not have been pushed to their recipients yet.
                 progress.to = head.distributed;
-                // Expired messages do not count toward the rule's count limit. If the log may contain some, the
-                // `Measure` stage must read it to count the other messages.
+                // Expired messages do not count toward the rule's count limit. If the log may contain expired messages,
+                // the `Measure` stage must read the log to count the unexpired ones.
                 let needs_count = progress.rule.count > 0 && head.expiring_to > self.existing.non_expiring_to;
                 progress.cutoff_seq = if progress.rule.count > 0 && !needs_count {
                     self.existing.seqs.cutoff_keeping(progress.rule.count, head.hw)
@@ -264,9 +272,9 @@ impl DeleteMessagesCall {
             (_, Selection::Explicit { seqs, ids, client_msg_nos }) => ReadKind::Find { seqs, ids, client_msg_nos },
             _ => {
                 if progress.retained {
-                    // The rule keeps all remaining messages, except expired ones. Reads hide expired messages anyway,
-                    // so do not delete them if the channel has used half of its limit of deleted ranges. The other half
-                    // is reserved for explicit deletions.
+                    // The rule keeps all remaining messages, except expired ones. Deleting expired messages is
+                    // optional, because reads hide them anyway. Skip it if the channel already has half of the maximum
+                    // number of deleted ranges. The other half is reserved for explicit deletions.
                     let has_capacity = self.existing.seqs.runs().len() < limits::DELETED_RANGES_MAX / 2;
                     progress.from = progress.from.max(self.existing.non_expiring_to + 1);
                     progress.to = progress.to.min(if has_capacity { head.expiring_to } else { 0 });
@@ -289,8 +297,9 @@ impl DeleteMessagesCall {
     /// Handles a page of hook tasks or dead letters. If one of them refers to an undelivered message of this channel,
     /// ends the deletion range before that message.
     ///
-    /// No task is missed: the range ends at or below the channel's `distributed` watermark, which was read before this
-    /// page. The tasks for all messages up to that watermark were committed by then.
+    /// No task is missed. The range ends at or below the channel's `distributed` watermark, which advances only after
+    /// the hook tasks for the messages up to it are committed. The watermark was read before this page, so those tasks
+    /// already existed when the page was read.
     fn on_hook_tasks(mut self, ctx: &Ctx, table_index: usize, (rows, more): Page) -> StepResult {
         let (deletion, is_dead_letter) = (&mut self.deletion, HOOK_TASK_TABLES[table_index] == table::DEAD_LETTER);
         for (_, row) in &rows {
@@ -300,6 +309,7 @@ impl DeleteMessagesCall {
                 HookTask::decode(row)
             };
             let task = task.map_err(|_| CORRUPT)?;
+            // A task whose feed (receiver and event kind) is no longer configured does not block the deletion.
             let is_pending = is_dead_letter || ctx.config.hooks.feeds.iter().any(|config| config.feed == task.feed);
             let is_same_channel =
                 matches!(&task.subject, TaskSubject::Log { channel, .. } if *channel == deletion.channel);
@@ -336,6 +346,7 @@ impl DeleteMessagesCall {
                 let first_over_limit = response.records.iter().rfind(|record| {
                     bytes = bytes.saturating_add(record.payload.len() as u64);
                     count = count.saturating_add(1);
+                    // `true` if a limit is set (not 0) and the running total exceeds it.
                     (1..count).contains(&progress.rule.count) || (1..bytes).contains(&progress.rule.bytes)
                 });
                 progress.cutoff_seq = progress.cutoff_seq.max(first_over_limit.map_or(0, |record| record.seq));
@@ -369,7 +380,8 @@ impl DeleteMessagesCall {
             deletion.count.saturating_add(deletions.seqs.runs().iter().map(|range| range.end - range.start).sum());
         deletion.progress.from =
             response.records.last().map_or(progress_before.from, |record| record.seq).saturating_add(1);
-        // One read may not return all explicitly listed messages, so the search repeats until it finds none.
+        // One read may not return all explicitly listed messages, so the search repeats until it finds none. A dry run
+        // searches only once: it deletes nothing, so it would find the same messages again.
         if matches!(deletion.selection, Selection::Explicit { .. }) && (selected.is_empty() || deletion.dry_run) {
             return self.finish_step(final_stage);
         }
@@ -407,9 +419,9 @@ impl DeleteMessagesCall {
     /// Returns `true` if the events stored under a `client_msg_no` must be deleted. `dedup_rows` lists the messages
     /// with that `client_msg_no`.
     ///
-    /// The events belong to the first of these messages that still exists. They are deleted together with that message,
-    /// or if no such message exists. If deleting a later message also deleted the events, any member could remove them
-    /// by sending a message with the same `client_msg_no` and letting it expire.
+    /// The events belong to the first of these messages that still exists. They are deleted if that message is being
+    /// deleted, or if none of the messages exists. Deleting a later message must not delete the events. Otherwise any
+    /// member could remove them by sending a message with the same `client_msg_no` and letting it expire.
     fn should_delete_events(&self, deletions: &Deletions, (dedup_rows, _): &Page) -> Result<bool, Refusal> {
         let rows: Result<Vec<_>, _> = dedup_rows.iter().map(|(_, row)| DedupRow::decode(row)).collect();
         let first_seq = rows
@@ -436,8 +448,8 @@ impl DeleteMessagesCall {
 
     /// Returns `true` if the selection includes `record`. Must be called in ascending seq order.
     ///
-    /// With a retention rule, also advances `non_expiring_to` over each message, but stops before the first message
-    /// that is kept and has an expiry time.
+    /// In a deletion by rule, also advances `non_expiring_to`, the seq up to which later scans need not look for
+    /// expired messages. `non_expiring_to` stops before the first message that is kept and has an expiry time.
     fn should_delete(&mut self, ctx: &Ctx, record: &Record, non_expiring_to: &mut u64) -> bool {
         let progress = &mut self.deletion.progress;
         match &self.deletion.selection {

@@ -1,5 +1,8 @@
 //! API calls that set device tokens, sign out devices, close connections and query online status (http-api 8.1 to 8.3,
 //! semantics 3.3).
+//!
+//! A *device flag* is the type of a device (0 app, 1 web, 2 PC). A user has one login token per device flag. To *kick*
+//! a connection means to send it a DISCONNECT and then close it.
 
 use super::{CallEnv, CallState, NextAction, StepResult};
 use crate::api::{ApiResponse, OnlineDevice};
@@ -20,7 +23,7 @@ use wukong_proto::Text;
 const TOKEN_REPLACED_REASON: &str = "the token of this device was replaced";
 const SIGNED_OUT_REASON: &str = "this device was signed out";
 
-/// The state of a token update while its command is being committed.
+/// The state of a token update while the new token is being committed to the slot's Raft log.
 #[derive(Clone, Debug)]
 pub(super) struct SetTokenCall {
     uid: Text,
@@ -28,7 +31,7 @@ pub(super) struct SetTokenCall {
     device_level: u8,
 }
 
-/// Sets the token of a device. The command is proposed immediately, without loading any row first, so that consecutive
+/// Sets the token of a device. The change is proposed immediately, without loading any row first, so that consecutive
 /// updates are stored in request order.
 pub(super) fn set_token(
     env: &mut CallEnv<'_>,
@@ -42,6 +45,7 @@ pub(super) fn set_token(
     if token.is_empty() || token.len() > limits::TOKEN_MAX {
         return Err(Refusal::invalid("token must be 1 to 2560 bytes"));
     }
+    // Level 1 is a master device. Any other value is stored as 0 (slave).
     let device_level = u8::from(device_level == 1);
     let command =
         Command::UpsertDevice { uid: uid.clone(), flag: device_flag, device: Device { token, level: device_level } };
@@ -50,8 +54,8 @@ pub(super) fn set_token(
 }
 
 impl SetTokenCall {
-    /// Continues after the token is stored. A new token for a master device (level 1) kicks the existing connections
-    /// with that device flag.
+    /// Continues after the token is stored. If the device is a master device (level 1), kicks the user's existing
+    /// connections that have the same device flag.
     pub fn on_stored(self, env: &mut CallEnv<'_>, call: u64) -> NextAction {
         if self.device_level == 1 {
             let kick = Kick {

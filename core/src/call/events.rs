@@ -1,9 +1,10 @@
-//! API calls that append and read message events, such as streamed text (http-api 5).
+//! API calls that append and read message events (http-api 5). An *event* is an update to a message that was already
+//! sent, such as streamed text. The events of a message are grouped into *lanes*, one per `event_key`.
 //!
 //! An append runs on the leader of the slot that the request's `channel_id` hashes to. That slot stores the message's
-//! *session* ([`StreamSession`]), a row with the sender, the message id and the audience (the users who may see the
-//! message, if the sender restricted it). The append takes the fields that the request omits from the session, and then
-//! forwards the event to the channel authority.
+//! *session* ([`StreamSession`]), a row with the sender, the message id and the *audience* (the users who may see the
+//! message, if the sender restricted it). If the request omits the sender or the message id, the append takes it from
+//! the session. The append then forwards the event to the *channel authority*, the shard that leads the channel's slot.
 
 use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, into_rows, invalid_channel};
 use crate::api::{ApiResponse, EventRequest, EventSync, SendRequest, SendResult};
@@ -21,10 +22,10 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wukong_proto::Text;
 
-/// Recent calls that send a message with an audience, as `(channel, client_msg_no, call)`.
+/// Recent API calls that send a message with an audience, as `(channel, client_msg_no, call number)`.
 ///
-/// Recipients get such a message before its session is stored. An event that arrives before the session is stored must
-/// be rejected, because the audience of the event is not known yet.
+/// Recipients get such a message before its session is stored, so an event for the message can arrive while the session
+/// is still missing. That event must be rejected, because its audience is not known yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct AudienceSends(BTreeSet<(ChannelKey, Text, u64)>);
 
@@ -58,8 +59,8 @@ impl AudienceSends {
 /// still in flight.
 pub(super) fn append(env: &mut CallEnv<'_>, call: u64, event: Box<EventRequest>, is_send_pending: bool) -> StepResult {
     event.check()?;
-    // The session is needed unless the event has both a sender and a message id, and the channel type does not support
-    // audiences.
+    // Skip loading the session if it has nothing to add: the event names its sender and message id, and the channel
+    // type does not support audiences.
     if !event.from_uid.is_empty() && event.message_id != 0 && !kind::supports_audience(event.channel_type) {
         return route(env, call, *event, StreamSession::default());
     }
@@ -147,8 +148,8 @@ pub(super) fn start_sync(env: &mut CallEnv<'_>, call: u64, query: Box<EventSync>
     Ok(NextAction::Wait(CallState::EventSync(query)))
 }
 
-/// Responds with the stored lanes that match the query. Private and restricted lanes are removed before the limit is
-/// applied, unless the query includes them (semantics 7.5.1).
+/// Responds with the stored lanes that match the query. Unless `query.include_private` is set, private and restricted
+/// lanes are removed before the limit is applied (semantics 7.5.1).
 pub(super) fn on_lanes(query: &EventSync, results: Option<Vec<QueryResult>>) -> StepResult {
     let row = into_rows(results)?.pop().flatten();
     let events = row.map(|r| MessageEvents::decode(&r)).transpose().map_err(|_| CORRUPT)?;
@@ -169,8 +170,8 @@ pub(super) fn on_lanes(query: &EventSync, results: Option<Vec<QueryResult>>) -> 
     Ok(NextAction::Respond(ApiResponse::Events(lanes, more)))
 }
 
-/// Proposes the session of a message that was just stored and can receive events. The sender gets its response only
-/// after the session is committed.
+/// Proposes the session of a message that was just stored and that is a stream or has an audience. The sender gets its
+/// response only after the session is committed.
 pub(super) fn register_stream(
     env: &mut CallEnv<'_>,
     call: u64,

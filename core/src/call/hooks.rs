@@ -1,5 +1,8 @@
-//! API calls with which an operator manages hooks (docs/guide/hooks.md). They report the state of the hooks, list,
-//! show, retry or drop dead letters, and replay a channel's messages to a hook receiver.
+//! API calls with which an operator manages hooks (docs/guide/hooks.md). The calls report the state of the hooks,
+//! manage dead letters (list, show, retry, drop), and replay a channel's messages to a hook receiver.
+//!
+//! A *hook receiver* is a webhook, a plugin or the search index. A *feed* is one kind of event for one receiver. A
+//! *dead letter* is a stored row with hook events that the server has stopped retrying.
 
 use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, check_outcome, into_rows};
 use crate::api::ApiResponse;
@@ -53,7 +56,8 @@ fn respond(report: HookReport) -> StepResult {
 
 fn check_leader(env: &CallEnv<'_>, slot: SlotId) -> Result<(), Refusal> {
     if slot.0 >= env.ctx.config.slots {
-        // The slot is usually part of a dead letter id, so an unknown slot is reported as an unknown dead letter.
+        // In most requests, the slot number comes from a dead letter id, so an unknown slot is reported as an unknown
+        // dead letter.
         return Err(NO_SUCH_DEAD_LETTER);
     }
     if env.slots.leads(slot) { Ok(()) } else { Err(Refusal::Busy) }
@@ -97,6 +101,7 @@ pub(super) fn start(env: &mut CallEnv<'_>, call: u64, request: HookRequest) -> S
             let config = env.ctx.config.hooks.feeds_of(FeedKind::Stored).find(|config| config.feed.to == to);
             let config = config.ok_or(Refusal::invalid("this receiver is not subscribed to stored messages"))?;
             if !config.accepts_channel(&channel) {
+                // The receiver does not subscribe to this channel, so there is nothing to replay.
                 return Ok(NextAction::Respond(ApiResponse::Done));
             }
             let feed = config.feed;
@@ -145,7 +150,7 @@ impl HookAdminStage {
                 .map_err(|_| CORRUPT)?;
             match (self, dead_letter.task.feed.kind) {
                 // Use `ReplayStatus`, which drops outdated online status events. Otherwise an old "online" event could
-                // be delivered last, and the user would appear online permanently.
+                // be delivered after a newer "offline" event, and the user would appear online permanently.
                 (Self::RetryDeadLetter(id), FeedKind::Status) => {
                     return propose(
                         env,
@@ -190,6 +195,7 @@ impl HookAdminStage {
             }
             (Self::ReadLogEnd(feed, channel), Ok(())) if response.last > 0 => {
                 let slot = env.slot_of(&channel.id);
+                // Generation 0 selects the channel's current log.
                 let subject = TaskSubject::Log { channel, generation: 0, offline: Vec::new() };
                 propose(
                     env,
@@ -204,6 +210,7 @@ impl HookAdminStage {
                     })],
                 )
             }
+            // The read failed, or the channel has no messages to replay.
             (_, result) => result.map(|()| NextAction::Respond(ApiResponse::Done)),
         }
     }

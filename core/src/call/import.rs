@@ -1,7 +1,8 @@
-//! Imports messages from another server, preserving their seqs, ids and timestamps (http-api 21.6).
+//! Imports messages from another server, preserving their seqs (sequence numbers), ids and timestamps (http-api 21.6).
 //!
-//! Each message is forwarded to its channel as a SEND from the system uid. The SEND specifies the seq, and the channel
-//! appends the message at exactly that seq or not at all. A retried or delayed call therefore never stores a duplicate.
+//! Each message is forwarded as a SEND from the system uid to the *channel authority*, the shard that leads the
+//! channel's slot. The SEND specifies the seq, and the channel appends the message at exactly that seq or not at all. A
+//! retried or delayed call therefore never stores a duplicate.
 
 use super::send::{Ack, build_event};
 use super::{CallEnv, CallState, NextAction, StepResult, invalid_channel};
@@ -51,8 +52,8 @@ pub(super) fn start(
 
 /// Returns the reason why `record` cannot be imported, or `None` if it is valid.
 fn validation_error(ctx: &Ctx, record: &Record) -> Option<&'static str> {
-    // Reject times in the future. This server could later allocate the same message id, and the message would keep its
-    // conversation at the top of the conversation list.
+    // Reject times in the future. Message ids contain their creation time, so this server could later allocate the same
+    // id. A message from the future would also keep its conversation at the top of the conversation list.
     let latest_ms = ctx.now.wall.0.max(ID_EPOCH_MS) + limits::IMPORT_CLOCK_SKEW_MAX_MS;
     if record.order_key().0 > latest_ms {
         return Some("the timestamp or the time in message_id is in the future: check the clocks of both servers");

@@ -1,10 +1,14 @@
 //! API calls that read and change channel records, member lists, deny lists, allow lists and system accounts (http-api
 //! 6, 8.4, semantics 6.8).
 //!
-//! A channel's record ([`ChannelRecord`]) holds its flags and the current *generation* of each of its lists. To replace
-//! a list, a call stages the entries under a new generation, and its last command switches the record to that
-//! generation. A list change can also update the users' membership rows. These rows may be in other slots, so they are
-//! updated through the slot's outbox.
+//! A channel's *record* ([`ChannelRecord`]) holds its flags and the current *generation* (version) of each of its
+//! lists. A call changes a list by proposing *commands*, which are entries in the slot's Raft log. To replace a list, a
+//! call first stores the new entries under a new generation (the *staged* list). Its last command then switches the
+//! record to that generation.
+//!
+//! A list change can also update the users' *membership rows*, which record the channels that each user belongs to.
+//! These rows may be in other slots, so they are updated through the slot's *outbox*, a stored queue of updates for
+//! other slots.
 
 use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, check_outcome, into_pages, into_rows, send};
 use crate::api::{ApiResponse, ListChange, ListEntry, SendRequest};
@@ -23,8 +27,8 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wukong_proto::Text;
 
-/// Checks that `channel` is a valid key for a channel record. For a person channel, the id may be a single uid or the
-/// combined id of two users (http-api 6).
+/// Checks that `channel` is a valid key for a channel record. For a person channel, the id may be the combined id of
+/// two users, or a single uid. The record under a single uid holds that user's own flags and lists (http-api 6).
 fn check_channel(channel: &ChannelKey) -> Result<(), Refusal> {
     let id = &channel.id;
     if id.trim().is_empty() || id.len() > limits::CHANNEL_ID_MAX {
@@ -51,8 +55,8 @@ pub(super) fn set_record(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey, 
     }))
 }
 
-/// Kicks the user's connections after the ban is committed. The call responds only when these connections can no longer
-/// be used.
+/// Kicks (disconnects) the user's connections after the ban is committed. The call responds only after these
+/// connections have become unusable.
 pub(super) fn on_banned(env: &mut CallEnv<'_>, call: u64, user: ChannelKey) -> NextAction {
     env.users.kick_for_call(env.ctx, env.slots, call, user.id.clone(), Kick::BAN);
     NextAction::Wait(state_for_record_change(user))
@@ -68,8 +72,9 @@ pub(super) fn disband(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey) -> 
 
 /// Returns the state of a call that waits for a change of the channel's record to be applied.
 ///
-/// Other shards may cache the record. The returned state is an empty list change, so that the final steps of a list
-/// change invalidate those caches.
+/// Other shards may cache the record, and these caches must be invalidated after the change. A list change ends with
+/// that step, so this function reuses it: the returned state is an empty list change whose last command has been
+/// proposed.
 fn state_for_record_change(channel: ChannelKey) -> CallState {
     let state = ChangeListCall {
         is_last_command: true,
@@ -80,8 +85,8 @@ fn state_for_record_change(channel: ChannelKey) -> CallState {
 
 /// The state of a list change.
 ///
-/// The call reads the channel's last seqs if needed, loads the channel record, and then proposes one command per batch
-/// of uids.
+/// If needed, the call first reads the last seq of the channel and of its *command channel*, the separate log of its
+/// `sync_once` messages. It then loads the channel record and proposes one command per batch of uids.
 #[derive(Clone, Debug)]
 pub(super) struct ChangeListCall {
     channel: ChannelKey,
@@ -94,7 +99,7 @@ pub(super) struct ChangeListCall {
     /// The number of outstanding reads of the last seqs of the channel and its command channel.
     pending_reads: u8,
     /// The list generation that the next command edits. If the call replaces the list, this is the generation of the
-    /// staged list, which is assigned when the first command is applied.
+    /// staged list. That generation is assigned when the first command is applied.
     generation: u64,
     /// The generation of the member list when the record was loaded.
     members_generation: u64,
@@ -103,7 +108,8 @@ pub(super) struct ChangeListCall {
     /// The slot log indexes of the applied commands. The call waits until the outbox entries of these commands are
     /// completed.
     outbox_indexes: Vec<u64>,
-    /// The message to send to the members of a temporary channel once its list is stored.
+    /// The message to send to the members of a temporary channel once its member list is stored. A temporary channel is
+    /// created for a message that is addressed to a list of uids.
     then_send: Option<Box<SendRequest>>,
 }
 
@@ -143,7 +149,8 @@ fn normalize_change(mut change: ListChange) -> Result<ListChange, Refusal> {
 
 impl ChangeListCall {
     fn new(channel: ChannelKey, list: ListKind, change: ListChange) -> Self {
-        // A membership starts when the user is added to a list, and ends on removal. For a deny list it is the reverse.
+        // `live` is `true` if the change starts memberships. A membership starts when the user is added to a list, and
+        // ends on removal. For a deny list it is the reverse.
         let live = match (list, &change) {
             (ListKind::Denied, c) => matches!(c, ListChange::Remove(_)),
             (_, c) => !matches!(c, ListChange::Remove(_)),
@@ -241,8 +248,8 @@ impl ChangeListCall {
         let has_same_members =
             self.then_send.is_some() && record.list(ListKind::Members).count == self.uids().len() as u64;
         if has_same_members {
-            // The id of a temporary channel is the hash of its members. If the stored list has the expected size, an
-            // earlier call has therefore already stored this same list.
+            // The id of a temporary channel is the hash of its members, so every call for this channel stores the same
+            // list. If the stored list has the expected size, an earlier call has already stored it.
             self.is_last_command = true;
             return self.finish_after_outbox(env, call);
         }
@@ -317,8 +324,8 @@ impl ChangeListCall {
 
     /// Finishes the call after all commands are committed.
     ///
-    /// Waits until the outbox has updated the membership rows in other slots. Then sends `then_send` if it is set, and
-    /// otherwise invalidates the caches of other shards.
+    /// Waits until the outbox has updated the membership rows in other slots, or until that wait times out. Then sends
+    /// `then_send` if it is set, and otherwise invalidates the caches of other shards.
     pub fn finish_after_outbox(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         let slot = self.slot(env);
         while let Some(index) = self.outbox_indexes.pop() {
@@ -373,8 +380,9 @@ impl ReadListCall {
             let entries = rows.into_iter().map(parse_entry).collect::<Option<Vec<_>>>().ok_or(CORRUPT)?;
             return Ok(NextAction::Respond(ApiResponse::List { entries, more }));
         }
-        // Another call may replace the list, and the reclaimer may remove the old rows before they are loaded. Load the
-        // record again in the same snapshot as the rows, to verify that they belong to the current generation.
+        // Another call may replace the list, and a background task may then remove the old rows before this call loads
+        // them. Load the record again in the same storage snapshot as the rows, to verify that the rows belong to the
+        // current generation.
         self.generation = Some(generation);
         let slot = env.slot_of(&self.channel.id);
         let (from, to) = keys::list_range(slot, &self.channel, self.list, generation, &self.after);
@@ -409,8 +417,7 @@ pub(super) fn on_channel(results: Option<Vec<QueryResult>>) -> StepResult {
     Ok(NextAction::Respond(ApiResponse::Channel(record.map_err(|_| CORRUPT)?.map(Box::new))))
 }
 
-/// Adds `uids` to the system accounts if `add` is `true`, and removes them otherwise. The accounts are stored in slot
-/// 0.
+/// Adds `uids` to the system accounts if `add` is `true`, and removes them otherwise. Slot 0 stores the accounts.
 pub(super) fn change_system_uids(env: &mut CallEnv<'_>, call: u64, mut uids: Vec<Text>, add: bool) -> StepResult {
     uids.retain(|u| !u.trim().is_empty());
     uids.sort_unstable();

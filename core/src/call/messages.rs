@@ -1,5 +1,5 @@
-//! API calls that read a channel's messages: a range of seqs, individual messages, or the last message (http-api 4.5 to
-//! 4.10).
+//! API calls that read a channel's messages: a range of seqs (sequence numbers), individual messages, or the last
+//! message (http-api 4.5 to 4.10).
 
 use super::{CallEnv, CallState, NextAction, StepResult, invalid_channel};
 use crate::api::{ApiResponse, ChannelLocator, MessagePage, MessageSync};
@@ -21,7 +21,7 @@ enum ResponseKind {
     Last,
 }
 
-/// The state of a call that waits for the channel authority to read messages.
+/// The state of a call that waits for the channel authority (the shard that leads the channel's slot) to read messages.
 #[derive(Clone, Debug)]
 pub(super) struct ReadMessagesCall {
     channel: ChannelKey,
@@ -29,7 +29,8 @@ pub(super) struct ReadMessagesCall {
 }
 
 pub(super) fn start_sync(env: &mut CallEnv<'_>, call: u64, query: MessageSync) -> StepResult {
-    // The system uid is allowed here, so that a backend can read the system's messages to a user.
+    // `check_uid` rejects the reserved system uid. That uid is allowed here, so that an application backend can read
+    // the messages that the system sent to a user.
     if *query.login_uid != *channel::SYSTEM_UID {
         channel::check_uid(&query.login_uid).map_err(Refusal::invalid)?;
     }
@@ -111,9 +112,11 @@ impl ReadMessagesCall {
 /// Returns `true` if the requested range may contain more messages than were returned.
 fn has_more(query: &MessageSync, response: &ReadResponse) -> bool {
     let (first, last) = response.scanned;
+    // `pull_up` means that the read moves toward newer messages.
     let next_seq = if query.pull_up { last + 1 } else { first.saturating_sub(1) };
-    // The scan reached the end that the caller specified, so the range has no more messages.
+    // `query.end` is exclusive, and 0 means that the caller specified no end.
     let reached_end = query.end != 0 && next_seq == query.end;
+    // A read toward older messages ends at the start of the log, or where all older messages are deleted.
     let reached_start = !query.pull_up && next_seq <= response.deleted_to;
     response.full && !reached_end && !reached_start
 }

@@ -58,11 +58,12 @@ enum CallState {
     SetToken(devices::SetTokenCall),
     /// Clearing the tokens of devices that are signed out.
     QuitDevices(devices::QuitDevicesCall),
-    /// Committing a ban in the record of this user's person channel.
+    /// Committing a ban of a user. The value is the key of the user's person channel, whose record stores the ban.
     Ban(ChannelKey),
     /// Collecting online devices from slot leaders.
     OnlineStatus(devices::OnlineStatusCall),
-    /// Waiting for a final operation, whose result becomes the response.
+    /// Waiting for the call's last operation, such as a slot command, a kick or an event append. The result of that
+    /// operation becomes the response.
     AwaitResult,
     /// Waiting for the channel authority to delete a channel. The value is the channel's slot.
     DeleteChannel(SlotId),
@@ -70,7 +71,7 @@ enum CallState {
     ReadList(lists::ReadListCall),
     /// Loading a channel record.
     ReadChannel,
-    /// Changing a channel's record or one of its lists.
+    /// Changing a channel's record, or its member list, deny list or allow list.
     ChangeList(Box<lists::ChangeListCall>),
     /// Waiting for all shards to invalidate their cached copies of changed data.
     Invalidate,
@@ -88,18 +89,19 @@ enum CallState {
     Import { pending_acks: usize },
     /// Reading messages from a channel.
     ReadMessages(messages::ReadMessagesCall),
-    /// Building a list of conversations or channels.
+    /// Building a list of a user's conversations or channels.
     ConversationSync(Box<conversations::ConversationSyncCall>),
     /// Reading a channel's last seq in order to move a read cursor.
     MoveCursor(cursor::MoveCursorCall),
-    /// Collecting a user's unacknowledged command messages.
+    /// Collecting a user's unacknowledged command messages (messages with the `sync_once` flag). This is a *command
+    /// sync*.
     CommandSync(Box<commands::CommandSyncCall>),
     /// Loading this user's `UnackedCommands` row, in order to acknowledge the last command sync.
     CommandAck(Text),
     /// Loading the channels that a user may search.
     ReadableChannels(readable::ReadableChannelsCall),
-    /// Loading the `StreamSession` of the event's message. The flag is `true` if another call was still sending that
-    /// message to an audience when this call started.
+    /// Loading the `StreamSession` of the message to which an event is appended. The flag is `true` if, when this call
+    /// started, another call was still sending that message to an *audience* (a restricted set of recipients).
     AppendEvent(Box<EventRequest>, bool),
     /// Loading the event lanes of a message.
     EventSync(Box<EventSync>),
@@ -130,7 +132,8 @@ pub struct CallEnv<'a> {
     pub grants: &'a mut LeaseGrants,
     pub feeds: &'a Feeds,
     pub interceptors: &'a Interceptors,
-    /// The number of channel logs on this shard whose deleted messages have not been pruned yet.
+    /// The number of channel logs on this shard that still store the rows of deleted messages. Removing these rows is
+    /// called *pruning*.
     pub unpruned_logs: usize,
 }
 
@@ -142,7 +145,11 @@ pub struct Calls {
     /// The deadline and number of each call, earliest first. Entries of finished calls are removed when the timer
     /// fires.
     deadlines: VecDeque<(Instant, u64)>,
+    /// The recent calls that send a message to an audience. Events for such a message are rejected until its audience
+    /// is stored.
     audience_sends: events::AudienceSends,
+    /// The number of each user's newest command sync call. It prevents an older call from changing the user's
+    /// `UnackedCommands` row.
     newest_syncs: commands::NewestSyncs,
     /// The time for which `Timer::Calls` is armed, or `Instant::NEVER` if it is not armed.
     timer_at: Instant,
@@ -216,8 +223,8 @@ impl CallEnv<'_> {
         self.ctx.load(LoadWaiter::Call(call), queries);
     }
 
-    /// Reads the messages of a channel that the user `viewer` may see. If `viewer` is empty or the system uid, no
-    /// message is hidden from it.
+    /// Requests a read of `channel` from its authority. The response contains only messages that the user `viewer` may
+    /// see. If `viewer` is empty or the system uid, no message is hidden.
     ///
     /// The response is passed to [`Calls::on_read`] together with `part`, which distinguishes the reads of one call.
     fn read(&mut self, call: u64, part: u32, channel: ChannelKey, viewer: &Text, kind: ReadKind) {
@@ -254,7 +261,8 @@ impl CallEnv<'_> {
     }
 }
 
-/// Converts the outcome of a command to a result, for calls that only need to know whether it was applied.
+/// Converts the outcome of a slot command to a result, for calls that only need to know whether the command was
+/// applied.
 fn check_outcome(outcome: &Outcome) -> Result<(), Refusal> {
     match outcome {
         Outcome::Done
@@ -411,8 +419,8 @@ impl Calls {
             CallState::QuitDevices(quit) => check_outcome(outcome).map(|()| quit.on_cleared(env, call)),
             CallState::Ban(user) => check_outcome(outcome).map(|()| lists::on_banned(env, call, user)),
             CallState::CommandSync(sync) => check_outcome(outcome).map(|()| sync.respond()),
-            // `check_outcome` would return `Busy`, which implies that nothing changed. The message is already stored,
-            // so report an unknown outcome instead.
+            // For a stale command, `check_outcome` would return `Busy`, which tells the client that nothing changed.
+            // But the message is already stored, so return `Timeout`, which means that the outcome is unknown.
             CallState::RegisterStream(_) if *outcome == Outcome::Stale => Err(Refusal::Timeout),
             CallState::RegisterStream(sent) => {
                 check_outcome(outcome).map(|()| NextAction::Respond(ApiResponse::Sent(sent)))
@@ -447,6 +455,8 @@ impl Calls {
                 events::on_session(env, call, *event, is_send_pending, results)
             }
             CallState::EventSync(query) => events::on_lanes(&query, results),
+            // The call is not waiting for a load, so ignore the results. The handlers below also ignore results that
+            // the call is not waiting for.
             other => Ok(NextAction::Wait(other)),
         });
     }
@@ -484,19 +494,21 @@ impl Calls {
         });
     }
 
-    /// Resumes a call after the system accounts are loaded. A call that reads the accounts responds with them. A call
-    /// that changed the accounts broadcasts the new list to all shards.
+    /// Resumes a call after the system accounts are loaded. `invalidation` contains the complete list of accounts. A
+    /// call that reads the accounts responds with this list. A call that changed the accounts broadcasts it to all
+    /// shards.
     pub fn on_system_uids(&mut self, env: &mut CallEnv<'_>, call: u64, invalidation: &Invalidation) {
         self.resume(env, call, |_, env, state| match (state, invalidation) {
             (CallState::ReadSystemUids, Invalidation::SystemUids(_, uids)) => {
                 Ok(NextAction::Respond(ApiResponse::Uids(uids.to_vec())))
             }
+            // Slot 0 stores the system accounts.
             _ => Ok(env.invalidate(call, SlotId(0), invalidation)),
         });
     }
 
-    /// Resumes a list change after the outbox has updated the users' membership rows, or after the wait for the outbox
-    /// timed out.
+    /// Resumes a call that changed a channel's member list, deny list or allow list. The slot's outbox has now updated
+    /// the membership rows of the affected users, or the wait for the outbox has timed out.
     pub fn on_outbox_completed(&mut self, env: &mut CallEnv<'_>, call: u64) {
         self.resume(env, call, |_, env, state| match state {
             CallState::ChangeList(list) => list.finish_after_outbox(env, call),
@@ -525,16 +537,16 @@ impl Calls {
     /// Resumes a channel deletion with the channel authority's response.
     pub fn on_deleted(&mut self, env: &mut CallEnv<'_>, call: u64, result: Result<(), Refusal>) {
         self.resume(env, call, |_, env, state| match state {
-            // Wait until no former leader can use its cached data. Such a leader could still acknowledge a resent
-            // message as a duplicate of an entry in the deleted log.
+            // Wait until no former leader of the slot can use its cached data. Until then, such a leader could treat a
+            // resent message as a duplicate of an entry in the deleted log, and acknowledge it.
             CallState::DeleteChannel(slot) => result.map(|()| env.invalidate(call, slot, &Invalidation::FormerLeader)),
             other => Ok(NextAction::Wait(other)),
         });
     }
 }
 
-/// Responds to a slot transfer request that needs no transfer, because it is invalid or its target is this node. All
-/// other transfer requests are handled in `shard/transfer.rs`.
+/// Responds to a request to transfer a slot's leadership, if there is nothing to transfer: the request is invalid, or
+/// its target is this node. All other transfer requests are handled in `shard/transfer.rs`.
 fn validate_noop_transfer(env: &CallEnv<'_>, slot: SlotId, to: NodeId) -> StepResult {
     let config = &env.ctx.config;
     let message = if slot.0 >= config.slots {
@@ -548,6 +560,7 @@ fn validate_noop_transfer(env: &CallEnv<'_>, slot: SlotId, to: NodeId) -> StepRe
     Err(Refusal::Invalid(Text::from(message)))
 }
 
+/// Validates the channel key, and asks the channel authority to delete the channel.
 fn delete_channel(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey) -> StepResult {
     let base_id = crate::ids::channel::base_id(&channel.id);
     let is_valid =

@@ -1,5 +1,7 @@
-//! Lists the channels that a user may search, each with the seq up to which its messages are invisible to the user
-//! (semantics 6.3.2, docs/guide/search.md).
+//! Lists the channels whose messages a user may search (semantics 6.3.2, docs/guide/search.md). For each channel, the
+//! result also gives the seq up to which messages are hidden from the user.
+//!
+//! The list is built from the user's [`Membership`] rows. A user has at most one such row per channel.
 
 use super::conversations::visibility_floor;
 use super::user_scan::{next_page_key, user_page_query};
@@ -25,6 +27,7 @@ pub(super) struct ReadableChannelsCall {
     channels: Vec<(ChannelKey, u64)>,
 }
 
+/// Starts the call by loading the user's membership row for `only_channel`, or the first page of all these rows.
 pub(super) fn list_channels(
     env: &mut CallEnv<'_>,
     call: u64,
@@ -70,8 +73,10 @@ impl ReadableChannelsCall {
     fn add(&mut self, key: ChannelKey, row: &Bytes) -> Result<(), Refusal> {
         let membership = Membership::decode(row).map_err(|_| CORRUPT)?;
         let is_in_pair = |uid: &str| kind::pair(&key).is_some_and(|(a, b)| a == uid || b == uid);
-        // A membership row alone does not prove membership, because moving a read cursor creates one even for a
-        // non-member (semantics 6.3). Only a change of one of the channel's lists gives the row a non-zero version.
+        // A membership row alone does not prove membership, because moving a read cursor creates a row even for a
+        // non-member (semantics 6.3). A row gets a non-zero version only from a change of the channel's member list,
+        // deny list or allow list. The two users of a two-party channel, and the visitor of a channel, need not be on
+        // any list.
         let is_participant = membership.version > 0 || is_in_pair(&self.uid) || kind::visitor(&key) == Some(&*self.uid);
         if membership.live
             && is_participant

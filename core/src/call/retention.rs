@@ -28,8 +28,8 @@ pub(super) enum RetentionStage {
     ReadRules,
     /// Loading a page of the slot's `Deletions` rows, which list the deleted messages of each channel.
     ReadDeletions,
-    /// Loading a page of the slot's channel records, to find the member, deny and allow lists that may contain this
-    /// uid.
+    /// Loading a page of the slot's channel records, to find the non-empty member lists, deny lists and allow lists.
+    /// The next stage looks up this uid in those lists.
     ReadRecords(SlotId, Text),
     /// Loading the user's entry in each of these lists. The second field is the channel after which the next page
     /// starts, or `None` on the last page.
@@ -48,12 +48,14 @@ pub(super) fn respond(response: Response) -> StepResult {
     Ok(NextAction::Respond(ApiResponse::Retention(Box::new(response))))
 }
 
+/// Returns a query for the first page of the key range from `from` (inclusive) to `to` (exclusive).
 pub(super) fn page_query(env: &CallEnv<'_>, from: Bytes, to: Bytes) -> Query {
     let (rows_max, bytes_max) = (env.ctx.config.page_sizes.delete, limits::SCAN_PAGE_BYTES);
     Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false }
 }
 
-/// Returns a query for a range whose keys differ in only one byte, so that it has at most 256 rows.
+/// Returns a query that reads the whole range as one page. The keys in the range must differ in only one byte, so that
+/// there are at most 256 rows.
 fn single_page_query((from, to): (Bytes, Bytes)) -> Query {
     Query::Range { family: Family::Meta, from, to, rows_max: 256, bytes_max: limits::SYNC_BYTES_MAX, reverse: false }
 }
@@ -176,6 +178,8 @@ impl RetentionStage {
 
 /// Proposes the removal of one page of the user's membership rows. For the first page, the proposal also removes the
 /// user's devices. A dry run only counts the rows and devices.
+///
+/// `pages` holds the loaded device rows, followed by the page of membership rows.
 fn erase_user(
     env: &mut CallEnv<'_>,
     call: u64,
@@ -184,13 +188,14 @@ fn erase_user(
     pages: &[Page],
 ) -> StepResult {
     let [(devices, _), (rows, more)] = pages else { return Err(CORRUPT) };
+    // The last byte of a device row's key is the device flag.
     let flags: Vec<u8> = devices.iter().filter(|_| is_first_page).filter_map(|(key, _)| key.last().copied()).collect();
     let channels: Option<Vec<_>> = rows.iter().map(|(key, _)| keys::parse_membership(key, &uid)).collect();
     let mut channels = channels.ok_or(CORRUPT)?;
     let next = channels.last().filter(|_| *more).cloned();
-    // Keep the membership rows of channels in which the user is a participant, such as person channels. Such a row is
-    // created only once, with the channel's first message. Without it, the chat would be missing from the conversation
-    // list if the uid were used again.
+    // Do not erase the membership row of a channel in which the user is a fixed participant, such as a person channel.
+    // Such a row is created only once, with the channel's first message. If the row were erased and the uid were used
+    // again, the chat would be missing from the user's conversation list.
     channels.retain(|channel| !kind::participants(channel, false).any(|participant| participant == &*uid));
     let response = Response::EraseUser { devices: flags.len() as u64, conversations: channels.len() as u64, next };
     if dry_run {

@@ -2,8 +2,9 @@
 //!
 //! These messages take the same path as a client's SEND, but the ack goes to the call instead of a connection.
 //!
-//! If a message is a stream or has an audience (a restricted set of recipients), the call also stores a *session* for
-//! it ([`StreamSession`]). Later events of the message take their sender and audience from the session.
+//! A message can later be updated by *events*, such as the pieces of a streamed reply. If a message has the stream
+//! setting or an *audience* (a restricted set of recipients), the call also stores a *session* for it
+//! ([`StreamSession`]). The events of the message take their sender and audience from the session.
 
 use super::lists::ChangeListCall;
 use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, events, into_rows};
@@ -41,8 +42,8 @@ pub struct Ack {
 #[derive(Clone, Debug)]
 pub(super) struct SendCall {
     client_msg_no: Text,
-    /// The session to store after the ack, and the channel key with the id that the request contains. `None` if the
-    /// message is not a stream and has no audience.
+    /// The session to store after the ack, and its channel. The channel id is the one from the request, not the id
+    /// under which the channel is stored. `None` if the message is not a stream and has no audience.
     stream: Option<(ChannelKey, StreamSession)>,
 }
 
@@ -55,8 +56,11 @@ pub(super) struct SendBatchCall {
     failed: Vec<(Text, ReasonCode)>,
 }
 
-/// Sends one message. If the request has no `channel_id`, the message goes to the users in `subscribers`. A
-/// `no_persist` message is pushed to them directly, and any other message goes through a temporary channel.
+/// Sends one message.
+///
+/// If the request has no `channel_id`, the message goes to the users in `subscribers`. In that case, a `no_persist`
+/// message is pushed to these users directly. Any other message is sent to a temporary channel whose members are these
+/// users.
 pub(super) fn send(env: &mut CallEnv<'_>, call: u64, send: SendRequest) -> StepResult {
     send.check()?;
     if send.check {
@@ -77,7 +81,8 @@ pub(super) fn send(env: &mut CallEnv<'_>, call: u64, send: SendRequest) -> StepR
     ChangeListCall::with_send(channel, uids, SendRequest { subscribers: Vec::new(), ..send })?.start(env, call)
 }
 
-/// Returns the channel whose log stores the message. A command message is stored in the command channel.
+/// Returns the channel whose log stores the message. A *command message* (one with the `sync_once` flag) is stored in a
+/// separate log, the *command channel* of the requested channel.
 fn target_channel(send: &SendRequest) -> Result<ChannelKey, Refusal> {
     let stored = channel::stored_key(&sender_uid(send), &send.channel_id, send.channel_type);
     let mut channel = stored.map_err(|_| Refusal::invalid("channel_id or channel_type is not valid"))?;
@@ -87,8 +92,9 @@ fn target_channel(send: &SendRequest) -> Result<ChannelKey, Refusal> {
     Ok(channel)
 }
 
-/// Loads the record that holds the sender's ban flags, for a request that has `check` set. Like a client's SEND, such a
-/// message is first checked on the leader of the sender's slot (semantics 4.11.8).
+/// Loads the record that holds the sender's ban flags, for a request that asks for permission checks (`send.check`).
+/// These checks start on the leader of the sender's slot (semantics 4.11.8). Fails with `Busy` if this shard is not
+/// that leader.
 fn load_sender(env: &mut CallEnv<'_>, call: u64, send: SendRequest) -> StepResult {
     let from = sender_uid(&send);
     let slot = env.slot_of(&from);
@@ -109,8 +115,8 @@ pub(super) fn on_sender_loaded(
     let record = into_rows(results)?.pop().flatten().map(|row| ChannelRecord::decode(&row));
     let flags = record.transpose().map_err(|_| CORRUPT)?.unwrap_or_default().flags;
     let mut event = build_event(env, call, Some(target_channel(&send)?), &send)?;
-    // Check the ban here. `run_chain` does not check it, because that function is written for connected clients, and a
-    // banned user cannot connect.
+    // Check the sender's ban here. `run_chain` checks only the send ban, because it is written for connected clients,
+    // and a banned user cannot connect.
     let banned = flags.ban;
     let banned = env.ctx.mutate(Mutant::CheckedSendIgnoresBan, banned, false);
     let check_result =
@@ -121,7 +127,7 @@ pub(super) fn on_sender_loaded(
     Ok(NextAction::Respond(ApiResponse::Sent(SendResult { message_id, seq: 0, client_msg_no, reason })))
 }
 
-/// Sends a command message to a temporary channel after its members are stored.
+/// Sends a command message to a temporary channel. Called once the channel's member list is stored.
 pub(super) fn send_to_temp_channel(
     env: &mut CallEnv<'_>,
     call: u64,
@@ -138,7 +144,8 @@ fn send_to_channel(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey, send: 
     submit(env, event, &send)
 }
 
-/// Forwards the message, then either waits for its ack or responds immediately with seq 0.
+/// Forwards the message to the channel authority. The call waits for the ack if the request has `wait` or `check` set,
+/// or if a session must be stored. Otherwise it responds immediately with success and seq 0.
 fn submit(env: &mut CallEnv<'_>, event: SendEvent, send: &SendRequest) -> StepResult {
     let (message_id, client_msg_no) = (event.message_id, event.client_msg_no.clone());
     route(env, event)?;
@@ -149,8 +156,8 @@ fn submit(env: &mut CallEnv<'_>, event: SendEvent, send: &SendRequest) -> StepRe
         audience: audience(send),
         ..StreamSession::default()
     };
-    // A message with an audience needs a session even if it is not a stream. Any message can receive events, and
-    // without a session the events would reach all members.
+    // A message with an audience needs a session even if it is not a stream. Events can be appended to any message, and
+    // without a session they would reach all members of the channel.
     let stream = (send.setting.stream() || !send.subscribers.is_empty()).then(|| (client_channel, session()));
     if send.wait || send.check || stream.is_some() {
         return Ok(NextAction::Wait(CallState::Send(SendCall { client_msg_no, stream })));
@@ -163,8 +170,8 @@ fn submit(env: &mut CallEnv<'_>, event: SendEvent, send: &SendRequest) -> StepRe
     })))
 }
 
-/// Sends `payload` to the person channel of each subscriber. The response lists the recipients for which the send
-/// failed.
+/// Sends `payload` from `from_uid` to each user in `subscribers`, in the person channel of the two users. The response
+/// lists the recipients for which the send failed.
 pub(super) fn send_batch(
     env: &mut CallEnv<'_>,
     call: u64,
@@ -203,6 +210,7 @@ pub(super) fn send_batch(
                     Ok(id) => {
                         batch.pending.insert(id, uid.clone());
                     }
+                    // No message id was available, or the message could not be forwarded now.
                     Err(_) => batch.failed.push((uid.clone(), ReasonCode::RATE_LIMIT)),
                 }
             }
@@ -233,6 +241,7 @@ pub(super) fn build_event(
 ) -> Result<SendEvent, Refusal> {
     let message_id = env.ids.next_id(env.ctx).ok_or(Refusal::Busy)?;
     let client_msg_no = if send.client_msg_no.trim().is_empty() {
+        // Generate a `client_msg_no` from the message id.
         Text::from(format!("{message_id:032x}0"))
     } else {
         send.client_msg_no.clone()

@@ -10,7 +10,8 @@ use crate::store::{Family, Query, keys};
 use bytes::Bytes;
 use wukong_proto::Text;
 
-/// Limits the concurrency of a call's channel reads, based on the size of the largest response so far.
+/// Limits how many channel reads of one call are in flight. The larger the largest response so far, the fewer reads run
+/// in parallel, which limits their memory use.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ParallelReads {
     next_index: usize,
@@ -65,7 +66,8 @@ pub(super) fn user_page_query(
     Ok(Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false })
 }
 
-/// Returns the key after which the next page starts, or `None` if `rows` is the last page.
+/// Returns the key after which the next page starts, or `None` if `rows` is the last page. `more` is `true` if the
+/// store reported that further rows follow.
 pub(super) fn next_page_key(env: &CallEnv<'_>, rows: &[(Bytes, Bytes)], more: bool) -> Result<Option<Bytes>, Refusal> {
     let more = env.ctx.mutate(Mutant::UserRowsFirstPageOnly, more, false);
     if !more {

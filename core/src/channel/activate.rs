@@ -1,11 +1,16 @@
-//! Activates a channel, that is, loads it from storage into memory (cluster-and-raft 4.18, 4.19).
+//! Activates a channel, that is, loads it from storage into memory (cluster-and-raft 4.18, 4.19). An idle channel is
+//! later *evicted*, that is, removed from memory.
 //!
-//! Every replica reads the head row, the epoch markers and the tail of the log, and then restores its Raft group. The
-//! slot leader also reads the channel's metadata from the slot's tables. This metadata includes the *assignment*
-//! ([`Assignment`]), which names the channel's generation, epoch and leader.
+//! Every replica reads the *head row* (a stored summary of the log), the *epoch markers* (the log index at which each
+//! epoch began) and the tail of the log. The replica then restores its Raft group. A channel is *dirty* if its log may
+//! have entries that the head row does not reflect yet. A *dirty row* in storage marks such a channel.
 //!
-//! Each activation has a unique number. A load carries this number, so that its result is ignored if the channel's slab
-//! index has been reused in the meantime.
+//! The slot leader also reads the channel's metadata from the slot's tables. This metadata includes the *assignment*
+//! ([`Assignment`]), which names the channel's generation, epoch and leader. A channel that is deleted and created
+//! again gets a new generation.
+//!
+//! Each activation has a unique number. Every read from storage (a *load*) carries this number. If another channel has
+//! reused the slab index in the meantime, the numbers differ and the result of the load is ignored.
 
 use super::{Channel, Channels, Phase};
 use crate::ctx::{Ctx, LoadWaiter};
@@ -36,7 +41,7 @@ struct LogTail {
     markers_read: bool,
     /// Each epoch with the log index of its marker.
     markers: Vec<(Epoch, u64)>,
-    /// The entries above `hw` in the head row, which is the last stored high watermark.
+    /// The entries above the high watermark that is stored in the head row.
     entries: Vec<Entry>,
 }
 
@@ -71,7 +76,7 @@ impl Channels {
         if let Some(index) = self.by_key.get(key) {
             return Some(*index);
         }
-        // A slot's channels cannot be loaded while the slot's rows are being read or restored.
+        // The channels of a slot cannot be loaded while the slot itself is being loaded or restored from a snapshot.
         if !slots.is_loaded(slot_of(&key.id, ctx.config.slots)) || !self.ensure_capacity(ctx) {
             return None;
         }
@@ -96,10 +101,11 @@ impl Channels {
         Some(index)
     }
 
-    /// Like `ensure_loaded`, but also starts managing the channel: this shard, as the slot leader, loads the channel's
-    /// metadata and arranges for the channel's leader to be on this node.
+    /// Like `ensure_loaded`, but also starts *managing* the channel. This means that this shard, as the slot leader,
+    /// loads the channel's metadata and makes this node the channel's leader. A channel that does not exist is created.
     ///
-    /// Returns `None` if there is no capacity for another channel, or if this shard does not lead the channel's slot.
+    /// Returns the slab index, or `None` if there is no capacity for another channel or this shard does not lead the
+    /// channel's slot.
     pub(super) fn ensure_leader(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &ChannelKey) -> Option<u32> {
         let existing = self.by_key.get(key).copied();
         if let Some(control) = existing.map(|index| &mut self.slab[index as usize].control).filter(|c| c.is_managed()) {
@@ -124,7 +130,8 @@ impl Channels {
         Some(index)
     }
 
-    /// Activates dirty channels, which may have undistributed messages after a crash.
+    /// Activates dirty channels, which may have undistributed messages after a crash. If there is no capacity for a
+    /// channel, it waits in `activation_backlog`.
     pub(super) fn activate_dirty(
         &mut self,
         ctx: &mut Ctx,
@@ -211,7 +218,7 @@ impl Channels {
         }
     }
 
-    /// Handles a loaded page of the log. Reads the next page, or restores the Raft group after the last one.
+    /// Handles a loaded page of the log. Reads the next page, or restores the Raft group if this page was the last.
     ///
     /// `results` is `None` if the read failed. A failed read or a corrupt row stops the channel.
     pub fn on_log_loaded(
@@ -294,7 +301,8 @@ impl Channels {
         channel.last_active = ctx.now.mono;
         channel.admission.refuse_all(ctx, &mut self.dedup, fault);
         channel.directory.abandon(ctx);
-        // Stream events and transient messages can be queued even while the channel is loading.
+        // Stream events (updates to sent messages) and transient (not stored) messages can be queued even while the
+        // channel is loading. `step_down` clears the queue only on a leader, so clear it here too.
         channel.outgoing.clear();
         channel.control.finish_delete_requests(ctx, Err(Refusal::Timeout));
         channel.arm(ctx, index);
@@ -302,14 +310,14 @@ impl Channels {
     }
 }
 
-/// Returns the keys of the channel's rows in the slot's tables: assignment, `ChannelMeta` and channel record.
+/// Returns the keys of the channel's rows in the slot's tables: [`Assignment`], [`ChannelMeta`] and [`ChannelRecord`].
 fn metadata_keys(channel: &Channel) -> [Bytes; 3] {
     let (slot, key) = (channel.slot, &channel.key);
     [keys::assignment(slot, key), keys::channel_meta(slot, key), keys::record(slot, &base_key(key))]
 }
 
 impl Channel {
-    /// Decodes and caches the rows named by `metadata_keys`, which must be in the same order.
+    /// Decodes and caches the channel's metadata. `rows` must be in the order of `metadata_keys`.
     fn apply_metadata(&mut self, rows: &[Option<Bytes>]) -> Result<(), CorruptRow> {
         let [assignment, meta, record] = rows else { return Err(CorruptRow) };
         self.policy.set_record(record.as_ref().map(ChannelRecord::decode).transpose()?.as_ref());
@@ -323,7 +331,8 @@ impl Channel {
         Ok(())
     }
 
-    /// Starts reading the next page of the log tail. The first load also reads the epoch markers.
+    /// Starts reading the next page of the log tail. The first load also reads the epoch markers and, in a cluster, the
+    /// last committed message.
     ///
     /// Only a dirty channel has a tail to read. For any other channel, the head row already has the exact end of the
     /// log.
@@ -367,8 +376,9 @@ impl Channel {
 
     /// Adds the results of `load_log` to the log tail. Returns `true` if there is another page.
     fn apply_log_pages(&mut self, ctx: &Ctx, mut pages: Vec<QueryResult>) -> Result<bool, CorruptRow> {
-        // The last result of the first load is the last committed message, which is needed only for its timestamp.
-        // Ignore it if it is unreadable: reads of that message will fail, but the channel can still accept SENDs.
+        // In a cluster, the last result of the first load is the last committed message. Only its timestamp is needed,
+        // so it is decoded with the placeholder seq 0. An unreadable message is ignored: reads of that message will
+        // fail, but the channel can still accept SENDs.
         if let Some(last_row) = pages.pop_if(|_| !self.load_state.tail.markers_read && !ctx.config.is_standalone())
             && let Ok(Some(row)) = last_row.into_row()
             && let Ok(record) = Record::decode(0, &row)
@@ -388,8 +398,8 @@ impl Channel {
                 } else {
                     let record = Record::decode(key_number, &row)?;
                     self.append_state.record_timestamp(&record);
-                    // The index of each sender's last seq is written together with the head row, so it may not include
-                    // this entry yet.
+                    // The rows that hold each sender's last seq are written only together with the head row. They may
+                    // therefore not reflect this entry yet.
                     self.head.record_sender_seq(&record.from_uid, key_number, self.head.row().hw);
                     self.head.record_expiry(key_number, record.expire);
                     self.load_state.tail.entries.push(Entry {
@@ -445,9 +455,9 @@ impl Channel {
             corrupt: false,
         };
         let mut group = RaftGroup::new(group_config, stored, ctx.now.mono);
-        // The leader ignores fetches whose number does not increase, so continue above the numbers of any earlier
-        // activation in this process. The monotonic clock in microseconds is high enough, because a replica sends less
-        // than one fetch per microsecond.
+        // A follower numbers its fetch requests, and the leader ignores a fetch whose number does not increase. The
+        // numbers must therefore continue above those of any earlier activation in this process. The monotonic clock in
+        // microseconds is always above them, because a replica sends less than one fetch per microsecond.
         let fetch_seq = ctx.now.mono.0 / 1_000;
         let fetch_seq = ctx.mutate(Mutant::FetchSeqResetOnReload, fetch_seq, 0);
         group.set_fetch_seq(fetch_seq);

@@ -1,10 +1,12 @@
 //! Queues for the SENDs of one channel that have not been appended yet.
 //!
 //! A SEND is *queued* until it is authorized, *parked* while its dedup key is looked up on disk, and *ready* when it
-//! can go into the next append. `admit.rs` moves SENDs through these stages.
+//! can go into the next append. `admit.rs` moves SENDs through these stages. A queued SEND is *deferred* if its
+//! authorization must wait until this shard has a current list of the system accounts.
 //!
-//! The *dedup key* is a fingerprint of the log, the sender and the `client_msg_no`. It identifies a resent message. A
-//! queued SEND is *deferred* if its authorization must wait until this shard has a current list of the system accounts.
+//! The *dedup key* identifies a resent message. It consists of the channel's log, the sender and the `client_msg_no`,
+//! and is kept in memory as a hash ([`Fingerprint`]). The shard's *dedup cache* holds recent keys. On disk, a *dedup
+//! row* maps each key to its message. A *dedup load* reads a batch of these rows.
 
 use super::dedup::{DedupCache, DedupEntry, Fingerprint};
 use super::intercept::InterceptQueue;
@@ -80,22 +82,25 @@ pub(super) struct Admission {
     ready: VecDeque<AdmittedSend>,
     /// Total size of the SENDs in `ready`.
     ready_bytes: usize,
-    /// `true` if every dedup key of the log is in the dedup cache or in its filter of evicted keys.
+    /// `true` if every dedup key of the log is known to be in the dedup cache, or in the cache's Bloom filter of
+    /// evicted keys.
     keys_complete: bool,
-    /// `true` if the log has entries from another leader. Their keys are not in the dedup cache.
+    /// `true` if this replica has received entries from another leader since the channel was loaded. The keys of those
+    /// entries are not in the dedup cache.
     was_follower: bool,
-    /// `true` if the log was created since the channel was loaded. Only two mutants read this.
+    /// `true` if the log was created since the channel was loaded. Only mutants (deliberate bugs for testing) read this
+    /// field.
     created_since_load: bool,
     /// Number of deferred SENDs at the front of `queue`. Each one waits either for the list of system accounts, or for
     /// an earlier deferred SEND from the same sender.
     deferred: u32,
-    /// The time at which the deferred SENDs are checked again, even without the list of system accounts. By then, their
-    /// authorization may no longer depend on that list.
+    /// The time at which the deferred SENDs are checked again, even if the list of system accounts is still not
+    /// current. By that time, their authorization may no longer depend on the list.
     recheck_at: Instant,
     /// Number of dedup loads in flight.
     dedup_loads_in_flight: usize,
     parked: VecDeque<ParkedSend>,
-    /// SENDs that wait for interceptors.
+    /// SENDs that wait for interceptors, which are external hooks that can reject a message.
     pub intercepting: InterceptQueue,
     /// Duplicates of SENDs that are still in flight. Each gets the same response as its original.
     duplicates: Vec<(Fingerprint, Box<SendEvent>)>,
@@ -103,8 +108,8 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    /// Returns `true` if the channel cannot accept another SEND. `pending_acks` is the number of acks that the channel
-    /// has not sent yet, which also count toward the queue limit.
+    /// Returns `true` if the channel cannot accept another SEND. `pending_acks` is the number of SENDACKs that the
+    /// channel is holding back. They also count toward the queue limit.
     pub fn is_full(&self, pending_acks: usize) -> bool {
         let waiting = self.queue.len()
             + self.parked.len()
@@ -142,8 +147,11 @@ impl Admission {
         self.queue.range(..self.deferred as usize).any(|event| event.from_uid == *sender)
     }
 
-    /// Lets `pop` return the deferred SENDs again if the list of system accounts is current or `recheck_at` has passed.
-    /// Otherwise schedules the channel to run again when the lease on that list may have become valid.
+    /// Ends the deferral of all SENDs if the list of system accounts is current or `recheck_at` has passed. `pop` then
+    /// returns these SENDs again.
+    ///
+    /// Otherwise schedules the channel to run again when this shard's lease on that list may have been renewed. The
+    /// lease is the time for which the shard may use its cached copy of the list.
     pub fn recheck_deferred(&mut self, ctx: &mut Ctx, index: u32) {
         if self.deferred == 0 || self.recheck_at <= ctx.now.mono || ctx.check_system_lease() {
             self.deferred = 0;
@@ -157,6 +165,7 @@ impl Admission {
         self.queue.range(self.deferred as usize..).map(|e| &**e)
     }
 
+    /// Returns `true` if any SEND is queued, including a deferred one.
     pub fn has_queued(&self) -> bool {
         !self.queue.is_empty()
     }
@@ -179,8 +188,10 @@ impl Admission {
         self.dedup_loads_in_flight >= ctx.config.page_sizes.parked as usize
     }
 
-    /// Parks a SEND that needs no lookup if its sender already has a parked SEND, so that it cannot overtake that SEND.
-    /// Otherwise returns it to the caller.
+    /// Keeps a sender's SENDs in order. `admitted` itself needs no lookup, but is parked if its sender already has a
+    /// parked SEND.
+    ///
+    /// Returns `None` if the SEND was parked, and otherwise returns the SEND.
     pub fn park_if_blocked(&mut self, admitted: AdmittedSend) -> Option<AdmittedSend> {
         let sender = &admitted.event.from_uid;
         if self.parked.iter().rev().any(|p| p.admitted.event.from_uid == *sender) {
@@ -279,8 +290,8 @@ impl Admission {
 
     /// Fails every waiting SEND because the channel cannot serve it.
     ///
-    /// If there is a storage `fault`, the SENDs are rejected. Otherwise their outcome is `Moved`, and the shards that
-    /// own the senders' connections retry them.
+    /// If there is a storage `fault`, the SENDs are rejected. Otherwise their outcome is `Moved`, which tells the shard
+    /// that owns the sender's connection to retry the SEND.
     pub fn refuse_all(&mut self, ctx: &mut Ctx, dedup: &mut DedupCache, fault: Option<StoreFault>) {
         let outcome = fault.map_or(SendOutcome::Moved, |_| SendOutcome::Refused(ReasonCode::SYSTEM_ERROR));
         let parked = self.parked.drain(..).map(|p| p.admitted);

@@ -1,9 +1,12 @@
-//! Prepares a channel's queued SENDs for the append (semantics 4.8). Each SEND is authorized, checked for duplicates,
-//! and passed to any interceptors. The duplicate check (dedup) may read from disk.
+//! Admits a channel's queued SENDs, that is, prepares them for the append (semantics 4.8). Each SEND is authorized,
+//! checked for duplicates, and passed to any *interceptors* (external hooks that can reject a message).
 //!
-//! A SEND may have to wait: it is *parked* during a dedup lookup, and *deferred* until the system accounts are known. A
-//! waiting SEND blocks later SENDs from the same sender, so each sender's messages enter the log in arrival order
-//! (INV-42). SENDs from other senders may overtake it.
+//! The duplicate check (dedup) looks up the SEND's *dedup key*, which consists of the channel, the sender and the
+//! `client_msg_no`. If the dedup cache cannot decide, the check reads the key's *dedup row* from disk.
+//!
+//! A SEND may have to wait. It is *parked* during a dedup lookup on disk, and *deferred* until this shard has a current
+//! list of the system accounts. A waiting SEND blocks later SENDs from the same sender, so each sender's messages enter
+//! the log in arrival order (INV-42). SENDs from other senders may overtake the waiting SEND.
 
 use super::admission::{AdmittedSend, DedupLookup, ParkedSend};
 use super::append::PendingAck;
@@ -25,7 +28,7 @@ use wukong_proto::{ReasonCode, Text};
 enum DedupDecision {
     /// The SEND is new and can be appended.
     Append(AdmittedSend),
-    /// The cache cannot decide. The dedup row with this key must be read.
+    /// The cache cannot decide, so the dedup row must be read. The second field is the storage key of that row.
     Load(AdmittedSend, Bytes),
     /// Nothing more to do: the SEND was rejected, acknowledged as a duplicate, or will get the same response as an
     /// identical SEND in flight.
@@ -138,8 +141,9 @@ impl Channels {
         let commit_not_durable = ctx.mutate(Mutant::CommitTreatedAsDurable, commit_not_durable, false);
         if commit_not_durable {
             // Some committed entries are not durable on this replica yet, and their keys may have been evicted from the
-            // dedup cache. The load must therefore see the writes in flight. A load that reads only index rows does not
-            // guarantee this, so add a query for a row of the `Raft` family. The result of that query is ignored.
+            // dedup cache. The load must therefore see the writes in flight. The store does not guarantee this for a
+            // load that reads only the `Index` column family, so add a query for a row of the `Raft` family. The result
+            // of that query is ignored.
             queries.push(Query::Get { family: Family::Raft, key: keys::dirty(channel.slot, &channel.key) });
         }
         let load_id = channel.admission.start_load();
@@ -177,9 +181,11 @@ impl Channels {
         DedupDecision::Load(admitted, row_key)
     }
 
-    /// Responds to a resend of a message in the log with the stored message ID and seq (semantics 4.8.3).
+    /// Responds to a SEND whose message is already in the log. The ack carries the stored message ID and seq (semantics
+    /// 4.8.3), and waits until the stored entry is committed.
     ///
-    /// The ack waits until that entry is committed. A resend with a different payload is rejected as a conflict.
+    /// `hash` is the hash of the SEND's payload. If it differs from the stored hash, the SEND is rejected as a
+    /// conflict.
     fn ack_duplicate(&mut self, ctx: &mut Ctx, index: u32, event: Box<SendEvent>, hash: u64, stored: DedupEntry) {
         if hash != stored.payload_hash {
             return ack_unstored(ctx, &event, ReasonCode::IDEMPOTENCY_CONFLICT);
@@ -250,14 +256,15 @@ impl Channels {
         }
     }
 
-    /// Queues a new message for the next append, or for distribution if it is transient (never stored).
+    /// Queues a new message for the next append, or for distribution if it is transient (never stored). A message that
+    /// must be stored is rejected if disk space is low or the write queue is full.
     ///
-    /// The shard that owns the sender's connection forwards SENDs as a numbered sequence, called an attempt. If an
-    /// earlier SEND of the same attempt was not accepted, this SEND fails with `OutOfOrder` and is retried. A message
-    /// that must be stored is rejected if disk space is low or the write queue is full.
+    /// The shard that owns the sender's connection forwards SENDs as a numbered sequence, called an *attempt*. If an
+    /// earlier SEND of the same attempt was not accepted, this SEND fails with `OutOfOrder`, and that shard retries it
+    /// in a new attempt.
     pub(super) fn accept_send(&mut self, ctx: &mut Ctx, index: u32, admitted: AdmittedSend) {
-        // Do not return `OutOfOrder` for a SEND that would be rejected anyway. Otherwise each attempt would get a final
-        // result for only its first SEND, and all the others would be resent.
+        // Do not return `OutOfOrder` for a SEND that would be rejected anyway for low disk space or a full write queue.
+        // Otherwise only the first SEND of each attempt would be rejected, and all the others would be retried.
         if ctx.is_after_gap(&admitted.event)
             && (is_transient(ctx, &admitted.event) || !(ctx.space_low || ctx.is_write_queue_full()))
         {
@@ -299,8 +306,8 @@ impl Channels {
 
     /// Adds the key of a committed entry to the dedup cache.
     ///
-    /// This can make the cache clear its Bloom filter of evicted keys. A cache miss then no longer proves that a key is
-    /// new, so all loaded channels must look up such keys on disk.
+    /// The insert can make the cache clear its Bloom filter of evicted keys. After that, a cache miss no longer proves
+    /// that a key is new, so every loaded channel must check the disk after a miss.
     pub(super) fn cache_dedup_key(&mut self, key: Fingerprint, stored: DedupEntry) {
         if self.dedup.commit(key, stored) {
             for (_, channel) in &mut self.slab {
@@ -331,7 +338,8 @@ impl Channel {
         self.request_flush(ctx, index);
     }
 
-    /// Schedules an append for the end of the turn, so that all SENDs that are ready by then share one batch.
+    /// Schedules an append for the end of the turn (one iteration of the shard's event loop), so that the SENDs that
+    /// are ready by then can share one batch.
     pub(super) fn request_flush(&mut self, ctx: &mut Ctx, index: u32) {
         if !self.in_flush_list {
             self.in_flush_list = true;

@@ -1,5 +1,6 @@
-//! Appends a channel's admitted SENDs to its log as one Raft proposal. When the entries are committed, acknowledges the
-//! SENDs and queues the messages for distribution (semantics 4.10).
+//! Appends a channel's admitted (authorized and deduplicated) SENDs to its log, one Raft proposal per batch. When the
+//! entries are committed, acknowledges the SENDs and queues the messages for distribution to their recipients
+//! (semantics 4.10).
 
 use super::Channels;
 use super::admission::AdmittedSend;
@@ -23,6 +24,7 @@ use alloc::vec::Vec;
 pub(super) struct StagedEntry {
     pub record: Record,
     pub event: Box<SendEvent>,
+    /// The dedup key, by which a resend of this message is recognized. `None` if the SEND has no `client_msg_no`.
     pub key: Option<Fingerprint>,
     pub payload_hash: u64,
 }
@@ -61,15 +63,16 @@ impl AppendState {
 
     /// Returns the timestamp for the next message (semantics 4.9.5).
     ///
-    /// The previous leader's clock may be ahead of the local clock. If it is ahead by at most `CLOCK_SKEW_MAX_MS`, the
-    /// last timestamp is reused so that timestamps do not go backward.
+    /// This is normally the local wall time. In a cluster, however, the previous leader's clock may be ahead of the
+    /// local clock. If the last timestamp is in the future by at most `CLOCK_SKEW_MAX_MS`, it is reused, so that
+    /// timestamps do not go backward.
     fn next_timestamp(&self, ctx: &Ctx) -> WallTime {
         let ahead_ms = self.last_timestamp_ms.saturating_sub(ctx.now.wall.0);
         let use_last_timestamp = !ctx.config.is_standalone() && (1..=limits::CLOCK_SKEW_MAX_MS).contains(&ahead_ms);
         if use_last_timestamp { WallTime(self.last_timestamp_ms) } else { ctx.now.wall }
     }
 
-    /// Resets the state when this replica becomes the leader.
+    /// Resets `last_seq` when this replica becomes the leader, because a new leader has no append in flight.
     pub const fn on_become_leader(&mut self) {
         self.last_seq = 0;
     }
@@ -111,8 +114,11 @@ impl AppendState {
 }
 
 impl Channels {
-    /// Runs at the end of a turn. Starts one append for each channel that has SENDs ready to append and no append in
-    /// flight. Then flushes the batched hook tasks and the batched reads of quiesced channels.
+    /// Runs at the end of a turn (one iteration of the shard's event loop). Starts one append for each channel that has
+    /// ready SENDs and no append in flight.
+    ///
+    /// Also flushes two other batches of the turn: the hook tasks (rows that record pending hook events), and the reads
+    /// of quiesced (idle) channels.
     pub fn flush(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         for index in core::mem::take(&mut ctx.flush_channels) {
             let Some(channel) = self.slab.get_mut(index as usize) else {
@@ -183,8 +189,8 @@ impl Channels {
             duplicate_acks.clear();
         }
         for ack in duplicate_acks {
-            // An earlier leader appended the original entries, so they are all committed once this leader commits for
-            // the first time.
+            // An ack is in this list only if an earlier leader appended the original entry. The first commit of this
+            // leader also commits all entries of earlier leaders, so the ack can be sent now.
             assert!(ack.seq <= hw, "duplicate SEND acknowledged before the original entry was committed");
             channel.directory.send_or_defer_ack(ctx, ack);
         }
@@ -198,7 +204,8 @@ impl Channels {
 #[derive(Clone, Debug)]
 pub(super) struct PendingAck {
     conn: ConnRef,
-    /// The message ID assigned to the SEND when it was decoded. It differs from `message_id` for a duplicate.
+    /// The message ID that was assigned to the SEND when it was decoded. It identifies the SEND in the response. For a
+    /// duplicate, it differs from `message_id`.
     ack_id: i64,
     forward: Option<Forward>,
     /// The SEND's deadline. After this time, the shard that owns the sender's connection has already reported a

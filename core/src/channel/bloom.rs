@@ -38,8 +38,9 @@ impl BloomFilter {
         !self.blocks.is_empty() && probes(key).all(|(word, bit)| self.blocks[self.block_index(key)][word] & bit != 0)
     }
 
-    /// Inserts `key` and returns `false`. If the filter is full, clears it instead and returns `true`; `key` is then
-    /// not inserted.
+    /// Inserts `key`, unless the filter is full. A full filter is cleared instead, and `key` is not inserted.
+    ///
+    /// Returns `true` if the filter was cleared, and `false` if `key` was inserted.
     #[must_use]
     pub fn insert(&mut self, key: u64) -> bool {
         if self.key_count >= self.blocks_max * BLOCK_BITS / BITS_PER_KEY {

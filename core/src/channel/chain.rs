@@ -1,4 +1,5 @@
-//! The chain of checks that authorizes a SEND at the channel authority before it is appended (semantics 2.6, 4.6).
+//! The chain of checks that authorizes a SEND before it is appended (semantics 2.6, 4.6). The chain runs at the
+//! *channel authority*, which is the shard that leads the channel's slot.
 //!
 //! Each check is a *stage*. The stages run in order, and the first stage that does not return `Continue` decides the
 //! result.
@@ -14,7 +15,7 @@ use wukong_proto::{ReasonCode, Text};
 /// The result of one stage of the chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StageResult {
-    /// The next stage decides.
+    /// This stage has no objection, and the next stage runs.
     Continue,
     /// The SEND may be appended. Later stages are skipped.
     Allow,
@@ -24,7 +25,7 @@ pub(super) enum StageResult {
     NeedsData,
 }
 
-/// The input of a stage: a SEND and the cached policy of its channel.
+/// The input of a stage: a SEND, and its channel's cached *policy* (the flags and lists that decide who may send).
 pub(super) struct SendContext<'a> {
     pub key: &'a ChannelKey,
     pub from_uid: &'a Text,
@@ -69,7 +70,8 @@ fn check_record_loaded(send: &SendContext<'_>) -> StageResult {
     if send.policy.is_loaded() { StageResult::Continue } else { StageResult::NeedsData }
 }
 
-/// Rejects SENDs to a banned or disbanded channel, even from system accounts (semantics 4.6.1).
+/// Rejects SENDs to a banned or disbanded channel, even from system accounts (semantics 4.6.1). Applies only to the
+/// channel types that enforce these flags.
 fn check_flags(send: &SendContext<'_>) -> StageResult {
     let (rules, flags) = (kind::rules(send.key.kind), send.policy.flags());
     if rules.enforces_flags && flags.ban {
@@ -91,7 +93,8 @@ fn check_system(send: &SendContext<'_>) -> StageResult {
 
 /// Rejects SENDs to a channel that has the `send_ban` flag (semantics 4.6.6).
 ///
-/// Person channels are skipped, because a user's own send ban is checked at the user authority.
+/// Person channels (chats between two users) are skipped. For them, the send ban is a flag of the sending user, and the
+/// leader of that user's slot checks it.
 fn check_send_ban(send: &SendContext<'_>) -> StageResult {
     if send.policy.flags().send_ban && kind::rules(send.key.kind).permission != SendPermission::Person {
         return StageResult::Reject(ReasonCode::SEND_BAN);
@@ -151,10 +154,12 @@ fn check_contact(send: &SendContext<'_>) -> StageResult {
     if send.ctx.is_system_uid(recipient) {
         return StageResult::Allow;
     }
-    // Ignore a cached result if the recipient's lists may have changed since they were checked.
+    // Use the cached lookup of the sender in the recipient's lists, unless those lists may have changed since the
+    // lookup.
     let contact = send.policy.contact(party).filter(|p| p.cache_version == send.ctx.contact_version(recipient));
     let contact = send.ctx.mutate(Mutant::ContactCacheNotInvalidated, contact, send.policy.contact(party));
-    // Users can message themselves without being on their own allow list.
+    // A recipient with `whitelist_only` accepts only senders on their allow list. Messages to oneself are exempt from
+    // this flag.
     let whitelist_only = contact.is_some_and(|p| p.whitelist_only) && a != b;
     let whitelist_only = send.ctx.mutate(
         Mutant::WhitelistOnlyNeedsGlobalSetting,
@@ -165,6 +170,7 @@ fn check_contact(send: &SendContext<'_>) -> StageResult {
         None => StageResult::NeedsData,
         Some(p) if p.denied => StageResult::Reject(ReasonCode::IN_BLACKLIST),
         Some(p) if whitelist_only && !p.allowed => StageResult::Reject(ReasonCode::NOT_IN_WHITELIST),
+        // The server enforces allow lists, but a recipient can opt out with `allow_stranger`.
         Some(p) if send.person_whitelist && !p.allowed && !p.allow_stranger => {
             StageResult::Reject(ReasonCode::NOT_IN_WHITELIST)
         }

@@ -1,9 +1,9 @@
 //! Serves contact checks. A *contact check* looks up a sender in the recipient's deny list and allow list (semantics
 //! 4.6.4).
 //!
-//! The authority of a person channel sends the request to the leader of the recipient's slot, because that slot stores
-//! these lists. A user's lists and flags are stored like those of a channel, so each check starts from a
-//! `ChannelRecord`.
+//! The shard that authorizes the SENDs of a person channel (a chat between two users) requests the check. The leader of
+//! the recipient's slot serves the request, because that slot stores the recipient's lists. A user's lists and flags
+//! are stored in the same format as a channel's, so each check first reads the recipient's [`ChannelRecord`].
 
 use crate::ctx::{Ctx, LoadWaiter};
 use crate::ids::channel::person_key;
@@ -54,12 +54,12 @@ impl ContactChecks {
         self.in_flight.is_empty()
     }
 
-    /// Starts a contact check by loading the recipient's channel record.
+    /// Starts a contact check by loading the recipient's [`ChannelRecord`].
     ///
-    /// Responds with `retry_later` if this shard is not serving as the leader of the recipient's slot.
+    /// Responds with `retry_later` if this shard does not lead the recipient's slot or is not ready to serve it yet.
     pub fn on_request(&mut self, ctx: &mut Ctx, slots: &Slots, request: Box<ContactCheckRequest>) {
         let slot = slot_of(&request.recipient, ctx.config.slots);
-        // Until the slot leader is serving, it may not have applied all committed changes.
+        // `leads` is also `false` for a new leader that may not have applied all committed changes yet.
         if !slots.leads(slot) {
             return respond(ctx, &request, ContactMetadata { retry_later: true, ..ContactMetadata::default() });
         }
@@ -74,10 +74,11 @@ impl ContactChecks {
         ctx.load(LoadWaiter::ContactCheck(load_id), queries);
     }
 
-    /// Handles loaded rows. After the first load, starts loading the list entries if the recipient has a
-    /// `ChannelRecord`. In all other cases, responds to the request.
+    /// Handles the rows of either load of a check. If the first load found a `ChannelRecord`, starts the second load,
+    /// which reads the sender's entries in the deny list and the allow list. In all other cases, responds to the
+    /// request.
     ///
-    /// `results` is `None` if the read failed. The response then has `unreadable` set.
+    /// `results` is `None` if the read failed. After a failed read or a corrupt row, the response has `unreadable` set.
     pub fn on_loaded(&mut self, ctx: &mut Ctx, load_id: u64, results: Option<Vec<QueryResult>>) {
         let Some(PendingCheck { request, record }) = self.in_flight.remove(&load_id) else { return };
         let unreadable = ContactMetadata { unreadable: true, ..ContactMetadata::default() };

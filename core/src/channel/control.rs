@@ -1,11 +1,15 @@
 //! The slot leader's management of its channels (cluster-and-raft 4.18).
 //!
-//! A channel's *assignment* is a row in its slot that names the channel's voters, epoch and leader. A channel is
-//! *managed* while the slot leader has it in memory and must ensure that it has a leader.
+//! A channel's *assignment* is a row in its slot that names the channel's voters, epoch, leader and generation. A
+//! channel that is deleted and created again gets a new generation. A channel is *managed* while the slot leader keeps
+//! it in memory and is responsible for giving it a leader.
 //!
-//! The slot leader creates a channel's first assignment. When the channel's leader is lost, the slot leader starts a
-//! new epoch and runs a *fence round*: it fences a quorum of the replicas and chooses the most up-to-date one as the
-//! next leader. The slot leader also moves channel leadership to its own node.
+//! The slot leader creates a channel's first assignment. When the channel's leader is lost, the slot leader holds an
+//! election, called a *fence round*. It starts a new epoch and *fences* a quorum of the replicas, which makes them
+//! reject older epochs. It then chooses the most up-to-date of these replicas as the next leader. The slot leader also
+//! moves the channel's leadership to its own node, which is called a *handover*.
+//!
+//! A [`Controller`] is the state machine that runs the elections and handovers of one channel.
 
 use super::open_limiter::OpenState;
 use super::{Channel, Channels, Phase};
@@ -43,7 +47,8 @@ enum AssignmentState {
 pub(super) struct ControlState {
     /// `true` if this shard leads the slot and must ensure that the channel has a leader.
     managed: bool,
-    /// `true` if the slot did not accept the assignment proposal. The channel's timer retries it.
+    /// `true` if the slot did not accept the assignment proposal during a leadership transfer. The channel's timer
+    /// retries the proposal.
     retry_proposal: bool,
     /// `true` if the channel is managed only to finish pending work. In that case, a missing or deleted channel is not
     /// created.
@@ -136,9 +141,11 @@ impl ControlState {
 }
 
 impl Channels {
-    /// Takes the next step toward giving a managed channel a leader, or toward deleting it if that was requested.
+    /// Takes the next step toward giving a managed channel a leader, or toward deleting the channel if that was
+    /// requested.
     ///
-    /// Does nothing until the head row and the assignment are loaded.
+    /// Does nothing until the head row (the stored summary of the log) and the assignment are loaded. Also does nothing
+    /// if the channel is stopped, or if it waits because its user is opening too many new channels at once.
     pub(super) fn reconcile(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         let channel = &mut self.slab[index as usize];
         let waiting_to_open = channel.open_state == OpenState::Waiting;
@@ -148,8 +155,8 @@ impl Channels {
         let AssignmentState::Loaded(assignment) = channel.control.assignment.clone() else { return };
         let local = ctx.replica();
         let (key, slot, activation) = (channel.key.clone(), channel.slot, channel.activation);
-        // If the channel's deletion arrived in a slot snapshot, the local replica may still have the deleted
-        // generation. End that generation now.
+        // If the channel's deletion arrived in a slot snapshot, the local replica may still have the log of the deleted
+        // generation. Remove that log now.
         self.mark_stale(ctx, index, assignment.as_ref().map_or(0, |a| a.last_stale_generation()));
         let channel = &mut self.slab[index as usize];
         let assignment = assignment.filter(|a| !a.deleted);
@@ -199,11 +206,13 @@ impl Channels {
 
     /// Handles the outcome of an assignment command that was proposed to the slot.
     pub fn on_assigned(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32, activation: u64, outcome: Outcome) {
-        // If the channel is no longer managed, the slot lost leadership after the proposal. The new slot leader
-        // continues from the stored assignment.
+        // If the channel is no longer managed, this shard lost the slot's leadership after the proposal. The new slot
+        // leader continues from the stored assignment.
         let Some(channel) = self.get(index, activation).filter(|c| c.control.managed) else { return };
         match outcome {
             Outcome::Assigned { assignment, stale } => {
+                // Generation 0 means that the channel has no assignment. `stale` means that the command's precondition
+                // did not hold, so the command changed nothing.
                 let current = (assignment.generation > 0).then(|| Arc::new(assignment));
                 channel.control.assignment = AssignmentState::Loaded(current.clone());
                 match current {
@@ -213,8 +222,8 @@ impl Channels {
                     _ => self.reconcile(ctx, slots, index),
                 }
             }
-            // The controller retries the proposal. If the channel has no controller, the next arm stops the channel,
-            // and it is reloaded later.
+            // The controller retries the proposal. Without a controller, an unknown outcome stops the channel (see
+            // below), and the channel is reloaded later.
             Outcome::Unknown if channel.control.controller.is_some() => {}
             Outcome::Done
             | Outcome::ListEdited { .. }
@@ -261,8 +270,9 @@ impl Channels {
         let mut controller = Controller::new(ctx.now.mono, Arc::clone(&assignment), None);
         controller.preferred = Some(local);
         let leader_alive = assignment.leader.is_none_or(|(replica, incarnation)| {
-            // A leader in this process counts as alive if it still leads, has not started the assigned epoch yet, or
-            // was evicted while quiesced and can resume its epoch.
+            // The leader's process must be running. If the leader is the local replica, one of these must also hold: it
+            // still leads, it can resume its epoch after it was unloaded while idle, or it has not started the assigned
+            // epoch yet.
             ctx.is_running(replica, incarnation)
                 && (replica != local || channel.leading || can_resume || channel.head.row().epoch < assignment.epoch)
         });
@@ -321,8 +331,9 @@ impl Channels {
         from: Replica,
         report: Report,
     ) {
-        // A remote channel leader may have work that only the slot leader can do: recording hook tasks, or pushing
-        // messages, which needs the current member list. Manage the channel, so that its leadership moves here.
+        // A remote channel leader may have work that only the slot leader can do. Only the slot leader can record hook
+        // tasks (rows for pending hook events), and only it has the current member list for pushing messages. Start
+        // managing the channel, so that the channel's leadership moves to this node.
         if from != ctx.replica() {
             self.ensure_leader_if_exists(ctx, slots, key);
         }
@@ -348,7 +359,8 @@ impl Channels {
         if let Some(controller) = channel.control.controller.as_mut().filter(|controller| controller.deadline() <= now)
         {
             controller.on_tick(now);
-            // An election proposal may have been lost when the slot's leadership changed.
+            // Check the leader again on each tick, because an earlier proposal to start an election may have been lost
+            // when the slot's leadership changed.
             if is_leader_lost(ctx, slots, slot, controller) {
                 controller.elect(now);
             }
@@ -356,7 +368,8 @@ impl Channels {
         }
     }
 
-    /// Starts an election for each managed channel whose leader is lost. Called when links go up or down.
+    /// Starts an election for each managed channel whose leader is lost. Called when links to other nodes go up or
+    /// down.
     ///
     /// Replacing a leader that is in fact alive is safe, because the election fences the old leader.
     pub fn replace_lost_leaders(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
@@ -430,7 +443,8 @@ impl Channels {
             // channel's member, deny and allow lists, so this shard can no longer authorize SENDs.
             channel.admission.refuse_all(ctx, &mut self.dedup, None);
             if !channel.leading {
-                // The queue holds only stream events, because messages are not queued until this replica leads.
+                // On a replica that does not lead, the outgoing queue holds no messages. It holds only stream events
+                // (updates to sent messages), which are dropped.
                 ctx.counters.events_dropped += channel.outgoing.len() as u64;
                 channel.outgoing.clear();
                 self.fail_reads(ctx, index);
@@ -448,7 +462,8 @@ fn is_leader_lost(ctx: &Ctx, slots: &Slots, slot: SlotId, controller: &Controlle
 }
 
 /// Asks the controller to move the channel's leadership to this node, which leads the slot. Does nothing if this node
-/// already leads the channel, is not a voter, or the controller has another goal.
+/// is already the assigned leader or is not a voter. Also does nothing if the controller has another goal, such as
+/// deleting the channel.
 ///
 /// This is needed after elections, because a fence round elects the most up-to-date replica, which may be remote.
 fn request_local_leader(ctx: &Ctx, controller: &mut Controller) {

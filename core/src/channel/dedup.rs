@@ -4,8 +4,9 @@
 //! *resend*. On disk, a *dedup row* maps each key to its message.
 //!
 //! The cache has three parts: the keys of uncommitted SENDs, an LRU of committed keys, and a Bloom filter of the keys
-//! evicted from the LRU. If the cache has seen all keys of a channel's log, then a key that is in none of the three
-//! parts is new. In all other cases, a cache miss requires reading the dedup row.
+//! evicted from the LRU. A key that is in none of the three parts is certainly new if two conditions hold: every key of
+//! the channel's log has passed through the cache, and the filter has not been cleared since the log was created. In
+//! all other cases, the caller must read the dedup row after a cache miss.
 
 use super::bloom::BloomFilter;
 use crate::limits;
@@ -34,7 +35,7 @@ pub struct DedupEntry {
 /// The state of a key in the dedup cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyState {
-    /// The SEND is queued or its append is in flight.
+    /// The SEND waits to be appended, or its append is not committed yet.
     Pending {
         /// Hash of the payload of the pending SEND.
         payload_hash: u64,
@@ -55,7 +56,8 @@ struct LruNode {
 const NONE: u32 = u32::MAX;
 /// Estimated memory per committed key, including its map entry.
 const NODE_BYTES: usize = 112;
-/// The Bloom filter uses `1 / FILTER_DIVISOR` of the LRU's memory budget, in addition to that budget.
+/// The size of the Bloom filter is the LRU's memory budget divided by this number. The filter's memory is not part of
+/// that budget.
 const FILTER_DIVISOR: usize = 4;
 
 /// A shard's cache of the dedup keys of pending and recently committed messages.
@@ -94,8 +96,8 @@ impl DedupCache {
         }
     }
 
-    /// Computes the fingerprint of a message's dedup key. `channel` is (slot, channel number), which is unique within
-    /// this store.
+    /// Computes the fingerprint of a message's dedup key. `channel` is the pair (slot, channel number), which
+    /// identifies the channel's log within this node's store.
     #[must_use]
     pub fn fingerprint(
         &self,

@@ -1,11 +1,13 @@
 //! Channel deletion, which ends the channel's current generation (cluster-and-raft 4.18, S80). A channel that is
 //! created again gets a new generation. Deleted generations are called *stale*.
 //!
-//! The slot leader fences the channel's replicas but does not elect a leader. Once a quorum has promised the next
-//! epoch, no more entries can be committed. Only then does the slot leader propose a command that marks the channel's
-//! assignment (its row of voters, epoch and leader) as deleted. Every node applies that command and removes its replica
-//! of the channel. A node that was offline learns of the deletion from the slot's log or from a replica of a newer
-//! generation.
+//! The slot leader first *fences* the channel's replicas: it starts a new epoch and tells them to reject older epochs.
+//! Unlike in an election, it chooses no new leader. Once a quorum is fenced, no more entries can be committed. Only
+//! then does the slot leader propose a command that marks the channel's *assignment* (its row of voters, epoch and
+//! leader) as deleted. If the slot leader's own replica is the only voter, the fencing is skipped.
+//!
+//! Every node applies that command and removes its replica of the channel. A node that was offline learns of the
+//! deletion from the slot's log or from a replica of a newer generation.
 
 use super::purge::ObsoleteLog;
 use super::{Channel, Channels, Phase};
@@ -25,8 +27,8 @@ use alloc::sync::Arc;
 impl Channels {
     /// Starts deleting a channel for an API call, and responds to `reply_to` when the deletion finishes.
     ///
-    /// Responds with `Refusal::Busy` if this shard does not lead the slot, or the channel is stopped or cannot be
-    /// loaded.
+    /// Responds with `Refusal::Busy` if this shard does not lead the slot, if the channel cannot be loaded, or if the
+    /// channel has stopped after a failure.
     pub fn on_delete_request(&mut self, ctx: &mut Ctx, slots: &mut Slots, reply_to: Address<u64>, key: &ChannelKey) {
         let is_slot_leader = slots.leads(slot_of(&key.id, ctx.config.slots));
         let index = if is_slot_leader { self.ensure_leader(ctx, slots, key) } else { None };
@@ -69,13 +71,15 @@ impl Channels {
         self.drive_controller(ctx, slots, index);
     }
 
-    /// Handles a channel that has no assignment or a deleted one, and completes its delete requests.
+    /// Handles a channel whose assignment is missing or marked as deleted, and completes its delete requests. Creates
+    /// the channel if SENDs or reads are waiting for it.
     pub(super) fn on_no_assignment(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         let channel = &mut self.slab[index as usize];
         channel.control.drop_controller();
         channel.control.finish_delete_requests(ctx, Ok(()));
         if !channel.admission.has_queued() && !channel.read_queue.has_waiting() {
-            // Drop the stream events that arrived in the meantime, because there will be no leader to distribute them.
+            // Drop the stream events (updates to sent messages) that arrived in the meantime, because there will be no
+            // leader to distribute them.
             ctx.counters.events_dropped += channel.outgoing.len() as u64;
             channel.outgoing.clear();
             channel.control.stop_managing();
@@ -86,15 +90,15 @@ impl Channels {
     }
 
     /// Removes the local data of the channel's generations up to and including `generation`. Called when the slot
-    /// applies a deletion.
+    /// applies a deletion, and when anti-entropy finds a replica of a stale generation.
     pub fn on_delete_applied(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &ChannelKey, generation: u64) {
         // If the channel cannot be loaded now, its data stays on disk. The next load sees that the generation is stale.
         let Some(index) = self.ensure_loaded(ctx, slots, key) else { return };
         self.mark_stale(ctx, index, generation);
     }
 
-    /// Marks generations up to and including `generation` as deleted. Ends the local replica's generation if it is one
-    /// of them.
+    /// Marks generations up to and including `generation` as stale. Ends the local replica's generation if it is one of
+    /// them. A channel that is still loading makes this check when the load finishes.
     pub(super) fn mark_stale(&mut self, ctx: &mut Ctx, index: u32, generation: u64) {
         let channel = &mut self.slab[index as usize];
         channel.head.mark_stale(generation);
@@ -111,9 +115,11 @@ impl Channels {
         }
     }
 
-    /// Ends the current generation: steps down, fails pending acks, drops the Raft group and deletes the log's rows.
+    /// Ends the current generation: steps down, fails the pending acks, drops the Raft group and schedules the deletion
+    /// of the log's rows.
     pub(super) fn end_generation(&mut self, ctx: &mut Ctx, index: u32) {
         self.step_down(ctx, index);
+        // A new instance number makes the channel ignore the results of the old replica's reads and writes in flight.
         let replica_instance = self.next_activation;
         self.next_activation += 1;
         let channel = &mut self.slab[index as usize];
@@ -126,7 +132,8 @@ impl Channels {
         }
     }
 
-    /// Marks the log of the deleted head row `old_head` as obsolete, and schedules the deletion of the log's rows.
+    /// Marks a log as obsolete, and schedules the deletion of its rows. `old_head` is the log's head row (its stored
+    /// summary), which the caller has already deleted.
     fn mark_log_obsolete(&mut self, ctx: &mut Ctx, slot: crate::ids::SlotId, old_head: ChannelHead) {
         ctx.batch().put(Family::Raft, &keys::obsolete_log(slot, old_head.channel_no), &[]);
         ctx.persist(PersistWaiter::SyncOnly, PersistClass::Lazy);

@@ -1,10 +1,14 @@
 //! Creates the membership rows of a channel's participants.
 //!
 //! A *participant* is a user whom the channel ID itself names, such as each of the two users of a person channel. A
-//! *membership row* is stored in the user's slot and adds the channel to that user's conversations.
+//! *membership row* is stored in the user's slot and adds the channel to that user's conversations. The participants'
+//! rows together are the channel's *directory*.
 //!
 //! SENDACKs are held until these rows are committed, so that all participants already see the conversation when the
 //! first message is acknowledged (semantics 6.2.8, INV-34).
+//!
+//! If the server setting `person_whitelist` is on, this module creates no rows for person channels. Their rows are
+//! created together with the allow list entries instead.
 
 use super::append::PendingAck;
 use super::{Channel, Channels};
@@ -36,7 +40,7 @@ enum DirectoryState {
 #[derive(Clone, Debug)]
 pub(super) struct Directory {
     state: DirectoryState,
-    /// One bit for each participant whose row request is in flight.
+    /// One bit for each participant, set while the request for that participant's row is in flight.
     requested_mask: u8,
     pending_acks: VecDeque<PendingAck>,
     /// When to request the missing rows again.
@@ -66,7 +70,7 @@ impl Directory {
         self.state == DirectoryState::Ready
     }
 
-    /// Marks all rows as present. Called when the slot's tables have the `directory_ready` flag.
+    /// Marks all rows as present. Called if the channel's stored metadata has the `directory_ready` flag.
     pub const fn set_ready(&mut self) {
         self.state = DirectoryState::Ready;
     }
@@ -138,8 +142,8 @@ impl Directory {
         true
     }
 
-    /// Responds with `SendOutcome::Unknown` for all held acks. Called when this replica loses leadership, because the
-    /// next leader does not know about these acks.
+    /// Responds with `SendOutcome::Unknown` for all held acks. Called when the channel stops or this replica loses
+    /// leadership. The next leader does not know about these acks, so it cannot send them.
     pub fn abandon(&mut self, ctx: &mut Ctx) {
         for ack in self.pending_acks.drain(..) {
             ack.send_unknown(ctx);

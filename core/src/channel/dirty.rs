@@ -1,13 +1,13 @@
-//! Activates (loads and ensures a leader for) a slot's dirty channels when the slot gets a new leader (cluster-and-raft
-//! 4.23).
+//! Activates a slot's dirty channels when the slot gets a new leader (cluster-and-raft 4.23). To *activate* a channel
+//! here means to load it into memory and ensure that it has a leader.
 //!
-//! A dirty channel may have unfinished work, such as undistributed messages. Each node stores a *dirty row* for each
-//! such channel, and the dirty rows of one slot form its *dirty list*. In a cluster, activation is rate limited so that
-//! SENDs do not queue behind the elections of these channels.
+//! A *dirty* channel may have unfinished work, such as messages that were not pushed to their recipients yet. Each node
+//! stores a *dirty row* for each such channel, and the dirty rows of one slot form that slot's *dirty list*. In a
+//! cluster, activation is rate limited so that SENDs do not queue behind the elections of these channels.
 //!
-//! The leader's own dirty list is not enough: two of three voters can commit a message, and the third can become the
-//! next leader. A new leader therefore requests the dirty lists of the other voters, and repeats the request whenever a
-//! voter reconnects.
+//! The slot leader's own dirty list is not enough. Two of three voters can commit a message to a channel, and the third
+//! voter, which has no dirty row for that channel, can become the next slot leader. A new slot leader therefore
+//! requests the dirty lists of the other voters, and repeats the request whenever a voter reconnects.
 
 use super::Channels;
 use super::quiesced_read::voter_shard;
@@ -30,8 +30,8 @@ pub(super) enum DirtyTask {
     Local(ChannelKey),
     /// A channel that is dirty on the given voter.
     Remote(ChannelKey, Replica),
-    /// Requests the next page of the given shard's dirty list, starting after this channel. The request is queued
-    /// behind the current page, so the queue holds at most one page per voter and slot.
+    /// A reminder to request the next page of the given shard's dirty list, which starts after this channel. This task
+    /// is queued behind the channels of the current page, so the queue holds at most one page per voter and slot.
     NextPage(ChannelKey, ShardAddr),
 }
 
@@ -65,8 +65,8 @@ pub fn on_request(ctx: &mut Ctx, leader: ShardAddr, slot: SlotId, after: Option<
 
 /// Sends a loaded page of the dirty list to the slot leader.
 ///
-/// Sends nothing if the page is empty or the read failed. After a failed read, anti-entropy later finds the channels
-/// that the leader missed.
+/// Sends nothing if the page is empty or the read failed. After a failed read, anti-entropy (the background comparison
+/// of replicas) later finds the channels that the leader missed.
 pub fn on_request_loaded(ctx: &mut Ctx, leader: ShardAddr, slot: SlotId, results: Option<Vec<QueryResult>>) {
     let Ok((rows, more)) = QueryResult::page(results) else { return };
     let channels: Vec<ChannelKey> = rows.iter().filter_map(|(key, _)| keys::parse_channel(key)).collect();
@@ -118,11 +118,13 @@ impl Channels {
 
     /// Activates the next batch of queued channels.
     ///
-    /// Most channels are reported by every voter, so a channel that is already managed does not count toward the batch
-    /// size.
+    /// Most channels are in the queue several times, once for each voter. A channel that is already *managed*
+    /// (activated by this shard as the slot leader) therefore does not count toward the batch size.
     pub fn on_dirty_timer(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         self.dirty_timer_at = Instant::NEVER;
+        // The batch size applies to the whole node, so each shard gets a fraction of it.
         let mut budget = limits::DIRTY_ACTIVATION_BATCH.div_ceil(usize::from(ctx.config.shards));
+        // Managed channels use no budget, so this bound limits the work of one call.
         for _ in 0..limits::DIRTY_PAGE {
             let Some(task) = self.dirty_queue.pop_front() else { break };
             let managed = self.is_managed(task.channel());

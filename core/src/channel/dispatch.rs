@@ -1,9 +1,12 @@
 //! Message distribution in a cluster (semantics 5.9). `distribute.rs` has the equivalent for a standalone node.
 //!
-//! This module turns a channel's outgoing queue into pushes to the slots of the channel's members, and tracks the
-//! pushes in `PendingPushes`. A slot has *missed* a push if the push could not be sent to the slot's leader or was not
-//! accepted there. Missed pushes are resent, from memory or from the log, when a route changes, credit returns or an
-//! ack arrives.
+//! This module turns a channel's outgoing queue into pushes, and tracks them in `PendingPushes`. A *push* is a batch of
+//! messages for the slots of the channel's members. It is sent along each slot's *route*, that is, to the slot's
+//! current leader. Sending needs *credit* from the target shard, which provides backpressure.
+//!
+//! A slot has *missed* a push if the push could not be sent to the slot's leader or was not accepted there. Missed
+//! pushes are resent when a route changes, credit returns or an ack arrives. Their messages come from memory or are
+//! read again from the log.
 
 use super::distribute::{NO_CHANNEL, decode_records};
 use super::pending::{PendingPushes, PushSource};
@@ -26,14 +29,16 @@ use alloc::vec::Vec;
 /// The sets may contain stale slab indexes. These are harmless and only cause an extra check.
 #[derive(Clone, Debug)]
 pub(super) struct PushScheduler {
-    /// Pushes of transient (not stored) commands that belong to no channel (see `push_to_users`).
+    /// Pushes that belong to no channel (see `push_to_users`). They carry transient commands, which are messages for
+    /// the client application that are not stored.
     without_channel: PendingPushes,
     /// Channels to check on the next timer tick.
     needs_timer: BTreeSet<u32>,
     timer_at: Instant,
     /// (remote shard, channel) pairs where the channel has a push for the shard but no credit.
     waiting_for_credit: BTreeSet<(ShardAddr, u32)>,
-    /// The slab index at which the round-robin search starts when credit returns and a waiting channel must be chosen.
+    /// When credit returns, the search for a waiting channel starts at this slab index. This gives the channels credit
+    /// in round-robin order.
     credit_cursor: u32,
 }
 
@@ -62,9 +67,12 @@ fn slots_of(targets: &PushTargets) -> SlotSet {
 }
 
 impl Channels {
-    /// Sends all pushes of the channel that can be sent now, and registers the rest for the timer or for credit.
+    /// Sends all pushes of the channel that can be sent now. If other pushes remain, registers the channel to continue
+    /// on the next timer tick or when credit returns.
     pub(super) fn dispatch(&mut self, ctx: &mut Ctx, index: u32) {
         let Some(channel) = self.slab.get_mut(index as usize).filter(|channel| channel.leading) else { return };
+        // A channel is *managed* while this shard, as the slot leader, is responsible for it. The channel's leader and
+        // the slot's leader are then on the same node.
         channel.non_colocated &= !channel.control.is_managed();
         let must_wait = channel.is_waiting_for_slot_leader();
         let must_wait = ctx.mutate(Mutant::NonColocatedLeaderPushes, must_wait, false);
@@ -204,12 +212,12 @@ impl Channels {
 }
 
 impl Channel {
-    /// Returns `true` if this channel leader must not push, and must instead wait until the slot leader takes over the
-    /// channel.
+    /// Returns `true` if this channel leader must not push because another node leads the slot. The messages then wait
+    /// until the slot leader takes over the channel.
     ///
     /// An election chooses the replica with the most up-to-date channel log, even if that node is far behind in the
     /// slot's log. The member list on that node may therefore be older than the messages. Person and agent channels do
-    /// not wait, because the channel ID names their recipients.
+    /// not wait, because the channel ID names their two recipients.
     pub(super) fn is_waiting_for_slot_leader(&self) -> bool {
         self.non_colocated && self.leading && !self.outgoing.is_empty() && kind::pair(&self.key).is_none()
     }
@@ -226,7 +234,8 @@ impl Channel {
 
     /// Returns the position in `PendingPushes` of the oldest missed push that is in memory and can be resent now.
     ///
-    /// Also starts loading the oldest missed push that can be resent but whose messages are only in the log.
+    /// Other missed pushes have their messages only in the log. This function also starts loading the oldest of those
+    /// that can be resent now.
     fn next_missed(&mut self, ctx: &mut Ctx, index: u32) -> Option<usize> {
         let hw = self.hw();
         let pending = self.outgoing.pending.as_mut()?;
@@ -238,8 +247,8 @@ impl Channel {
         in_memory
     }
 
-    /// Sends one missed or new push. If the members are read in pages, sends to one page of members. Returns `false` if
-    /// nothing more can be sent now.
+    /// Sends one missed or new push. If the member list is too large to cache, each call sends the push to one page of
+    /// that list. Returns `false` if nothing more can be sent now.
     fn step_dispatch(&mut self, ctx: &mut Ctx, index: u32) -> bool {
         if self.members.is_scanning() {
             return self.dispatch_page(ctx, index);
@@ -259,6 +268,7 @@ impl Channel {
             Some((pending, position)) => pending.get(position).deliveries.first().map(|d| &d.record),
             None => self.outgoing.next_with_audience(),
         };
+        // A message with an audience (an explicit list of users) goes to that audience instead of the members.
         let all_targets = match (first_record.filter(|record| !record.audience().is_empty()), self.members.recipients())
         {
             (Some(record), _) => Some(group_by_slot(ctx, record.viewers())),
@@ -274,6 +284,7 @@ impl Channel {
             return false;
         }
         let position = missed.unwrap_or_else(|| {
+            // If the member list is read in pages, the members' slots are not known yet, so assume all slots.
             let missing_slots = all_targets.as_ref().map_or_else(|| SlotSet::all(ctx.config.slots), slots_of);
             let deliveries = self.outgoing.take(ready_count);
             self.outgoing.pending.get_or_insert_default().add(ctx, deliveries, missing_slots, PushTargets::new())
@@ -290,6 +301,7 @@ impl Channel {
         if let Some(all_targets) = all_targets {
             pending.send_single_page(ctx, position, source, all_targets);
         } else if pending.start_send(ctx, position, None) {
+            // The push ID of a scan is used only on a standalone node, so pass 0.
             self.members.start_scan(0, pending.get(position).deliveries.clone(), &self.policy);
             self.members.load_next_page(ctx, (self.slot, &self.key), index);
         } else {

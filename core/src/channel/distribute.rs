@@ -1,9 +1,12 @@
 //! Pushes a channel's committed messages to the slots of their recipients.
 //!
-//! A *target* is one such slot with its recipients. The slot's leader accepts a push by adding it to its *push queue*,
-//! and then sends an ack. The `distributed` watermark is the seq up to which every push queue has accepted the
-//! messages. *Transient* messages are not stored and have seq 0. A member list that is too large to cache is read in
-//! pages for each push, which is called a *member scan*.
+//! A *delivery* is one message or stream event to distribute, and a *push* is a batch of deliveries. A *target* is one
+//! slot with the recipients in that slot. Sending to a target needs *credit* from the target's shard, which provides
+//! backpressure. The slot's leader accepts a push by adding it to the leader's *push queue*, and then sends an ack.
+//!
+//! The `distributed` watermark is the seq up to which every push queue has accepted the messages. *Transient* messages
+//! are not stored and have seq 0. If a member list is too large to cache, each push reads it in pages, which is called
+//! a *member scan*.
 //!
 //! This module contains the channel's outgoing queue and the code for a standalone node, where a push cannot fail. In a
 //! cluster, `dispatch.rs` drains the same queue.
@@ -66,10 +69,11 @@ pub(super) struct OutgoingQueue {
     redelivery: RedeliveryState,
     /// `true` while the channel waits for push credit from a local shard.
     waiting_for_credit: bool,
-    /// Hook tasks that are not committed to the slot yet. `None` until the channel needs a hook task.
+    /// Hook tasks (rows that record pending hook events) that are not committed to the slot yet. `None` until the
+    /// channel needs a hook task.
     pub hook_tasks: Option<Box<PendingHookTasks>>,
-    /// The last seq of the redelivery backlog. It excludes the entries that this leader appends, even if a new epoch
-    /// starts while the backlog is being read.
+    /// The last seq of the redelivery backlog. This seq is fixed when redelivery starts. The backlog therefore never
+    /// includes entries that this leader appends, even if a new epoch starts while the backlog is being read.
     redelivery_to: u64,
     /// The pushes in flight in a cluster, where `pushes` and `redelivery` are not used. `None` while no push is
     /// pending.
@@ -102,7 +106,7 @@ impl OutgoingQueue {
         self.queue.len()
     }
 
-    /// Returns `true` if nothing waits to be sent: no new deliveries and no pushes that a slot has missed.
+    /// Returns `true` if nothing waits to be sent: there are no new deliveries, and no push must be resent to a slot.
     pub fn is_empty(&self) -> bool {
         self.queue.is_empty() && !self.pending.as_deref().is_some_and(PendingPushes::has_missed)
     }
@@ -145,8 +149,8 @@ impl OutgoingQueue {
         }
     }
 
-    /// Returns the next message if it has an audience. Such a message goes to all users in its audience, whether or not
-    /// they are members (semantics 4.11.7).
+    /// Returns the next message if it has an *audience*, that is, an explicit list of the users who may see it. Such a
+    /// message goes to all users in its audience, whether or not they are members (semantics 4.11.7).
     pub fn next_with_audience(&self) -> Option<&Record> {
         self.queue.front().map(|d| &d.record).filter(|record| !record.audience().is_empty())
     }
@@ -162,10 +166,11 @@ impl OutgoingQueue {
         self.queue.drain(..count).collect()
     }
 
-    /// If a target's shard is on this node and the channel has no push credit for it, registers the channel to wait for
-    /// that credit. Returns `true` if the channel is waiting.
+    /// Makes the channel wait if push credit is missing for a target's shard on this node. Returns `true` if the
+    /// channel is waiting.
     ///
-    /// A channel never blocks on the credit of a remote shard.
+    /// Missing credit for a shard on another node never blocks the channel. The push is sent to that shard later
+    /// instead.
     pub fn wait_if_no_credit(&mut self, ctx: &mut Ctx, index: u32, targets: &PushTargets) -> bool {
         if let Some(blocked_shard) = local_shard_without_credit(ctx, targets) {
             self.waiting_for_credit = true;
@@ -271,8 +276,9 @@ impl Channels {
         let last_seq = channel.outgoing.redelivery_to;
         let fault = QueryResult::fault(results.as_deref());
         let records = decode_records(results);
-        // Prefer a retry to stopping the channel. Only the queue in memory knows which connection sent each newer
-        // message. After a stop, those connections would receive their own messages.
+        // Retry the read if possible, because stopping the channel would drop its outgoing queue. Only that queue
+        // records which connection sent each newer message. Without it, those messages would also be pushed to the
+        // connections that sent them.
         let is_retryable = fault != StoreFault::Corrupt;
         let is_retryable = ctx.mutate(Mutant::RedeliveryReadErrorStopsChannel, is_retryable, false);
         if records.is_none() && is_retryable {
@@ -282,9 +288,9 @@ impl Channels {
         }
         let Some(records) = records else { return self.stop(ctx, index, Some(fault)) };
         // Newer messages may have been committed in the meantime. Insert the backlog before them.
-        let queued_count = channel.outgoing.queue.iter().take_while(|d| d.redelivered).count();
+        let insert_at = channel.outgoing.queue.iter().take_while(|d| d.redelivered).count();
         let mut next_seq = last_seq + 1;
-        for (position, record) in (queued_count..).zip(records.into_iter().filter(|r| r.seq <= last_seq)) {
+        for (position, record) in (insert_at..).zip(records.into_iter().filter(|r| r.seq <= last_seq)) {
             next_seq = record.seq + 1;
             let delivery = Delivery { redelivered: true, ..Delivery::message(channel.key.clone(), record, None) };
             channel.outgoing.queue.insert(position, Arc::new(delivery));
@@ -311,7 +317,8 @@ fn local_shard_without_credit(ctx: &Ctx, targets: &PushTargets) -> Option<ShardA
     shards.find(|to| !ctx.has_credit(*to, WorkClass::Push) && ctx.is_local(*to))
 }
 
-/// Pushes a transient command to exactly the users in `uids`, without a channel (semantics 4.11.4).
+/// Pushes a transient command (a message for the client application, not for the user) to exactly the users in `uids`.
+/// The command belongs to no channel (semantics 4.11.4).
 ///
 /// Returns `RATE_LIMIT` if the shard's queue of such commands is full or there is no push credit for a local target
 /// shard. Otherwise returns `SUCCESS`.
@@ -345,6 +352,7 @@ fn on_accepted_without_channel(ctx: &mut Ctx, push_id: u64, offline: Option<Box<
     if *remaining == 0
         && let Some((_, Some(merged))) = ctx.hook_sources.without_channel.remove(&push_id)
     {
+        // The push belongs to no channel, so the channel generation is 0.
         offline::report(ctx, &merged, 0);
     }
 }
@@ -412,6 +420,8 @@ impl Channel {
             }
             (None, Recipients::Cached(targets, _)) => targets.clone(),
             (None, Recipients::TooMany) => {
+                // Start with one outstanding ack, so that the push cannot complete before its last page (see
+                // `add_page`).
                 let (push_id, deliveries) = self.outgoing.start_push(ctx, count, 1);
                 self.members.start_scan(push_id, deliveries, &self.policy);
                 self.members.load_next_page(ctx, (self.slot, &self.key), index);
@@ -428,6 +438,7 @@ impl Channel {
         }
         let (push_id, deliveries) = self.outgoing.start_push(ctx, count, targets.len() as u32);
         send_push(ctx, &targets, self.to_ref(index), push_id, &deliveries);
+        // A push without targets gets no ack, so it is already complete.
         self.advance_distributed(ctx, index);
         true
     }

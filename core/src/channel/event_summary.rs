@@ -1,8 +1,10 @@
 //! Adds the current state of each message's stream events to a read response (semantics 7.5.2).
 //!
-//! Stream events update a message after it was sent, for example to append the text of an AI reply. Each lane of events
-//! has a *snapshot*, which is its accumulated content. Only messages that have the stream bit in their `setting` are
-//! looked up, one page of messages at a time.
+//! Stream events update a message after it was sent, for example to append the text of an AI reply. A message's events
+//! are grouped into independent streams called *lanes*. The *snapshot* of a lane is its accumulated content.
+//!
+//! Events are looked up only for *streamed* messages, which have the stream bit in their `setting`. Each load reads the
+//! events of a limited number of messages (one *page*).
 
 use super::Channels;
 use super::read::{empty_response, respond};
@@ -39,8 +41,8 @@ impl Channels {
     pub(super) fn read_events(&mut self, ctx: &mut Ctx, slots: &mut Slots, job: Box<ReadJob>, response: ReadResponse) {
         let streamed = response.records.iter().filter(|r| r.setting.stream() && !r.client_msg_no.is_empty());
         let mut remaining: Vec<_> = streamed.map(|r| (r.message_id, r.client_msg_no.clone())).collect();
-        // A `Newest` read looks up the newest message first, so that its events are complete even if the size limit is
-        // reached.
+        // A `Newest` read looks up the newest message first, so that this message keeps its snapshots even if the
+        // response reaches its size limit. Other reads look up the messages in response order.
         if !matches!(job.kind, ReadKind::Newest { .. }) {
             remaining.reverse();
         }
@@ -72,8 +74,9 @@ impl Channels {
             summary.loading.pop();
         }
         let get = |(_, _, key): &(i64, Text, Bytes)| {
-            // Pin the row in the slot's overlay until the load completes. The read then sees changes that are applied
-            // during the load, so the row is consistent with the events that are buffered in memory.
+            // Pin the row in the slot's overlay (its in-memory row cache) until the load completes. This read then sees
+            // changes that the slot applies during the load, so the row is consistent with the events that are buffered
+            // in memory.
             slots.start_read(slot, key);
             Query::Get { family: Family::Meta, key: key.clone() }
         };
@@ -116,6 +119,7 @@ impl Channels {
             if truncated {
                 continue;
             }
+            // Messages with the same `client_msg_no` share an events row, but the row may be restricted to one of them.
             let mut events = events.filter(|e| e.may_be_shown_with(id)).unwrap_or_default();
             self.streams.apply_buffered_text(&(channel.clone(), client_msg_no), &mut events);
             summary.bytes += events.bytes();
@@ -130,7 +134,7 @@ impl Channels {
                 // The snapshots exceed the response size limit. The client can get them from `/message/eventsync`.
                 events.lanes.iter_mut().for_each(|l| l.snapshot = Bytes::new());
             }
-            // The IDs of the applied events are not part of the response.
+            // `applied` only serves to detect duplicate events, so it is not part of the response.
             events.applied = Vec::new();
             summary.response.events.insert(id, Box::new(events));
         }

@@ -1,10 +1,12 @@
-//! Reads a log in which some messages are hidden from the viewer: messages with an audience that excludes the viewer
-//! (semantics 4.11.7), and deleted messages (semantics 6.9).
+//! Reads a log in which some messages are hidden from the *viewer*, the user on whose behalf the log is read.
 //!
-//! The *audience index* lists the seqs of all messages that have an audience and, for each user, the seqs among them
-//! that the user may see. This index and the set of deleted seqs identify the hidden messages without a read of the
-//! log. Hidden messages therefore do not count toward the limit of a page, and counting them is cheap. A read whose
-//! whole range lies above the last seq that can be hidden does not use this module.
+//! A message is hidden if it is deleted (semantics 6.9), or if it has an *audience* that excludes the viewer (semantics
+//! 4.11.7). An audience is the set of users to whom the sender restricted the message.
+//!
+//! The *audience index* lists the seqs of all messages that have an audience. For each user, it also lists which of
+//! those seqs the user may see. This index and the set of deleted seqs identify the hidden messages without a read of
+//! the log. A read can therefore count hidden messages cheaply, and can skip them so that they do not count toward its
+//! message limit. A read whose whole range lies above the last seq that can be hidden does not use this module.
 
 use super::read::empty_response;
 use super::read_range::{log_key, newest_range, window_range};
@@ -85,8 +87,8 @@ pub(super) struct FilteredRead {
 }
 
 impl FilteredRead {
-    /// Creates a filtered read of a log that is committed up to `last_seq`. Returns `None` if no message in the read's
-    /// range can be hidden.
+    /// Creates a filtered read of a log that is committed up to `last_seq`. Returns `None` if no filtering is needed:
+    /// no message that the read would return or count can be hidden, or the read is a `Find`.
     pub fn new_if_needed(
         job: &ReadJob,
         slot: SlotId,
@@ -94,6 +96,7 @@ impl FilteredRead {
         last_seq: u64,
         deleted: &SeqSet,
     ) -> Option<Self> {
+        // No seq above `hidden_to` is hidden. Audiences do not apply to a read without a viewer.
         let hidden_to = deleted.last().max(if job.viewer.is_empty() { 0 } else { head.audience_to });
         if hidden_to == 0 {
             return None;
@@ -113,6 +116,7 @@ impl FilteredRead {
             }
             _ => newest_range(from, count, last_seq),
         };
+        // No filtering is needed if all hidden messages lie below both the requested range and the unread messages.
         if hidden_to <= read_to.min(range_for(remaining)?.0 - 1) {
             return None;
         }
@@ -142,7 +146,8 @@ impl FilteredRead {
 
     /// Returns the queries for the next load, or an empty list if the response is complete.
     ///
-    /// `own_last_seq` is the seq of the viewer's last own message as far as it is known in memory.
+    /// `own_last_seq` is the seq of the viewer's last own message according to the channel's state in memory. The
+    /// stored sender row may hold a higher seq.
     pub fn next_queries(&mut self, ctx: &Ctx, job: &ReadJob, own_last_seq: u64) -> Vec<Query> {
         if self.phase == FilterPhase::Selecting && self.is_scan_done() {
             (self.phase, self.response.full) = (FilterPhase::Reading, self.remaining == 0);
@@ -175,14 +180,16 @@ impl FilteredRead {
     /// messages that have an audience.
     fn index_query(&self, ctx: &Ctx, uid: &str) -> Query {
         let (page_sizes, SeqRange { lo, hi, reverse }) = (&ctx.config.page_sizes, self.unscanned);
-        // Start with a few rows for a small read. Adding the number of hidden messages found so far roughly doubles the
-        // page size each time a page is not enough.
+        // Request only a few extra rows at first, so that a small read stays cheap. The page size also includes the
+        // number of hidden messages found so far, so it roughly doubles after each page of hidden messages.
         let rows = self.remaining.saturating_add(self.response.hidden + u64::from(page_sizes.hidden));
         let (rows_max, bytes_max) = (rows.min(u64::from(page_sizes.audience)) as u32, limits::AUDIENCE_PAGE_BYTES);
         let key = |seq| keys::audience(self.slot, self.channel_no, uid, seq);
         Query::Range { family: Family::Index, from: key(lo), to: key(hi + 1), rows_max, bytes_max, reverse }
     }
 
+    /// Starts the `Counting` phase for the viewer's unread messages, which are those after both the read position and
+    /// the viewer's last own message. Only a `Newest` read has such a range. For other reads, the range is empty.
     fn start_counting(&mut self, job: &ReadJob) {
         let last_seq = self.response.last;
         // The viewer's last own message may be uncommitted. If so, use the viewer's newest message among those that
@@ -212,8 +219,10 @@ impl FilteredRead {
     }
 
     /// Advances the scan using two pages of the audience index. `audience_rows` lists all messages that have an
-    /// audience, and `visible_rows` lists those that the viewer may see.
+    /// audience, and `visible_rows` lists those that the viewer may see. Returns `None` if a key in `audience_rows` is
+    /// corrupt.
     ///
+    /// Both pages have the same start and row limit, and the viewer's index is a subset of the full index. So
     /// `visible_rows` reaches at least as far in the scan order as `audience_rows`.
     fn on_index_page(&mut self, ctx: &Ctx, (audience_rows, more): &Page, (visible_rows, _): &Page) -> Option<()> {
         let mut visible_rows = visible_rows.iter().filter_map(|(key, _)| keys::parse_audience(key)).peekable();
@@ -271,6 +280,7 @@ impl FilteredRead {
         self.selected.push_back(next);
     }
 
+    /// Adds the visible messages of a log page to the response. Returns `None` if a row is corrupt.
     fn on_log_page(&mut self, ctx: &Ctx, job: &ReadJob, (rows, more): Page) -> Option<()> {
         let mut seqs = self.selected.pop_front()?;
         for (key, row) in rows {

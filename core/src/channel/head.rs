@@ -1,8 +1,11 @@
 //! The head row of a channel's log on this replica, and the rows that are written with it (docs/internals/storage.md).
 //!
-//! The *head row* summarizes the log and is not rewritten on every append. The *dirty row* marks a log that may contain
-//! entries that its head row does not reflect. A *sender row* holds the seq of one user's last message in the channel.
-//! Sender rows are written together with the head row.
+//! - The *head row* summarizes the log: its end, its high watermark and its `distributed` watermark, which is the seq
+//!   up to which messages have been pushed to their recipients. This row is not rewritten on every append.
+//! - The *dirty row* marks a log that may contain entries that its head row does not reflect. The channel is *dirty*
+//!   while this row exists.
+//! - A *sender row* holds the seq of one user's last message in the channel. Sender rows are written together with the
+//!   head row.
 
 use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, ChannelNo, SlotId};
@@ -41,7 +44,8 @@ pub(super) struct HeadState {
     /// is scheduled.
     flush_at: Instant,
     row: ChannelHead,
-    /// Generations up to and including this one are deleted.
+    /// Generations up to and including this one are deleted. A channel that is deleted and created again gets a higher
+    /// generation.
     last_stale_generation: u64,
 }
 
@@ -85,8 +89,8 @@ impl HeadState {
         &self.row
     }
 
-    /// Restores the state from the stored head row, dirty row and assignment. Fails if a row cannot be decoded, or if
-    /// there is a dirty row without a head row.
+    /// Restores the state from the stored head row, dirty row and assignment (the slot's row that names the channel's
+    /// generation, epoch and leader). Fails if a row cannot be decoded, or if there is a dirty row without a head row.
     pub fn recover(
         &mut self,
         head: Option<&Bytes>,
@@ -115,7 +119,7 @@ impl HeadState {
         self.row = ChannelHead { channel_no, generation, ..ChannelHead::default() };
     }
 
-    /// Relabels the existing log with another generation. Only a mutant calls this.
+    /// Relabels the existing log with another generation. Only a mutant (a deliberate bug for tests) calls this.
     pub const fn set_generation(&mut self, generation: u64) {
         self.row.generation = generation;
     }
@@ -166,8 +170,8 @@ impl HeadState {
         }
     }
 
-    /// Records that the message at `seq` has an audience. Reads use `audience_to` to decide whether they must filter
-    /// messages, so the head row is written in the same batch as the message.
+    /// Records that the message at `seq` has an audience (a restricted set of viewers). Reads use `audience_to` to
+    /// decide whether they must filter messages, so the head row must be written in the same batch as the message.
     pub fn record_audience(&mut self, ctx: &Ctx, seq: u64) {
         self.row.audience_to = self.row.audience_to.max(seq);
         if ctx.has_mutant(Mutant::AudienceHeadWriteDelayed) {
@@ -222,6 +226,7 @@ impl HeadState {
             self.senders.insert(uid.detached(), smallvec![seq]);
             return;
         };
+        // Of the committed seqs, keep only the last one.
         while seqs.get(1).is_some_and(|next| *next <= hw) {
             seqs.remove(0);
         }
@@ -273,7 +278,7 @@ impl HeadState {
     }
 
     /// Returns `true` if the channel can continue in its epoch without an election. This is the case when this process
-    /// led the channel, evicted it while it was quiesced, and has now loaded it again.
+    /// led the channel, evicted it from memory while it was quiesced (idle and not dirty), and has now loaded it again.
     pub fn can_resume(&self, ctx: &Ctx, assignment: &Assignment) -> bool {
         self.exists && !self.dirty && is_led_locally(ctx, &self.row, assignment)
     }

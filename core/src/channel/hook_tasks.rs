@@ -1,11 +1,25 @@
-//! Commits a channel's hook tasks to its slot before advancing `distributed` (docs/guide/hooks.md).
+//! Commits a channel's hook tasks to its slot before advancing the channel's `distributed` watermark
+//! (docs/guide/hooks.md).
 //!
-//! After a crash, messages above `distributed` are redelivered, which recreates any missing tasks. SENDACKs and RECVs
-//! do not wait for this commit, and the commit does not wait for any hook receiver.
+//! A *hook task* is a row in the slot. It records events that must still be sent on a *feed*, which carries one kind of
+//! event to one hook receiver, such as the webhook. A channel creates *message tasks*, which report its stored
+//! messages, and *offline tasks*, which report the recipients who were offline.
 //!
-//! Tasks for stored messages are batched in *rounds*. A round includes all channels that were waiting when it started,
-//! and its length is the *batch delay*. These channels are divided into *slices* that propose their tasks at different
-//! times, so that one turn does not do all the work. Tasks for offline recipients do not wait for a round.
+//! `distributed` is the seq up to which the channel has finished handling its messages: it has pushed them to the slots
+//! of all recipients, those slots have *accepted* them for delivery, and their hook tasks are committed. After a crash,
+//! the messages above `distributed` are pushed again, which recreates any missing tasks. SENDACKs and RECVs do not wait
+//! for the commit of the tasks, and the commit does not wait for any hook receiver.
+//!
+//! Message tasks are batched, so that one task covers many messages. The shard divides time into *rounds*, and a
+//! channel normally proposes its message tasks once per round:
+//!
+//! 1. A channel that needs message tasks waits in `HookSources::batching` until the next round starts.
+//! 2. The new round takes all waiting channels and divides them into groups called *slices*. The slices start one after
+//!    another, so that a single turn of the shard's event loop does not do all the work.
+//! 3. When a channel's slice starts, the channel moves to `HookSources::ready`. The tasks of the ready channels are
+//!    then proposed together, in slot commands (entries of the slot's Raft log).
+//!
+//! The length of a round is called the *batch delay*. Offline tasks do not wait for a round.
 
 use super::recent_cache::CachedRowIds;
 use super::{Channel, Channels};
@@ -24,19 +38,24 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-/// A channel leader's pushed messages whose hook tasks are not committed yet.
+/// A channel leader's hook state, mainly the hook tasks that are not committed yet.
+///
+/// Message tasks are not queued here. They are built when they are proposed, from the seqs above `distributed` and up
+/// to `accepted_seq`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PendingHookTasks {
     /// The last seq that the slots of all recipients have accepted.
     accepted_seq: u64,
-    /// The channel's rows in the shard's cache of recently appended messages.
+    /// Locates the channel's newest log rows in the shard's `RecentCache`, from which feeds read messages without a
+    /// load. This module does not use the field. It is here because, like the tasks, it is needed only for hooks and
+    /// must be dropped when the replica stops leading.
     pub cached_rows: CachedRowIds,
-    /// Tasks for `Offline` feeds, in seq order.
+    /// The offline tasks that are not committed yet, in seq order.
     offline_tasks: VecDeque<HookChange>,
     /// The ID of the in-flight slot command that includes this channel's tasks.
     in_flight: Option<u64>,
-    /// `true` if the batch delay has passed, so the next command includes the tasks for stored messages.
-    batch_due: bool,
+    /// `true` if the channel's slice has started, so the channel's next command includes its message tasks.
+    slice_started: bool,
     /// `true` if the channel is in `HookSources::batching` or waits for its slice of the current round.
     in_batching_list: bool,
     /// `true` if the channel is in `HookSources::ready`.
@@ -49,21 +68,23 @@ impl PendingHookTasks {
         self.offline_tasks.len() >= limits::OFFLINE_LISTS_MAX
     }
 
-    /// Schedules the channel's hook tasks if it has accepted messages above `distributed`. Adds the channel to
-    /// `HookSources::ready` if tasks can be proposed now, and to `HookSources::batching` unless its batch delay has
-    /// passed.
+    /// Queues the channel for a proposal of its hook tasks. No tasks are needed if `distributed` has reached
+    /// `accepted_seq`. Otherwise:
+    ///
+    /// - The channel joins `HookSources::ready` if it has tasks that may be proposed now and no command in flight.
+    /// - The channel joins `HookSources::batching` to wait for the next round, unless its slice has already started.
     fn schedule_tasks(&mut self, ctx: &mut Ctx, index: u32, distributed: u64) {
         if self.accepted_seq <= distributed {
-            self.batch_due = false;
+            self.slice_started = false;
             return;
         }
-        if (self.batch_due || !self.offline_tasks.is_empty())
+        if (self.slice_started || !self.offline_tasks.is_empty())
             && self.in_flight.is_none()
             && !core::mem::replace(&mut self.in_ready_list, true)
         {
             ctx.hook_sources.ready.push(index);
         }
-        if !self.batch_due && !core::mem::replace(&mut self.in_batching_list, true) {
+        if !self.slice_started && !core::mem::replace(&mut self.in_batching_list, true) {
             ctx.hook_sources.batching.push(index);
         }
     }
@@ -72,6 +93,7 @@ impl PendingHookTasks {
 /// One channel's part of a slot command.
 #[derive(Clone, Copy, Debug)]
 struct ChannelPart {
+    /// The channel's slab index.
     index: u32,
     /// Number of the channel's `offline_tasks` that the command includes.
     offline_count: usize,
@@ -108,14 +130,14 @@ struct SliceSchedule {
 }
 
 impl SliceSchedule {
-    /// Returns a schedule that finishes within half of `round`. Each slice except the last has at least `slice_len_min`
-    /// channels.
+    /// Returns a schedule for a round of normal length. All slices start within the first half of `round`. Each slice
+    /// except the last has at least `slice_len_min` channels.
     fn fast(round: Duration, channels: usize, slice_len_min: usize) -> Self {
         let slice_count = round.as_millis().div_ceil(2 * limits::HOOK_LINGER.as_millis()) as usize;
         Self { slice_len: channels.div_ceil(slice_count).max(slice_len_min), interval: limits::HOOK_LINGER }
     }
 
-    /// Returns a schedule for a busy shard that appends `rate` messages per second.
+    /// Returns a schedule for the lengthened round of a busy shard that appends `rate` messages per second.
     ///
     /// The shard starts the hook calls for a task as soon as the task is committed. If all tasks of a round were
     /// committed at once, SENDs would queue behind those calls. The slices are therefore spread over 90% of the round,
@@ -132,13 +154,15 @@ impl SliceSchedule {
 /// Schedules when the channels of a shard propose their hook tasks, and tracks the commands in flight.
 #[derive(Clone, Debug)]
 pub(super) struct HookTaskBatcher {
-    /// The earliest start of the next round.
-    batch_until: Instant,
-    /// The earliest time of the next proposal of any hook task. Proposals are at least `HOOK_LINGER` apart.
-    linger_until: Instant,
-    /// Channels of the current round that wait for their slice, sorted by slot. Handling them all in one turn would
-    /// delay SENDs.
-    due_channels: Vec<u32>,
+    /// The end of the current round. The next round starts at this time, or later if no channel is waiting for it.
+    next_round_at: Instant,
+    /// No hook task is proposed before this time. This keeps proposals at least `HOOK_LINGER` apart, so that channels
+    /// that become ready in between can share a command.
+    earliest_proposal_at: Instant,
+    /// The channels of the current round whose slice has not started yet. They are sorted by slot, so that a slice
+    /// needs few slot commands.
+    round_channels: Vec<u32>,
+    /// The start time of the next slice.
     next_slice_at: Instant,
     schedule: SliceSchedule,
     /// The start time of the latest round, and the shard's count of appended entries at that time.
@@ -148,16 +172,17 @@ pub(super) struct HookTaskBatcher {
     /// The commands in flight, by command ID.
     commands: BTreeMap<u64, Vec<ChannelPart>>,
     last_command_id: u64,
+    /// The time for which `Timer::HookTasks` is armed, or `Instant::NEVER`.
     timer_at: Instant,
 }
 
 impl Default for HookTaskBatcher {
     fn default() -> Self {
-        let (batch_until, linger_until, commands) = (Instant(0), Instant(0), BTreeMap::new());
+        let (next_round_at, earliest_proposal_at, commands) = (Instant(0), Instant(0), BTreeMap::new());
         Self {
-            batch_until,
-            linger_until,
-            due_channels: Vec::new(),
+            next_round_at,
+            earliest_proposal_at,
+            round_channels: Vec::new(),
             next_slice_at: Instant(0),
             schedule: SliceSchedule::default(),
             round_start: (Instant(0), 0),
@@ -182,9 +207,9 @@ impl HookTaskBatcher {
             .clamp(limits::HOOK_LINGER, limits::HEAD_FLUSH_INTERVAL);
         let rate = u128::from(self.round_start.1 - previous_appended) * 1_000
             / ctx.now.mono.since(previous_start).as_millis().max(1);
-        let (channels, rate) = (self.due_channels.len(), rate as usize);
+        let (channels, rate) = (self.round_channels.len(), rate as usize);
         let round = scaled_batch_delay(base_delay, channels, rate);
-        (self.batch_until, self.next_slice_at) = (ctx.now.mono + round, ctx.now.mono);
+        (self.next_round_at, self.next_slice_at) = (ctx.now.mono + round, ctx.now.mono);
         self.schedule = if round > base_delay {
             SliceSchedule::spread(round, channels, rate)
         } else {
@@ -192,21 +217,23 @@ impl HookTaskBatcher {
         };
     }
 
-    /// Returns the time of the next proposal, or `Instant::NEVER` if no channel is ready or due.
+    /// Returns the time of the next proposal, or `Instant::NEVER` if no channel is ready or waiting for its slice.
     fn next_proposal_at(&self, ctx: &Ctx) -> Instant {
-        match (ctx.hook_sources.ready.is_empty(), self.due_channels.is_empty()) {
+        match (ctx.hook_sources.ready.is_empty(), self.round_channels.is_empty()) {
             (true, true) => Instant::NEVER,
-            (true, false) if !self.flush_now => self.linger_until.max(self.next_slice_at),
-            _ => self.linger_until,
+            (true, false) if !self.flush_now => self.earliest_proposal_at.max(self.next_slice_at),
+            _ => self.earliest_proposal_at,
         }
     }
 
-    /// Advances the slice schedule to `now` and returns the number of channels in the slices that became due.
+    /// Advances the slice schedule to `now`. Returns how many channels to take from the round for the slices that have
+    /// started since the last call. The result may exceed the number of channels left.
     ///
-    /// Slices missed by a late timer are included. Otherwise the round would end in a burst.
-    fn take_due_count(&mut self, now: Instant) -> usize {
-        let mut count = if self.flush_now { self.due_channels.len() } else { 0 };
-        while self.next_slice_at <= now && count < self.due_channels.len() {
+    /// If the timer fired late, the result covers several slices. Without this catch-up, the schedule would fall
+    /// behind, and all remaining channels would propose at once when the next round starts.
+    fn advance_slices(&mut self, now: Instant) -> usize {
+        let mut count = if self.flush_now { self.round_channels.len() } else { 0 };
+        while self.next_slice_at <= now && count < self.round_channels.len() {
             (count, self.next_slice_at) =
                 (count + self.schedule.slice_len, self.next_slice_at + self.schedule.interval);
         }
@@ -216,8 +243,9 @@ impl HookTaskBatcher {
 
 /// Returns the length of a round for `channels` channels and `rate` messages per second.
 ///
-/// For each channel, a round costs about as much as one message. Rounds therefore become longer, and so less frequent,
-/// when both the number of channels and the rate are high.
+/// Each channel in a round commits its own message tasks, which is about as much work for the shard as handling one
+/// more message. To limit this overhead, rounds become longer, and so less frequent, when both the number of channels
+/// and the rate are high.
 fn scaled_batch_delay(base_delay: Duration, channels: usize, rate: usize) -> Duration {
     let factor = (channels / limits::HOOK_BATCH_SCALE_CHANNELS).min(rate / limits::HOOK_BATCH_SCALE_RATE);
     base_delay * factor.clamp(1, limits::HOOK_BATCH_SCALE_MAX) as u32
@@ -244,8 +272,9 @@ impl Channel {
         let Some(group) = self.group.as_mut() else { return };
         if !needs_tasks {
             group.advance_distributed(up_to);
-            // Store the new watermark by scheduling a head row flush. Normally an append or quiescing does this, but
-            // redelivery appends nothing, and a channel that is read constantly never quiesces.
+            // The new `distributed` value is only in memory, so make sure that a write of the head row is scheduled.
+            // Normally an append has scheduled one, or the row is written when the idle channel quiesces. Both can be
+            // missing: redelivery appends nothing, and a channel that is read constantly never quiesces.
             if self.head.flush_at() == Instant::NEVER && self.head.is_behind(up_to) {
                 self.head.schedule_flush(ctx.now.mono);
                 self.arm(ctx, index);
@@ -264,7 +293,8 @@ impl Channel {
         }
     }
 
-    /// Adds the channel's due hook tasks to `builder`. Offline tasks that do not fit are left for a later command.
+    /// Adds the channel's offline tasks to `builder`, and also its message tasks if its slice has started. Offline
+    /// tasks that do not fit are left for a later command.
     fn add_hook_tasks(&self, ctx: &Ctx, index: u32, builder: &mut CommandBuilder) {
         let Some(pending) = self.outgoing.hook_tasks.as_deref() else { return };
         let delivered_to = self.distributed();
@@ -279,8 +309,8 @@ impl Channel {
             part.offline_count += 1;
         }
         for feed in self.stored_feeds(ctx) {
-            if !pending.batch_due || part.up_to <= delivered_to {
-                // The command has no tasks for stored messages, so it must not advance `distributed`.
+            if !pending.slice_started || part.up_to <= delivered_to {
+                // The command has no message tasks for this channel, so it must not advance `distributed`.
                 part.up_to = delivered_to;
                 break;
             }
@@ -292,6 +322,7 @@ impl Channel {
             // `last` tells the slot that no more tasks follow for these seqs, so it can advance the feed's cursor.
             let last = true;
             let last = ctx.mutate(Mutant::HookTasksDuplicatedAfterCrash, last, false);
+            // The slot sets `since_ms` when it applies the command.
             builder.push(HookChange::Enqueue {
                 task: HookTask { feed, delivered_to, pending_to: part.up_to, since_ms: 0, subject },
                 last,
@@ -300,9 +331,13 @@ impl Channel {
         builder.parts.push(part);
     }
 
-    /// If the slot leader is remote, reports to it that this replica leads the channel. Only the slot leader can
-    /// propose hook tasks, so it then takes over the channel and redelivers the messages above `distributed`.
-    pub(super) fn notify_slot_leader(&self, ctx: &mut Ctx, slots: &Slots) {
+    /// Tells the slot leader that this replica leads the channel and is ready to hand it over. The report is sent only
+    /// if the slot leader is on another node and this replica has committed its first entry as leader.
+    ///
+    /// Only the slot leader can propose hook tasks, so a channel leader on another node cannot commit its tasks. In
+    /// response to this report, the slot leader moves the channel's leadership to its own node. The new channel leader
+    /// then redelivers the messages above `distributed`.
+    pub(super) fn report_ready_to_slot_leader(&self, ctx: &mut Ctx, slots: &Slots) {
         let leader = slots.leader(self.slot).filter(|leader| *leader != ctx.replica());
         if let (Some(to), Some(group)) = (leader, self.group.as_ref().filter(|group| group.is_epoch_committed())) {
             ctx.send_report(to, &self.key, self.head.row().generation, Report::Ready { epoch: group.epoch() });
@@ -315,45 +350,50 @@ impl Channels {
         self.slab.get_mut(index as usize)?.outgoing.hook_tasks.as_deref_mut()
     }
 
-    /// Handles the hook task timer. The due tasks are proposed at the end of this turn.
+    /// Records that the hook task timer has fired and is no longer armed.
+    ///
+    /// The timer only serves to wake the shard. `flush_hook_tasks` runs at the end of every turn, does the work and
+    /// arms the timer again.
     pub const fn on_hook_tasks_timer(&mut self) {
         self.hook_batcher.timer_at = Instant::NEVER;
     }
 
-    /// Runs at the end of a turn. Starts a round if one is due, and proposes the due hook tasks, grouped by slot.
+    /// Runs at the end of every turn. Starts a round if the previous one has ended and channels are waiting. Then
+    /// proposes the tasks of the ready channels, grouped by slot, and arms the timer for the next step.
     ///
-    /// After an idle period, tasks are proposed without delay.
+    /// After an idle period, the previous round has long ended, so a new round starts without delay.
     pub(super) fn flush_hook_tasks(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         let now = ctx.now.mono;
         if !ctx.hook_sources.batching.is_empty()
-            && (self.hook_batcher.flush_now || now >= self.hook_batcher.batch_until)
+            && (self.hook_batcher.flush_now || now >= self.hook_batcher.next_round_at)
         {
-            self.mark_batch_due(ctx, usize::MAX);
+            // First let any channels that remain from the previous round propose their tasks.
+            self.start_slice(ctx, usize::MAX);
             let batcher = &mut self.hook_batcher;
-            core::mem::swap(&mut batcher.due_channels, &mut ctx.hook_sources.batching);
-            batcher.due_channels.sort_by_cached_key(|index| self.slab.get(*index as usize).map(|channel| channel.slot));
+            core::mem::swap(&mut batcher.round_channels, &mut ctx.hook_sources.batching);
+            batcher.round_channels.sort_by_cached_key(|index| self.slab.get(*index as usize).map(|c| c.slot));
             batcher.start_round(ctx);
         }
         if now >= self.hook_batcher.next_proposal_at(ctx) {
-            self.hook_batcher.linger_until = now + limits::HOOK_LINGER;
-            let count = self.hook_batcher.take_due_count(now);
-            self.mark_batch_due(ctx, count);
+            self.hook_batcher.earliest_proposal_at = now + limits::HOOK_LINGER;
+            let count = self.hook_batcher.advance_slices(now);
+            self.start_slice(ctx, count);
             self.propose_hook_tasks(ctx, slots);
         }
         let batcher = &mut self.hook_batcher;
         let deadline = batcher
             .next_proposal_at(ctx)
-            .min(ctx.hook_sources.batching.first().map_or(Instant::NEVER, |_| batcher.batch_until));
+            .min(ctx.hook_sources.batching.first().map_or(Instant::NEVER, |_| batcher.next_round_at));
         ctx.arm(Timer::HookTasks, &mut batcher.timer_at, deadline);
     }
 
-    /// Takes up to `count` channels from the current round, and marks their tasks for stored messages as due.
-    fn mark_batch_due(&mut self, ctx: &mut Ctx, count: usize) {
-        let due_channels = &mut self.hook_batcher.due_channels;
-        for index in due_channels.split_off(due_channels.len().saturating_sub(count)) {
+    /// Takes up to `count` channels from the current round, and allows them to propose their message tasks.
+    fn start_slice(&mut self, ctx: &mut Ctx, count: usize) {
+        let round_channels = &mut self.hook_batcher.round_channels;
+        for index in round_channels.split_off(round_channels.len().saturating_sub(count)) {
             let distributed = self.slab.get(index as usize).map_or(0, Channel::distributed);
             if let Some(pending) = self.hook_tasks_mut(index) {
-                (pending.in_batching_list, pending.batch_due) = (false, true);
+                (pending.in_batching_list, pending.slice_started) = (false, true);
                 pending.schedule_tasks(ctx, index, distributed);
             }
         }
@@ -362,7 +402,7 @@ impl Channels {
     fn propose_hook_tasks(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         let mut builders: BTreeMap<SlotId, CommandBuilder> = BTreeMap::new();
         for index in core::mem::take(&mut ctx.hook_sources.ready) {
-            // The list may contain a stale slab index.
+            // Skip a stale index: the channel may have lost its leadership or left memory since it joined the list.
             if !self.hook_tasks_mut(index).is_some_and(|pending| core::mem::take(&mut pending.in_ready_list)) {
                 continue;
             }
@@ -386,10 +426,12 @@ impl Channels {
             && slots.propose(ctx, slot, command, SlotWaiter::HookTasks { number: command_id });
         for part in &builder.parts {
             let Some(pending) = self.hook_tasks_mut(part.index) else { continue };
-            (pending.in_flight, pending.batch_due) = (proposed.then_some(command_id), false);
+            (pending.in_flight, pending.slice_started) = (proposed.then_some(command_id), false);
+            // The write queue is full or the slot refused the proposal, for example because another node leads the
+            // slot. Try again in the next round.
             if !proposed && !core::mem::replace(&mut pending.in_batching_list, true) {
                 ctx.hook_sources.batching.push(part.index);
-                self.slab[part.index as usize].notify_slot_leader(ctx, slots);
+                self.slab[part.index as usize].report_ready_to_slot_leader(ctx, slots);
             }
         }
         if proposed {
@@ -442,16 +484,16 @@ mod tests {
     fn busy_round_is_even_and_ends_in_time_despite_late_timers() {
         let round = Duration::from_millis(2_500);
         let mut batcher = HookTaskBatcher {
-            due_channels: (0..1_000).collect(),
+            round_channels: (0..1_000).collect(),
             schedule: SliceSchedule::spread(round, 1_000, 10_000),
             ..HookTaskBatcher::default()
         };
         let mut now = Instant(0);
-        while !batcher.due_channels.is_empty() {
+        while !batcher.round_channels.is_empty() {
             now = batcher.next_slice_at + Duration::from_millis(3);
-            let count = batcher.take_due_count(now);
+            let count = batcher.advance_slices(now);
             assert!((1..=11).contains(&count), "expected 1 to 11 channels (25 messages each) per slice, got {count}");
-            batcher.due_channels.truncate(batcher.due_channels.len().saturating_sub(count));
+            batcher.round_channels.truncate(batcher.round_channels.len().saturating_sub(count));
         }
         assert!((round * 8 / 10..round).contains(&now.since(Instant(0))));
     }

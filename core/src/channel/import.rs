@@ -1,4 +1,4 @@
-//! Admits imported messages to their channel (http-api 21.6).
+//! Admits messages that are imported from another server to their channel (http-api 21.6).
 //!
 //! Imported messages skip authorization, because the source server has already authorized them. They also skip
 //! deduplication: the source server may have stored a resent message twice, and both copies must keep their seqs. Only
@@ -35,8 +35,8 @@ impl Channels {
 
 /// Restores the original message ID and timestamp of an imported message, and marks it as imported.
 ///
-/// `drift_ms` (the steady clock time minus the wall clock time) keeps its current value, so that the message has the
-/// same age on both clocks.
+/// `record.drift_ms` (the steady clock time minus the wall clock time) is left unchanged. The message's steady clock
+/// time therefore moves back with its timestamp, and the message has the same age on both clocks.
 #[cold]
 pub(super) fn restore_original(record: &mut Record) {
     let Some(original) = record.extras.as_ref().and_then(|extras| extras.original.as_ref()) else { return };

@@ -1,5 +1,7 @@
-//! The last stage before the append: external interceptors check each message that is authorized and is not a duplicate
-//! (semantics 9.2.3).
+//! Passes a SEND to the interceptors. This is the last stage before the append, after authorization and the duplicate
+//! check (semantics 9.2.3).
+//!
+//! An *interceptor* is an external service, such as a plugin, that can reject a message or change its payload.
 //!
 //! The messages of one sender are checked concurrently but are appended in their original order. They do not block the
 //! messages of other senders.
@@ -35,8 +37,8 @@ impl InterceptQueue {
         self.0.drain(..).map(|(a, _)| a)
     }
 
-    /// Returns whether `sender` has `INTERCEPT_PER_CHANNEL_MAX` messages in this queue. The limit covers all of a
-    /// user's connections, so that one user cannot fill the queue.
+    /// Returns whether `sender` has at least `INTERCEPT_PER_CHANNEL_MAX` messages in this queue. The limit applies to
+    /// all of a user's connections together, so that one user cannot fill the queue.
     fn is_full_for(&self, sender: &Text) -> bool {
         let limit = limits::INTERCEPT_PER_CHANNEL_MAX;
         self.0.len() >= limit && self.0.iter().filter(|(a, _)| a.event.from_uid == *sender).count() >= limit

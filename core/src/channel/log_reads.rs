@@ -1,7 +1,7 @@
 //! Reads channel logs from the store for lagging followers (cluster-and-raft 4.21).
 //!
 //! Each read can return 1 MiB, and a node that was offline lags in all channels at once. The number of concurrent reads
-//! is therefore limited, to bound their memory.
+//! is therefore limited, to bound the memory that they use.
 
 use super::Channels;
 use crate::ctx::{Ctx, LoadWaiter};
@@ -15,7 +15,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
-/// Identifies a log read: the channel's slab index, its replica instance, and the Raft group's request id.
+/// Identifies a log read: the channel's slab index, its `Channel::replica_instance`, and the Raft group's request id.
 pub type LogReadId = (u32, u64, u64);
 
 /// The log reads that the channels of one shard make for their followers.
@@ -65,8 +65,9 @@ impl Channels {
         });
         self.complete_log_read(ctx, slots, read_id, entries);
         self.log_reads.in_flight.remove(&read_id);
-        // Complete the queued reads with an empty result, because their seq ranges may be out of date. Each Raft group
-        // then requests the entries that its follower needs now, unless the link to that follower has become full.
+        // Answer the queued reads with an empty result instead of starting them, because their seq ranges may be out of
+        // date. Each Raft group then requests the entries that its follower needs now, unless the link to that follower
+        // has become full.
         while self.log_reads.in_flight.len() < ctx.config.page_sizes.log_reads as usize
             && let Some(next) = self.log_reads.waiting.pop_front()
         {
@@ -74,10 +75,11 @@ impl Channels {
         }
     }
 
-    /// Inserts a tombstone for each pruned entry that is missing from `stored`, so that replication always sees a
-    /// contiguous log.
+    /// Returns `stored` with a *tombstone* (an empty entry) in place of each pruned entry, so that replication always
+    /// sees a contiguous log. An entry is pruned when its message was deleted and its row has been removed from the
+    /// store.
     ///
-    /// `more` is `true` if the page ended before the requested range did.
+    /// `more` is `true` if the loaded page ended before the requested range did. A result of `None` fails the read.
     fn fill_tombstones(
         &mut self,
         ctx: &mut Ctx,
@@ -93,7 +95,8 @@ impl Channels {
             if let Some(entry) = stored.next_if(|entry| entry.index == index) {
                 entries.push(entry);
             } else if (more && stored.peek().is_none()) || index > group.distributed() {
-                // This entry was not pruned: it is beyond the loaded page, or it is not distributed yet.
+                // Do not treat this entry as pruned. Either it is beyond the loaded page, or it has not been
+                // distributed to its recipients yet, and only distributed entries are pruned.
                 break;
             } else {
                 if ctx.has_mutant(Mutant::TombstonesNotSent) {

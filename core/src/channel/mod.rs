@@ -1,12 +1,19 @@
-//! The channels of a shard, and the state machine of a channel at its authority (semantics 2.3, 4.6–4.12).
+//! The channels of a shard, and the state machine of each channel (semantics 2.3, 4.6–4.12).
 //!
 //! A channel in memory is one replica of a Raft group. The group decides which entries are committed, and this module
 //! handles their contents. Every replica writes the log rows and their indexes. The leader also queues admitted SENDs,
-//! keeps at most one append in flight, holds each ack until its entry is committed, and keeps each push until it is
-//! accepted.
+//! keeps at most one append in flight, and holds each SENDACK until its entry is committed.
 //!
-//! To *activate* a channel is to load it into memory. To *admit* a SEND is to authorize it and check that it is not a
-//! duplicate.
+//! This module uses these terms:
+//!
+//! - A channel's *authority* is the shard that leads the channel's slot. It receives the SENDs, and it *manages* the
+//!   channel, which means that it ensures that the channel has a leader. Normally that leader is on the same shard.
+//! - To *activate* a channel is to load it into memory, and to *evict* it is to remove it from memory.
+//! - To *admit* a SEND is to authorize it and check that it is not a duplicate.
+//! - To *distribute* a committed message is to push it to the slots of its recipients. The leader keeps each push until
+//!   those slots have accepted it.
+//! - A channel is *dirty* while its log may contain entries that the stored summary of the log does not reflect. After
+//!   a crash, a dirty channel may have undistributed messages.
 //!
 //! A channel consists of these parts, each with its own file and private fields:
 //!
@@ -107,8 +114,8 @@ enum Phase {
 
 /// One channel in memory: its identity, its scheduling state and its parts.
 ///
-/// `repr(C)` keeps the fields in declaration order, here and in the parts. The fields that every message uses come
-/// first, so that a message touches few cache lines.
+/// `repr(C)` keeps the fields in declaration order, here and in the parts. The fields that are needed for every message
+/// come first, so that handling a message touches few CPU cache lines.
 #[repr(C)]
 #[derive(Clone, Debug)]
 struct Channel {
@@ -142,10 +149,11 @@ struct Channel {
     /// Whether the channel is in `Ctx::flush_channels`, the list of channels that append at the end of the turn.
     in_flush_list: bool,
     open_state: OpenState,
-    /// The number of writes in flight. Entries loaded from the log count as durable, so the log must not be reloaded
-    /// before these writes finish.
+    /// The number of writes in flight. The log must not be reloaded before they finish, because a reload treats every
+    /// entry that it finds as durable.
     writes_in_flight: u32,
-    /// The number of loads in flight that pin rows in the slot's overlay. The channel is not evicted until they finish.
+    /// The number of loads in flight that pin rows in the slot's overlay (its in-memory row cache). The channel is not
+    /// evicted until these loads finish.
     loads_in_flight: u8,
     admission: Admission,
     append_state: AppendState,
@@ -315,7 +323,7 @@ impl Channels {
     ///
     /// Activates the channel if necessary and queues the SEND for admission. The SEND is rejected if the shard or the
     /// channel is overloaded. If the slot's leadership has changed or is being transferred, a forwarded SEND is
-    /// returned to the shard that owns the sender's connection.
+    /// returned to the shard that owns the sender's connection, which retries it.
     pub fn on_send(&mut self, ctx: &mut Ctx, slots: &mut Slots, mut event: Box<SendEvent>) {
         let Some(key) = &event.channel else {
             return ack_unstored(ctx, &event, ReasonCode::CHANNEL_ID_ERROR);
@@ -360,7 +368,8 @@ impl Channels {
     /// Updates the policy and member caches after a channel's `ChannelRecord` or its member, deny or allow list
     /// changed.
     ///
-    /// The change also applies to the channel's command channel, which stores its commands and shares these lists.
+    /// The change also applies to the channel's *command channel*, which uses the same record and lists. A command
+    /// channel stores the messages that are sent with `sync_once`.
     pub fn on_record_changed(&mut self, ctx: &Ctx, key: &ChannelKey, record: &ChannelRecord) {
         let command_key = ChannelKey { id: channel::command_id(&key.id), kind: key.kind };
         for key in [key, &command_key] {
@@ -372,8 +381,8 @@ impl Channels {
         }
     }
 
-    /// Invalidates everything cached from the rows of `slot` after a snapshot replaced them, and scans the slot for
-    /// messages to prune.
+    /// Invalidates everything cached from the rows of `slot` after a Raft snapshot replaced them. Also scans the slot
+    /// for deleted messages whose rows must be removed from the store (pruned).
     pub fn on_slot_restored(&mut self, ctx: &mut Ctx, slot: SlotId) {
         for (_, channel) in &mut self.slab {
             if channel.slot == slot {
@@ -396,7 +405,8 @@ impl Channels {
         self.resume_admission(ctx, index, result);
     }
 
-    /// Resumes admission in a person channel after `sender` was looked up in the recipient's deny and allow lists.
+    /// Resumes admission in a person channel (a chat between two users) after `sender` was looked up in the recipient's
+    /// deny and allow lists.
     ///
     /// If the recipient's slot is not ready yet, the check is retried later.
     pub fn on_contact_checked(
@@ -422,6 +432,7 @@ impl Channels {
         self.resume_admission(ctx, index, result);
     }
 
+    /// Schedules the channel to continue admitting SENDs. If `result` is an error, first rejects the queued SENDs.
     fn resume_admission(&mut self, ctx: &mut Ctx, index: u32, result: Result<(), ()>) {
         let channel = &mut self.slab[index as usize];
         if result.is_err() {
@@ -526,7 +537,8 @@ impl Channel {
 
     /// Returns whether the channel can admit SENDs.
     ///
-    /// Entries received from an earlier leader must be durable first, because their dedup keys are looked up on disk.
+    /// A leader that was a follower must first have all entries from earlier leaders on disk, because the duplicate
+    /// check looks up their keys there.
     fn is_serving(&self) -> bool {
         let caught_up = |g: &RaftGroup| !self.admission.was_follower() || g.durable().epoch == g.epoch();
         self.phase == Phase::Running && self.leading && self.group.as_deref().is_some_and(caught_up)

@@ -46,13 +46,13 @@ pub(super) struct OpenLimiter {
 }
 
 impl OpenLimiter {
-    /// Returns the number of channels that are being opened or wait to be opened. The result is also nonzero if only an
-    /// entry in `by_user` remains, so that such a leak is detected.
+    /// Returns the number of channels that are being opened or wait to be opened. If `by_user` has more entries than
+    /// that, returns their number instead, so that a check for zero also detects a leaked user entry.
     pub fn len(&self) -> usize {
         self.by_channel.len().max(self.by_user.len())
     }
 
-    /// Stops tracking a channel, for example because it is evicted.
+    /// Stops tracking a channel, for example because it is evicted from memory.
     ///
     /// This does not start the user's next channel. Each waiting channel uses its own timer to check whether the user
     /// is below the limit again.
@@ -68,8 +68,8 @@ impl OpenLimiter {
 }
 
 impl Channels {
-    /// Returns whether the activation of a channel may continue. Called after the channel's assignment was loaded from
-    /// the slot.
+    /// Returns whether the activation (loading) of a channel may continue. Called after the slot was searched for the
+    /// channel's *assignment*, the row that names its replicas and leader. A channel without an assignment is new.
     ///
     /// Returns `false` if the channel is new and must wait for other channels that the same user is opening.
     pub(super) fn try_open(&mut self, ctx: &mut Ctx, index: u32) -> bool {
@@ -117,7 +117,8 @@ impl Channels {
         }
     }
 
-    /// Starts the waiting channels of the user who opens the channel at `index`, up to the per-user limit.
+    /// Finds the user who opens the channel at `index`, and starts that user's waiting channels up to the per-user
+    /// limit. Also stops tracking channels that turn out to be no longer opening.
     fn open_next(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         let Self { open_limiter: OpenLimiter { by_user, by_channel }, slab, .. } = self;
         let handle = (index, slab[index as usize].activation);
@@ -153,8 +154,9 @@ impl Channels {
 }
 
 impl Channel {
-    /// Returns whether the channel is still being opened: this shard manages it, it is not stopped, and it still lacks
-    /// a local leader or its participants' membership rows.
+    /// Returns whether the channel is still being opened. This requires that this shard manages the channel as its slot
+    /// leader, and that the channel has not stopped. Opening ends when this replica leads the channel and the rows that
+    /// add the channel to its participants' conversations are committed.
     fn is_opening(&self) -> bool {
         self.control.is_managed() && self.phase != Phase::Stopped && !(self.leading && self.directory.is_ready())
     }

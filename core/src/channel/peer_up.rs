@@ -2,8 +2,8 @@
 //! missing entries (cluster-and-raft 4.19).
 //!
 //! The channels are notified in *pages* of `page_sizes.peer_up` channels, with a delay between pages. If all were
-//! notified at once, their Raft messages would delay the slots' heartbeats on the link. The peer would also have to
-//! load more channels than it can load in one heartbeat interval.
+//! notified at once, their Raft messages would delay the heartbeats of the slots, which use the same link to the peer.
+//! The peer would also have to load more channels than it can load in one heartbeat interval.
 
 use super::Channels;
 use crate::ctx::{Ctx, Timer};

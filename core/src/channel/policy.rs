@@ -1,12 +1,12 @@
-//! Caches the data that a channel's authority needs to authorize SENDs, so that most SENDs need no store read
-//! (semantics 4.6.9).
+//! Caches the data that a channel's leader needs to authorize SENDs, so that most SENDs need no store read (semantics
+//! 4.6.9).
 //!
 //! This data is the channel's *record* (a `ChannelRecord`, which holds its flags) and entries of its member, deny and
-//! allow lists. A person channel instead uses a *contact check*, which looks up the sender in the recipient's deny and
-//! allow lists.
+//! allow lists. A person channel (a chat between two users) uses a *contact check* instead of its own lists. This check
+//! looks up the sender in the recipient's deny and allow lists.
 //!
 //! A change invalidates the cached data before the change is acknowledged. In a cluster, cached data may be used only
-//! under a valid lease from the node that leads the data's slot.
+//! under a valid *lease*, which is a time-limited permission from the node that leads the data's slot.
 
 use super::chain::{self, StageResult};
 use crate::ctx::{Ctx, LoadWaiter, RunKey};
@@ -42,7 +42,7 @@ pub(super) enum SendDecision {
     /// The SEND must wait for a load or a lease renewal, which has been requested.
     Wait,
     /// The SEND must wait only for the lease on the cached list of system accounts. SENDs of other senders may not need
-    /// that lease.
+    /// that lease, so they do not have to wait behind this SEND.
     WaitForSystemUids,
 }
 
@@ -56,12 +56,13 @@ pub(super) struct PolicyCache {
     flags: ChannelFlags,
     /// The metadata of each list, such as its size and generation, indexed by `ListKind`.
     lists: [ListHead; 3],
-    /// The list entries of recent senders. Used only by channel types that have lists.
+    /// For each recent sender, the lists that contain the sender. Used only by channel types that have lists.
     senders: BTreeMap<Text, SenderMetadata>,
     /// The contact check results of a person channel: index 0 applies when the first uid in the channel id sends, and
     /// index 1 when the second does.
     contacts: [Option<ContactMetadata>; 2],
-    /// `Some` while a load or contact check is in flight. Holds the senders being loaded, in query order.
+    /// `Some` while a load or contact check is in flight. Holds the senders whose list entries are being loaded, in
+    /// query order. The vector is empty for a load of the record and for a contact check.
     loading: Option<Vec<Text>>,
     /// Incremented on every change, so that the results of older loads are discarded.
     version: u64,
@@ -123,8 +124,8 @@ impl PolicyCache {
 
     /// Authorizes a SEND with the cached data. Requests any data or lease that is missing.
     ///
-    /// `queued` holds the SENDs behind `event`. If list entries must be loaded, the same load also reads the entries of
-    /// their senders.
+    /// `queued` holds the SENDs behind `event`. If list entries must be loaded for the sender of `event`, the same load
+    /// also reads the entries for the senders of those SENDs.
     pub fn authorize<'a>(
         &mut self,
         ctx: &mut Ctx,
@@ -270,6 +271,7 @@ fn check_leases(
 ) -> Option<SendDecision> {
     // The cache of the channel's own record and lists is valid only while this shard leads the channel's slot.
     let mut leases_valid = ctx.check_lease(ctx.config.node) && ctx.slot_leader(slot).shard == ctx.me();
+    // A message from the server itself depends on neither the recipient's lists nor the list of system accounts.
     if event.system {
         return (!leases_valid).then_some(SendDecision::Wait);
     }
@@ -279,9 +281,9 @@ fn check_leases(
     if let Some(recipient) = recipient.filter(|_| !exempt) {
         leases_valid &= ctx.check_lease(ctx.leader_for_key(recipient).shard.node());
     }
-    // The list of system accounts is stored in slot 0. A SEND that is allowed for an ordinary user and is not
-    // intercepted does not depend on that list. Such SENDs therefore continue while the leader of slot 0 is
-    // unavailable.
+    // The list of system accounts is stored in slot 0. System accounts bypass checks and interceptors. So if a SEND is
+    // allowed for an ordinary user and is not intercepted, that list cannot change the decision. Such SENDs continue
+    // while the leader of slot 0 is unavailable.
     let must_wait_for_system_uids =
         (exempt || matches!(stage_result, StageResult::Reject(_)) || is_intercepted(ctx, event))
             && !ctx.check_system_lease();

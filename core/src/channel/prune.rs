@@ -1,8 +1,16 @@
-//! Removes the rows of deleted messages from the store. Each replica prunes independently (semantics 6.9).
+//! *Prunes* deleted messages, which means removing their rows from the store. Each replica prunes independently
+//! (semantics 6.9).
 //!
-//! Reads do not depend on pruning, because they skip the seqs in the slot's `Deletions` row. A message is pruned once
-//! this replica's head row shows it as distributed and this process has known about its deletion for `prune_delay`.
-//! During the delay, a resend is still recognized as a duplicate, because the message's *dedup row* still exists.
+//! Reads do not depend on pruning, because they skip the deleted seqs, which the slot lists in a `Deletions` row. A
+//! message is pruned when two conditions hold:
+//!
+//! - This replica's *head row* (the stored summary of the log) shows that the message was distributed to its
+//!   recipients.
+//! - This process has known about the deletion for `prune_delay`. During this delay, the message's *dedup row* still
+//!   exists, so a resend is still recognized as a duplicate.
+//!
+//! A *job* prunes one log. The first job after a deletion prunes nothing: it only reads which seqs are deleted, and
+//! schedules another job for after the delay.
 //!
 //! The pruned seqs are recorded when a job ends. If a crash interrupts a job, the job starts again from the beginning
 //! and finds only the rows that it has not removed yet.
@@ -37,19 +45,21 @@ enum PruneStage {
     DedupKeys(Vec<Record>, u64),
 }
 
-/// A job that prunes one log. The job's ID is the log's slot and generation.
+/// A job that prunes one log. The job's ID is the log's slot and generation, which together identify the log.
 #[derive(Clone, Debug)]
 struct PruneJob {
     id: JobId,
-    /// The last seq for which the prune delay has passed.
+    /// The last seq for which the prune delay has passed. 0 in the first job after a deletion.
     prunable_to: u64,
     stage: PruneStage,
     deleted: Deletions,
+    /// The seqs that this replica has already pruned.
     pruned: SeqSet,
     channel_no: ChannelNo,
     /// The seqs that this job prunes.
     to_prune: SeqSet,
-    /// The dedup keys of the current page that no newer message has reused since the page was read.
+    /// The dedup keys of the messages in the current log page. A key is removed from this set if a newer message reuses
+    /// it while the job is running, so that the job does not delete the newer message's dedup row.
     dedup_keys: BTreeSet<Bytes>,
 }
 
@@ -123,6 +133,7 @@ impl PruneJob {
                 // again after the installation.
                 let Some(row) = first else { return Ok(None) };
                 self.deleted = Deletions::decode(row)?;
+                // If the set of pruned seqs is unreadable, assume that it is empty. Pruning again is harmless.
                 self.pruned = QueryResult::decode_row(extra_results.pop()).ok().flatten().unwrap_or_default();
                 (self.pruned != self.deleted.seqs).then_some(PruneStage::Head)
             }
@@ -165,8 +176,8 @@ impl PruneJob {
             seq = keys::parse_log_seq(key).ok_or(CorruptRow)?;
             let should_prune = self.to_prune.contains(seq);
             let should_prune = ctx.mutate(Mutant::PruneRemovesLiveRows, should_prune, true);
-            // The message id of a corrupt row is unknown, so its index row remains. A lookup through that index row
-            // finds no message.
+            // If the row is corrupt, its message id is unknown, so its row in the message id index is not deleted. This
+            // is harmless, because a lookup through that index row finds no message.
             records
                 .extend(should_prune.then(|| Record::decode(seq, row).unwrap_or(Record { seq, ..Record::default() })));
         }
@@ -174,8 +185,10 @@ impl PruneJob {
         Ok(PruneStage::DedupKeys(records, if more { self.to_prune.first_inside(seq + 1) } else { u64::MAX }))
     }
 
-    /// Deletes the log row of a message and its index rows. The sender row (the seq of the sender's last message) is
-    /// kept, because it also shows how far the sender has read.
+    /// Deletes the log row of a message and its index rows. `dedup` is the loaded dedup row for the message's key.
+    ///
+    /// The sender row (the seq of the sender's last message) is kept, because it also shows how far the sender has
+    /// read.
     fn delete_message(&self, ctx: &mut Ctx, record: &Record, dedup: QueryResult) {
         let (slot, key) = (self.id.0, self.dedup_key(record));
         // After the leader has pruned this message, it treats a resend as a new message with the same dedup key. If
@@ -197,6 +210,7 @@ impl PruneJob {
 /// Schedules the prune jobs of one shard.
 #[derive(Clone, Debug)]
 pub(super) struct Pruner {
+    /// Runs the jobs one at a time, and retries their loads.
     jobs: Reclaimer<PruneJob>,
     /// Logs with new deletions that wait for a job.
     queued: BTreeSet<JobId>,
@@ -235,6 +249,7 @@ impl Pruner {
         }
     }
 
+    /// Schedules a job for log `id` to run after the prune delay, unless one is already scheduled.
     fn delay_job(&mut self, ctx: &Ctx, id: JobId, prunable_to: u64) {
         if self.delayed_ids.insert(id) {
             let delay = ctx.config.prune_delay.unwrap_or_default().max(limits::READ_RETRY_INTERVAL);
@@ -242,7 +257,8 @@ impl Pruner {
         }
     }
 
-    /// Gives the reclaimer its next job if it has none. Arms the delay timer if no job is due.
+    /// Adds the next job to `jobs` if that queue is empty. Jobs whose delay has passed come first. If no job can start,
+    /// arms the timer for the first delayed job.
     fn start_next_job(&mut self, ctx: &mut Ctx) {
         while self.jobs.is_empty() {
             if let Some((_, id, prunable_to)) = self.delayed.pop_front_if(|(at, ..)| *at <= ctx.now.mono) {
@@ -305,6 +321,7 @@ impl Channels {
         }
         // An unreadable log is retried later, so that it does not block other logs.
         let readable = results.as_ref().is_some_and(|results| results.iter().all(QueryResult::is_readable));
+        // `retry_up_to` is `Some` if another job must run after the delay, and holds that job's `prunable_to`.
         let (mut finished, mut retry_up_to) = (true, Some(0));
         if readable {
             let Some((job, page, extra_results)) = self.pruner.jobs.on_page(ctx, id, results) else { return };

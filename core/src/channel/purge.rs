@@ -1,7 +1,8 @@
-//! Deletes obsolete logs, which no longer belong to any channel.
+//! *Purges* (deletes) obsolete logs, which no longer belong to any channel, for example because the channel was
+//! deleted.
 //!
-//! Each message also has a row in the `index` column family, which is keyed by its message ID and must be deleted too.
-//! To find these IDs, the log is scanned one page at a time. The log itself is removed at the end with one range
+//! Each message also has a row in the `index` column family. That row is keyed by the message ID and must be deleted
+//! too. To find these IDs, the log is scanned one page at a time. The log itself is removed at the end with one range
 //! delete. Deleting the log page by page would be slower, because each read would have to skip more deleted rows
 //! (docs/internals/storage.md).
 
@@ -63,8 +64,8 @@ fn range_query(ctx: &Ctx, family: Family, from: Bytes, to: Bytes) -> Query {
 fn delete_message_id_rows(ctx: &mut Ctx, slot: SlotId, rows: &[(Bytes, Bytes)]) {
     let batch = ctx.batch();
     for (key, row) in rows {
-        // The message id of a corrupt row is unknown, so its index row remains. A lookup through that index row finds
-        // no message.
+        // If the row is corrupt, its message id is unknown, so its row in the message id index is not deleted. This is
+        // harmless, because a lookup through that index row finds no message.
         if let Some(record) = keys::parse_log_seq(key).and_then(|seq| Record::decode(seq, row).ok()) {
             batch.delete(Family::Index, &keys::message_id(slot, record.message_id));
         }
@@ -88,7 +89,8 @@ fn delete_log(ctx: &mut Ctx, slot: SlotId, channel_no: ChannelNo) {
 }
 
 impl Channels {
-    /// Resumes the purging and pruning that an earlier process left unfinished. Called once at startup.
+    /// Resumes the work that an earlier process left unfinished: purging obsolete logs, and pruning the rows of deleted
+    /// messages. Called once at startup.
     pub fn boot(&mut self, ctx: &mut Ctx) {
         let hosted_slots = (0..ctx.config.slots).map(SlotId).filter(|s| ctx.config.hosts(*s));
         let hosted_slots: Vec<SlotId> = hosted_slots.collect();
@@ -99,7 +101,7 @@ impl Channels {
         self.pruner.scan(ctx, &hosted_slots);
     }
 
-    /// Creates purge jobs from a page of a slot's list of obsolete logs.
+    /// Creates purge jobs from a page of the table that lists a slot's obsolete logs.
     ///
     /// `results` is `None` if the load failed. The load is then retried later.
     pub fn on_obsolete_list_loaded(&mut self, ctx: &mut Ctx, results: Option<Vec<QueryResult>>) {

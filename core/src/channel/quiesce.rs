@@ -1,12 +1,13 @@
 //! The per-channel timer, the shutdown flush, and the eviction of quiesced channels from memory (cluster-and-raft
 //! 4.19).
 //!
-//! A channel's *head row* is the stored summary of its log, and includes the seq up to which messages are
-//! `distributed`. A channel is *dirty* while its log may contain entries that the head row does not reflect. An idle
-//! channel *quiesces*: its Raft group stops its timers and messages, and the channel is no longer dirty.
+//! A channel's *head row* is the stored summary of its log. It includes `distributed`, the seq up to which messages
+//! have been pushed to their recipients. A channel is *dirty* while its log may contain entries that the head row does
+//! not reflect. An idle channel *quiesces*: its Raft group stops its timers and messages, and the channel is no longer
+//! dirty.
 //!
-//! The timer drives the Raft replica and the controller that assigns the channel's leader. It also writes the
-//! `distributed` seq to the head row, and retries failed or deferred work.
+//! The timer drives the Raft replica and, on the slot leader, the *controller* that assigns the channel's leader. It
+//! also writes the `distributed` seq to the head row, and retries failed or deferred work.
 
 use super::{Channel, Channels, Phase};
 use crate::ctx::{Ctx, PersistWaiter, Timer};
@@ -30,8 +31,8 @@ impl Channels {
         }
         let channel = &mut self.slab[index as usize];
         if channel.head.take_flush_due(now) && channel.is_head_behind() {
-            // Keep the stored `distributed` seq at most one second behind (semantics 4.10.5). The lazy write shares the
-            // sync of another write.
+            // Keep the stored `distributed` seq at most one second behind (semantics 4.10.5). The write is lazy: it
+            // tries to share the disk sync of another write.
             channel.write_head(ctx);
             ctx.persist(PersistWaiter::SyncOnly, PersistClass::Lazy);
         }
@@ -45,7 +46,7 @@ impl Channels {
         if channel.retry_at <= now {
             channel.retry_at = Instant::NEVER;
             if channel.is_waiting_for_slot_leader() {
-                channel.notify_slot_leader(ctx, slots);
+                channel.report_ready_to_slot_leader(ctx, slots);
             }
             channel.retry_redelivery(ctx, index);
             channel.schedule(ctx, index);
@@ -62,11 +63,13 @@ impl Channels {
 
     /// Flushes a limited number of dirty channels during shutdown, starting at slab index `from`.
     ///
-    /// Each channel quiesces immediately if it can. Otherwise its head row is written, so that messages that were
-    /// already distributed are not redelivered after the restart.
+    /// Each channel quiesces immediately if it can. If its head row is still behind after that, the row is written, so
+    /// that messages that were already distributed are not redelivered after the restart.
     ///
-    /// Returns the index at which to continue (`None` if no channels remain), and whether any of the visited channels
-    /// still has work in flight or any dirty channel waits for activation.
+    /// Returns two values:
+    ///
+    /// - The index at which to continue, or `None` if no channels remain.
+    /// - `true` if work remains: a visited channel still has work in flight, or a dirty channel waits to be loaded.
     pub fn flush_for_shutdown(&mut self, ctx: &mut Ctx, slots: &mut Slots, from: u32) -> (Option<u32>, bool) {
         if ctx.has_mutant(Mutant::HeadsNotFlushedOnShutdown) {
             return (None, false);
@@ -89,6 +92,7 @@ impl Channels {
                 return (Some(index), has_pending);
             }
             flushed_count += 1;
+            // Without a cluster there are no followers, so a channel that does not lead is still becoming the leader.
             if channel.leading && (channel.is_appending() || channel.distributed() < channel.hw())
                 || !channel.leading && ctx.config.is_standalone()
             {
@@ -106,7 +110,7 @@ impl Channels {
 
     /// Ensures that there is capacity for one more channel, evicting a quiesced channel if necessary.
     ///
-    /// Returns `false` if a scan of limited length finds no channel to evict.
+    /// Returns `false` if the shard is full and a scan of limited length finds no channel to evict.
     pub(super) fn ensure_capacity(&mut self, ctx: &mut Ctx) -> bool {
         if self.slab.len() < ctx.config.channels_max {
             return true;
@@ -132,8 +136,10 @@ impl Channels {
         self.open_limiter.remove((index, channel.activation));
     }
 
-    /// Evicts the channel and uses the free capacity for channels in `activation_backlog`. A dirty channel that an I/O
-    /// error stopped is activated again first.
+    /// Evicts the channel and uses the free capacity to activate (load) channels from `activation_backlog`.
+    ///
+    /// If the evicted channel had been activated because it was dirty, and an I/O error stopped it, it is activated
+    /// again before the backlog.
     fn evict_and_refill(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         let channel = &self.slab[index as usize];
         let retry_key = (channel.from_dirty_list && channel.fault == Some(StoreFault::Io)).then(|| channel.key.clone());
@@ -177,8 +183,9 @@ impl Channel {
     }
 
     fn should_evict(&self, now: Instant) -> bool {
-        // A follower whose leader died before quiescing would stay dirty forever, so it may be evicted while dirty. The
-        // row that marks it as dirty stays on disk, as it does across a restart.
+        // A follower whose leader died before quiescing would stay dirty forever. A follower may therefore be evicted
+        // while dirty, unless this shard manages the channel as its slot leader. The row that marks the channel as
+        // dirty stays on disk, as it does across a restart.
         let orphaned = !self.leading && !self.control.is_managed();
         let group_idle = self.is_group_idle() && (orphaned || !self.head.is_dirty());
         let expired = match self.phase {
@@ -204,7 +211,7 @@ impl Channel {
             Phase::Stopped => self.last_active + limits::READ_RETRY_INTERVAL,
             Phase::Running => self.last_active + limits::EVICT_IDLE_TIMEOUT,
         };
-        // Retry the reads that the leader could not confirm.
+        // Schedule a retry for the reads for which this replica could not confirm its leadership.
         let retry_reads_at = if self.leading && self.read_queue.has_waiting() {
             ctx.now.mono + limits::READ_RETRY_INTERVAL
         } else {
@@ -220,6 +227,7 @@ impl Channel {
             .min(self.members.retry_at())
             .min(self.retry_at)
             .min(evict_at);
+        // If the deadline only moved later, keep the armed timer. It fires early and is then armed again.
         if at < self.timer_at || self.timer_at <= ctx.now.mono {
             ctx.arm(Timer::Channel(index), &mut self.timer_at, at);
         }

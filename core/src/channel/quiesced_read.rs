@@ -1,19 +1,23 @@
 //! Serves reads of a quiesced channel in a cluster without waking its Raft group, holding an election or writing to
-//! disk (cluster-and-raft 4.19).
+//! disk (cluster-and-raft 4.19). A channel is *quiesced* when it is idle, all of its entries are committed, and its
+//! Raft group has stopped its timers and messages.
 //!
-//! Three stored rows are involved. The *assignment* names the channel's leader and voters. The *head row* says where a
-//! replica's log ends. The *dirty row* exists while a replica is not quiesced, and its head row may then be out of
-//! date.
+//! Three stored rows are involved. The *assignment*, which the channel's slot stores, names the channel's leader and
+//! voters. The *head row* says where a replica's log ends. The *dirty row* exists while a replica is not quiesced. Such
+//! a replica is *dirty*, and its head row may be out of date.
 //!
-//! This shard first confirms that it still leads the slot, so the assignment that it loads is at least as recent as the
-//! read. If the local replica is quiesced, its log is known to be complete in two cases:
+//! This shard first confirms that it still leads the slot. The assignment that it then loads includes every change that
+//! was committed before the read arrived. If the local replica is quiesced, its log is known to be complete in two
+//! cases:
 //!
 //! - The assignment names this process as the leader. No other replica can have committed newer entries, and a load
-//!   sees all writes of this process.
-//! - A majority of the voters is quiesced with the same last seq. Any later committed entry would be on one of them,
-//!   and that voter would be dirty or have a longer log. A *head request* asks another voter for its last seq.
+//!   from the store sees all writes of this process.
+//! - A majority of the voters is quiesced with the same last seq. If a later entry were committed, at least one of
+//!   these voters would hold it, and that voter would be dirty or have a longer log. A *head request* asks another
+//!   voter for its last seq.
 //!
-//! In all other cases the channel is activated, and its Raft group confirms the read.
+//! In all other cases the channel is *activated* (loaded into memory and given a leader), and its Raft group confirms
+//! the read.
 
 use super::read::{empty_response, respond};
 use super::{Channels, Phase, head};
@@ -57,12 +61,15 @@ pub(super) struct QuiescedReads {
     confirming: BTreeMap<u64, Box<ReadJob>>,
     /// Reads that wait for other voters, by read id. A higher id never has an earlier deadline.
     comparing: BTreeMap<u64, HeadComparison>,
-    /// The head requests to send to each shard at the end of the turn, as pairs of read id and channel.
+    /// The head requests to send to each shard at the end of the turn (one iteration of the event loop), as pairs of
+    /// read id and channel.
     batched: BTreeMap<ShardAddr, Vec<(u64, ChannelKey)>>,
     /// Head requests from other nodes whose rows are being loaded, by load id. Each value holds the requester and its
     /// read ids.
     serving: BTreeMap<u64, (ShardAddr, Vec<u64>)>,
+    /// The most recently assigned id. Read ids and load ids share this counter.
     last_id: u64,
+    /// The time for which `Timer::Heads` is armed.
     timer_at: Instant,
 }
 
@@ -113,23 +120,24 @@ fn quiesced_head(results: &[QueryResult]) -> Option<ChannelHead> {
     ChannelHead::decode(head).ok()
 }
 
-/// Returns the log end that voters compare.
+/// Returns the log end that voters compare: the last seq and the generation, which distinguishes the channel from a
+/// deleted one with the same id.
 ///
-/// The epoch is not needed. All entries of a quiesced log are committed, so two logs of the same length have the same
-/// entries.
+/// The epoch is not needed. All entries of a quiesced log are committed, so two quiesced logs of the same generation
+/// and length have the same entries.
 const fn quiesced_end(head: &ChannelHead) -> QuiescedEnd {
     QuiescedEnd { generation: head.generation, last: head.end.index }
 }
 
 /// Returns the shard that hosts `slot` on the node of `voter`. Returns `None` if there is no link to that node, or if
-/// the node now uses a different store.
+/// the node's store (data directory) is no longer the one that `voter` names.
 pub(super) fn voter_shard(ctx: &Ctx, voter: Replica, slot: SlotId) -> Option<ShardAddr> {
     let peer = ctx.peer(voter.node).filter(|peer| peer.store == voter.store)?;
     Some(ctx.linked_process(voter.node)?.with_shard(shard_of(slot, peer.shards)))
 }
 
 impl Channels {
-    /// Starts a read in a cluster. Tries a quiesced read unless the channel is known to be dirty or stopped.
+    /// Starts a read in a cluster. Tries a quiesced read, unless the channel is in memory and is dirty or stopped.
     pub(super) fn read_in_cluster(&mut self, ctx: &mut Ctx, slots: &mut Slots, job: Box<ReadJob>) {
         let channel = self.by_key.get(&job.channel).map(|index| &self.slab[*index as usize]);
         if channel.is_some_and(|c| c.head.is_dirty() || c.phase == Phase::Stopped) {

@@ -1,11 +1,15 @@
-//! Serves reads of a channel's log at its authority. Reads return only committed entries (semantics 6.4, 6.6).
+//! Serves reads of a channel's log at its authority (the shard that leads the channel's slot). Reads return only
+//! committed entries (semantics 6.4, 6.6).
 //!
 //! A read runs in stages, and each stage makes one load from the store. The *viewer* is the user on whose behalf the
 //! channel is read. These rows are loaded besides the messages:
 //!
-//! - The *head row* says where the log ends. It may be out of date while the channel has a *dirty row*.
+//! - The *head row* says where the log ends. It may be out of date while the channel has a *dirty row*. A channel
+//!   without a dirty row is *quiesced*: it is idle, and all of its entries are committed.
 //! - The *assignment* names the channel's replicas, and shows whether the channel or any of its messages were deleted.
 //! - The viewer's *sender row* holds the seq of the last message that the viewer sent to the channel.
+//!
+//! A channel that is deleted and created again starts a new *generation*, with a new log and a new `ChannelNo`.
 
 use super::filtered_read::FilteredRead;
 use super::quiesced_read::QuiescedReads;
@@ -75,15 +79,16 @@ struct ActiveRead {
 pub struct Reads {
     /// Reads that wait for a load, by read id.
     in_flight: BTreeMap<u64, ActiveRead>,
-    /// Reads that have their messages and are now loading the event summaries of those messages, by read id.
+    /// Reads that have loaded their messages and are now loading the summaries of the messages' events (such as
+    /// streamed text), by read id.
     pub(super) summaries: BTreeMap<u64, (Box<ReadJob>, Box<event_summary::EventSummaryRead>)>,
     pub(super) next_id: u64,
     pub(super) quiesced: QuiescedReads,
 }
 
 impl Reads {
-    /// Makes the channel's reads in flight restart or reload the deleted seqs. Called when more messages of the channel
-    /// were deleted.
+    /// Prevents the reads in flight from returning newly deleted messages of channel `key`. Reads that are past the
+    /// `Head` stage restart. Reads that have not reached the log yet will load the deleted seqs.
     pub(super) fn invalidate(&mut self, key: &ChannelKey) {
         self.quiesced.record_deletions(key);
         let started =
@@ -131,8 +136,9 @@ impl Channels {
         let read_id = self.reads.next_id;
         self.reads.next_id += 1;
         let get = |family, key| Query::Get { family, key };
-        // The assignment shows whether the log has been deleted. `start_read` and `finish_read` also return a version
-        // of this row that is applied but not durable yet.
+        // The assignment shows whether the log has been deleted. The store may lack a change to this row that is
+        // applied but not durable yet. Calling `Slots::start_read` now and `Slots::finish_read` after the load includes
+        // such a change.
         let assignment_key = keys::assignment(slot, &job.channel);
         slots.start_read(slot, &assignment_key);
         let queries = [
@@ -196,7 +202,8 @@ impl Channels {
                 None => None,
             },
             ReadKind::Find { ids, client_msg_nos, .. } => {
-                // Load more matches if there are deletions, so that deleted messages do not use up the limit.
+                // If the channel has deleted messages, load more index rows per `client_msg_no`. Otherwise the rows of
+                // deleted messages could use up the limit.
                 let matches_max =
                     if deleted.last() > 0 { limits::DELETE_PAGE as u32 } else { limits::SAME_CLIENT_MSG_NO_MAX };
                 let queries = Self::location_queries(slot, channel_no, &job, ids, client_msg_nos, matches_max);
@@ -253,7 +260,7 @@ impl Channels {
     }
 
     /// Builds the queries for a `Find` read: one index lookup per message id, one per `client_msg_no`, and a final
-    /// barrier query whose result is not used.
+    /// barrier query. The barrier makes the load see all earlier writes, and its result is not used.
     fn location_queries(
         slot: SlotId,
         channel_no: ChannelNo,
@@ -271,9 +278,9 @@ impl Channels {
             let (rows_max, bytes_max) = (matches_max, limits::SYNC_BYTES_MAX);
             Query::Range { family: Family::Index, from, to, rows_max, bytes_max, reverse: false }
         };
-        // A load that reads only index rows may miss writes in flight. This read must see them, because committed
-        // entries may not be durable on this replica yet. Adding a row of another column family makes the load see all
-        // earlier writes.
+        // A load that reads only index rows may miss writes in flight. This read must see those writes, because
+        // committed entries may not be durable on this replica yet. A load that also reads a row of another column
+        // family sees all earlier writes.
         let barrier = Query::Get { family: Family::Raft, key: keys::dirty(slot, &job.channel) };
         ids.iter()
             .map(by_id)
@@ -408,7 +415,8 @@ impl Channels {
                 respond(ctx, &job, empty_response(Err(Refusal::Busy)));
             }
             ReadStage::Outdated => self.on_read(ctx, slots, job),
-            // This shard no longer leads the slot, so a snapshot may be replacing the row of deleted seqs.
+            // This shard no longer leads the slot, so the loaded row of deleted seqs is unreliable: a Raft snapshot of
+            // the slot may be replacing it.
             ReadStage::Deletions(..) if !slots.leads(slot) => respond(ctx, &job, empty_response(Err(Refusal::Busy))),
             ReadStage::Deletions(head, last_seq) => {
                 match QueryResult::decode_row::<Deletions>(results.into_iter().next()) {
@@ -429,7 +437,8 @@ impl Channels {
                     ReadKind::Newest { .. } => Some((&job.viewer, own_last_seq)),
                     _ => None,
                 };
-                // A `Log` read, which hook feeds use, also returns expired messages. At time 0, no message has expired.
+                // A `Log` read (used for hooks and deletions) also returns expired messages. Passing time 0 has that
+                // effect, because no message has expired at time 0.
                 let now_ms = if matches!(job.kind, ReadKind::Log { .. }) { 0 } else { ctx.now.wall.0 };
                 let now_ms = ctx.mutate(Mutant::ExpiredServed, now_ms, 0);
                 match decode_rows(results, viewer, last_seq, limit, now_ms) {
@@ -481,12 +490,13 @@ impl Channels {
         if response.own_last > response.last
             && let Some(index) = self.by_key.get(&job.channel).copied()
         {
-            // The viewer's newest message is not committed. Messages up to the viewer's own last one count as read, so
-            // the read must wait until that seq is known.
+            // The viewer's newest message is not committed yet. Messages up to the viewer's own last one count as read,
+            // so the response needs that seq. Retry the read later, when the message is committed or has been
+            // discarded.
             let channel = &mut self.slab[index as usize];
             if !channel.leading && !ctx.config.is_standalone() {
-                // A quiesced read does not start an election, so this replica may never become the leader. A deferred
-                // read would then wait forever.
+                // A read of a quiesced channel does not start an election, so this replica may never become the leader,
+                // and a deferred read would wait forever. `read_via_raft` arranges for a leader.
                 return self.read_via_raft(ctx, slots, *job);
             }
             channel.read_queue.defer(*job);
@@ -537,7 +547,7 @@ impl Channels {
         results: &[QueryResult],
         assignment_row: Option<&Bytes>,
     ) {
-        // If the channel was activated during the load, the loaded rows may be stale.
+        // If the channel was brought into memory during the load, the loaded rows may be stale. Restart the read.
         if self.by_key.contains_key(&job.channel) {
             return self.on_read(ctx, slots, job);
         }
@@ -564,7 +574,8 @@ impl Channels {
     }
 }
 
-/// Returns a job for the next page if every message of a full page is hidden (semantics 6.6.3).
+/// Returns a job for the next page if a `Window` read reached its limit, but all messages that it scanned are hidden,
+/// for example because they have expired (semantics 6.6.3).
 ///
 /// An empty page would give the client no seq from which to continue.
 fn skip_hidden_page(job: &ReadJob, response: &ReadResponse) -> Option<Box<ReadJob>> {

@@ -62,8 +62,9 @@ impl ReadQueue {
 }
 
 impl Channels {
-    /// Activates the channel and serves the read through its Raft group. Responds with `Refusal::Busy` if this shard
-    /// does not lead the slot or the channel cannot be activated.
+    /// Activates the channel (loads it into memory and arranges for a leader on this node) and serves the read through
+    /// its Raft group. Responds with `Refusal::Busy` if this shard does not lead the slot or has no capacity for
+    /// another channel.
     pub(super) fn read_via_raft(&mut self, ctx: &mut Ctx, slots: &mut Slots, job: ReadJob) {
         let can_serve = ctx.config.is_standalone() || slots.leads(ctx.leader_for_key(&job.channel.id).slot);
         match self.ensure_leader(ctx, slots, &job.channel).filter(|_| can_serve) {
@@ -73,7 +74,7 @@ impl Channels {
     }
 
     /// Asks the Raft group of an active channel to confirm a read. Defers the read if this replica is not the leader
-    /// yet.
+    /// yet. Fails the read if the channel is stopped.
     fn read_active(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32, job: ReadJob) {
         let channel = &mut self.slab[index as usize];
         if channel.phase == Phase::Stopped {
@@ -91,7 +92,8 @@ impl Channels {
         let channel = &mut self.slab[index as usize];
         let Some(job) = channel.read_queue.take_confirming(read_id) else { return };
         if !confirmed {
-            // The leader has not committed its epoch marker yet, or no quorum responded.
+            // The leader has not yet committed its epoch marker (the no-op entry of a new leader), or no quorum
+            // responded.
             return channel.read_queue.defer(job);
         }
         let (head, last_seq, has_deletions) = (channel.head.row().clone(), channel.hw(), channel.head.has_deletions());

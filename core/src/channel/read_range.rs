@@ -50,8 +50,9 @@ pub(super) fn newest_range(from: u64, count: u64, last_seq: u64) -> Option<(u64,
 
 /// Returns the seqs that the index rows in `results` point to, or `None` if a row is corrupt.
 ///
-/// The first `id_count` results are lookups by message id, and the others are lookups by `client_msg_no`. The last
-/// result is ignored. Its query only makes the load see all earlier writes (see `Channels::location_queries`).
+/// The first `id_count` results are lookups by message id, and the others are lookups by `client_msg_no`. Matches by
+/// `client_msg_no` are omitted if they are in `deleted`. The last result is ignored, because the only purpose of its
+/// query is to make the load see all earlier writes (see `Channels::location_queries`).
 pub(super) fn decode_locations(
     channel_no: ChannelNo,
     results: &[QueryResult],
@@ -98,11 +99,11 @@ pub(super) fn decode_points(
     Some(ReadResponse { last: last_seq, records, ..empty_response(Ok(())) })
 }
 
-/// Decodes a page of log rows, optionally followed by the row that stores the seq of the viewer's last own message.
-/// Returns `None` if a row is corrupt.
+/// Decodes a page of log rows, optionally followed by the *sender row*, which stores the seq of the last message that
+/// the viewer (the reading user) sent. Returns `None` if a row is corrupt.
 ///
-/// `viewer` holds the uid of the reading user. It also holds the seq of that user's last message if the seq is not
-/// stored in that row yet, and otherwise 0.
+/// `viewer` is a pair of the viewer's uid and a seq. The seq is that of the viewer's last message if the sender row
+/// does not have it yet, and otherwise 0.
 pub(super) fn decode_rows(
     results: Vec<QueryResult>,
     viewer: Option<(&Text, u64)>,
@@ -133,8 +134,8 @@ pub(super) fn decode_rows(
         row => QueryResult::decode_row::<Counter>(row).ok()?.map_or(0, |c| c.value),
     };
     let own_newest_seq = stored_seq.max(viewer.map_or(0, |(_, seq)| seq));
-    // The viewer's newest message may be uncommitted. In that case use their newest scanned message, if there is one,
-    // even if it has expired.
+    // The viewer's newest message may be uncommitted. In that case, use the newest scanned message that the viewer
+    // sent, even if it has expired. If there is none, `own_last` exceeds `last`, and the caller retries the read later.
     let own_last = if own_newest_seq > last_seq && own_scanned_seq > 0 { own_scanned_seq } else { own_newest_seq };
     let scanned = if scanned.1 == 0 { (0, 0) } else { scanned };
     Some(ReadResponse { last: last_seq, own_last, records, full, scanned, ..empty_response(Ok(())) })

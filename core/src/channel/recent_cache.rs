@@ -1,8 +1,9 @@
-//! Caches the log rows that the channel leaders of a shard appended most recently.
+//! Caches the log rows that the channel leaders of a shard appended most recently, so that hook feeds can read them
+//! from memory.
 //!
 //! A hook feed sends one kind of event to one hook receiver, such as stored messages to the webhook. Feeds read most
 //! messages within seconds of the append. Loading those messages from the store would account for about 5% of the cost
-//! of a message. The cache does not change the result of any read.
+//! of processing a message. The cache does not change the result of any read.
 
 use super::Channels;
 use super::read::empty_response;
@@ -36,7 +37,8 @@ pub(super) struct CachedRowIds {
     last_seq: u64,
 }
 
-/// Returns the number of feeds that may read a row that is appended now.
+/// Returns the number of feeds that are expected to read a newly appended row. Feeds whose last hook call failed are
+/// not counted, because they are unlikely to read the row soon.
 pub(super) fn reader_count(ctx: &Ctx) -> u32 {
     let feeds = ctx.config.hooks.feeds.iter().map(|config| config.feed);
     let log_feeds = feeds.filter(|feed| matches!(feed.kind, FeedKind::Stored | FeedKind::Offline));
@@ -44,8 +46,8 @@ pub(super) fn reader_count(ctx: &Ctx) -> u32 {
 }
 
 impl RecentCache {
-    /// Caches a row for `readers` feeds. Evicts the oldest rows if all feeds have read them or the cache is over its
-    /// limits.
+    /// Caches the row for `seq`, which `readers` feeds are expected to read, and adds its id to `cached`. Evicts the
+    /// oldest rows if all feeds have read them or the cache is over its limits.
     pub fn add(&mut self, ctx: &Ctx, cached: &mut CachedRowIds, seq: u64, row: &Bytes, readers: u32) {
         if cached.last_seq + 1 != seq {
             cached.ids.clear();

@@ -1,8 +1,8 @@
-//! Determines the recipients of a channel's messages (semantics 5.2, 5.4): the two users of a person channel, or the
-//! members stored in the slot's rows.
+//! Determines the recipients of a channel's messages (semantics 5.2, 5.4): the two users named in the id of a person or
+//! agent channel, or else the members stored in the slot's rows.
 //!
-//! A small member list is cached until it changes. A large one is *scanned*, that is, read page by page, for every push
-//! (batch of messages).
+//! A *push* sends a batch of messages to the recipients. A small member list is cached until it changes. A large one is
+//! *scanned*, that is, read page by page, for every push. Sending a page to other shards needs flow control *credit*.
 
 use super::Channels;
 use super::policy::PolicyCache;
@@ -26,7 +26,8 @@ use wukong_proto::Text;
 
 /// Recipients grouped by slot. They are not grouped by shard, because a slot's leader can change between pushes.
 ///
-/// On a standalone node slots never move, so the lowest slot of each shard represents all slots of that shard.
+/// On a standalone node slots never move, so the recipients are grouped by shard. The key of each group is then the
+/// lowest slot of that shard.
 pub(super) type PushTargets = SmallVec<[(SlotId, Arc<[Text]>); 2]>;
 
 /// The cache state of a channel's recipients.
@@ -106,8 +107,9 @@ pub(super) struct MemberCache {
 impl MemberCache {
     pub fn new(ctx: &Ctx, key: &ChannelKey, activation: u64) -> Self {
         let recipients = Recipients::for_channel(ctx, key);
-        // `activation` is unique for each channel in memory. Starting the load ids from it prevents this channel from
-        // accepting a load result of an earlier channel with the same slab index.
+        // `activation` is unique each time a channel is loaded into memory. Deriving the load ids from it prevents this
+        // channel from accepting a load result of an earlier channel with the same slab index. The low 24 bits count
+        // the loads of this activation.
         Self { recipients, scan: None, load_id: activation << 24, retry_at: Instant::NEVER }
     }
 
@@ -144,7 +146,7 @@ impl MemberCache {
     /// Invalidates the cached recipients after the channel's [`ChannelRecord`] or one of its user lists changed. The
     /// next push reloads them.
     pub fn on_record_changed(&mut self, ctx: &Ctx, record: &ChannelRecord) {
-        // A scan in progress continues in the new member list, after the last member that it reached.
+        // A scan in progress continues in the new member list, starting after the last uid that the scan loaded.
         if let Some(scan) = &mut self.scan {
             scan.generation = record.list(ListKind::Members).generation;
         }
@@ -154,8 +156,8 @@ impl MemberCache {
         self.invalidate();
     }
 
-    /// Starts loading the recipients. If `policy` does not have the [`ChannelRecord`], loads that first, because it
-    /// holds the generation of the member list.
+    /// Starts loading the recipients. If `policy` has not cached the [`ChannelRecord`], loads the record first, because
+    /// the record holds the generation of the member list.
     pub fn load(&mut self, ctx: &mut Ctx, (slot, key): (SlotId, &ChannelKey), index: u32, policy: &PolicyCache) {
         self.recipients = Recipients::Loading;
         (self.load_id, self.retry_at) = (self.load_id + 1, Instant::NEVER);
@@ -201,8 +203,10 @@ fn members_query(ctx: &Ctx, slot: SlotId, key: &ChannelKey, generation: u64, aft
     Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false }
 }
 
-/// Groups a page of members by slot. The visitor of a customer service or visitors channel is always part of the first
-/// page, regardless of the uid order.
+/// Groups a page of members by slot.
+///
+/// Channels of the types "customer service" and "visitors" have one extra recipient, the *visitor*, who is named in the
+/// channel id. The visitor is always part of the first page, regardless of the uid order.
 fn page_targets(ctx: &Ctx, key: &ChannelKey, uids: &[Text], is_first_page: bool) -> PushTargets {
     let visitor = kind::visitor(key);
     let others = uids.iter().map(|u| &**u).filter(|u| Some(*u) != visitor);
@@ -210,7 +214,7 @@ fn page_targets(ctx: &Ctx, key: &ChannelKey, uids: &[Text], is_first_page: bool)
 }
 
 impl Channels {
-    /// Handles a loaded [`ChannelRecord`] or page of members, and continues to distribute messages.
+    /// Handles a loaded [`ChannelRecord`] or page of members, and continues to push messages to the recipients.
     ///
     /// `results` is `None` if the load failed. The load is then retried later.
     pub fn on_members_loaded(&mut self, ctx: &mut Ctx, index: u32, load_id: u64, results: Option<Vec<QueryResult>>) {
@@ -267,7 +271,7 @@ impl Channels {
         }
     }
 
-    /// Retries a failed load of members if the retry is due and the members are still needed.
+    /// Retries a failed load of members if `retry_at` has been reached and the members are still needed.
     pub(super) fn retry_members(&mut self, ctx: &mut Ctx, index: u32) {
         let channel = &mut self.slab[index as usize];
         if channel.members.retry_at > ctx.now.mono {

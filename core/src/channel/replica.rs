@@ -1,9 +1,13 @@
 //! Drives a channel's Raft replica: passes inputs to the `RaftGroup` and handles its outputs, such as writes, messages,
 //! commits and reports to the slot leader.
 //!
-//! The slot leader manages the group. It stores the *assignment*, which names the channel's leader and replicas. Before
-//! it chooses a new leader, its *controller* sends a *fence*, which makes the replicas reject messages from older
-//! epochs. A *generation* distinguishes a channel from a deleted one with the same id.
+//! The replicas do not elect their own leader. The leader of the channel's slot *manages* the group: it stores the
+//! *assignment*, which names the channel's leader and replicas, and it runs a *controller*, the state machine that
+//! holds the channel's elections. Before the controller chooses a new leader, it sends a *fence*, which makes the
+//! replicas reject messages from older epochs.
+//!
+//! An idle group *quiesces*: it stops its timers and messages. Each node may then *evict* its replica, that is, unload
+//! it from memory. A *generation* distinguishes a channel from a deleted one with the same id.
 
 use super::{Channel, Channels, Phase};
 use crate::ctx::{Ctx, PersistWaiter};
@@ -71,7 +75,8 @@ impl Channels {
         if channel.head.is_stale(generation) {
             return;
         }
-        // A leader that quiesced and was evicted resumes in its epoch, regardless of which node leads the slot.
+        // If this process led the channel and evicted it while it was quiesced, the reloaded replica continues as the
+        // leader of the same epoch. This needs no election, even if another node now leads the slot.
         let input = match input {
             Input::Assign(assignment) if !channel.leading && channel.head.can_resume(ctx, &assignment) => {
                 Input::Resume(assignment)
@@ -90,8 +95,8 @@ impl Channels {
         self.step(ctx, slots, index, input);
     }
 
-    /// Routes an input to the local replica, or to the controller if it is a fence response. The input comes from
-    /// another node, or from this node as the slot's leader.
+    /// Routes an input to the local replica. A fence response goes to the channel's controller instead. The input comes
+    /// from another node, or from this node in its role as the slot leader.
     pub(super) fn route_input(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32, generation: u64, input: Input) {
         let channel = &mut self.slab[index as usize];
         if let Input::Message(envelope) = &input
@@ -115,10 +120,13 @@ impl Channels {
 
     /// Handles an input from another node for the local replica of channel `key`.
     ///
-    /// A fence, an assignment or a message from the channel's leader loads the replica into memory. This is needed
-    /// because a quiesced leader does not know that a follower restarted or was evicted, so it resumes without sending
-    /// a new assignment. Even a heartbeat must load the replica, because a leader that only confirms a read sends
-    /// nothing else.
+    /// A fence, an assignment or a message from the channel's leader loads the replica into memory. Other inputs are
+    /// dropped if the replica is not in memory.
+    ///
+    /// The leader's messages must load the replica because a follower can restart or be evicted while the group is
+    /// quiesced. The leader does not notice this. When it wakes up, it simply continues to replicate, and the follower
+    /// receives no new assignment that would load it. Even a heartbeat must load the replica, because a leader that
+    /// wakes up just to confirm a read sends nothing but heartbeats.
     pub fn on_peer_input(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &ChannelKey, generation: u64, input: Input) {
         if ctx.has_mutant(Mutant::EvictedFollowerNotReloaded)
             && !self.by_key.contains_key(key)
@@ -173,7 +181,8 @@ impl Channels {
         }
     }
 
-    /// Writes the head row, schedules further work and rearms the timer, as needed after a Raft step.
+    /// Finishes a Raft step: writes the head row (the stored summary of the log) and schedules further work if needed,
+    /// and rearms the channel's timer.
     fn after_step(&mut self, ctx: &mut Ctx, index: u32) {
         let Some(channel) = self.slab.get_mut(index as usize) else { return };
         if channel.head.needs_write() {
@@ -227,13 +236,14 @@ impl Channels {
                 } else if let Some(to) = slots.leader(slot) {
                     ctx.send_report(to, &key, generation, report);
                 }
-                // The leader's epoch marker may be committed now, so retry the reads that waited for that commit.
+                // The leader sends `Report::Ready` when its epoch marker (the no-op entry of a new leader) is
+                // committed. Reads cannot be confirmed before that commit, so retry the reads that are waiting.
                 self.retry_reads(ctx, slots, index);
             }
             Output::Quiesced { .. } => ctx.counters.channels_quiesced += 1,
             Output::Alarm(alarm) => ctx.observe(Observation::RaftAlarm { slot: channel.slot, alarm }),
             // `Outcome` is not needed, because the commit index or the role shows the result of a proposal in the same
-            // step. Channel groups do not use snapshots.
+            // step. The other outputs concern snapshots, which channel groups do not use.
             Output::Outcome { .. }
             | Output::ReadSnapshot { .. }
             | Output::WriteSnapshot { .. }
@@ -243,6 +253,7 @@ impl Channels {
     }
 
     fn persist(&mut self, ctx: &mut Ctx, index: u32, token: WriteToken, ops: Ops) {
+        // A commit hint only saves work after a restart, so a write that holds nothing else needs no immediate sync.
         let class = if ops.iter().all(|op| matches!(op, Op::CommitHint { .. })) {
             PersistClass::Lazy
         } else {
@@ -291,14 +302,18 @@ impl Channels {
             return;
         }
         channel.last_active = ctx.now.mono;
+        // The channel leader is normally colocated with the slot leader, on the same shard. If this shard does not
+        // manage the channel, the slot leader may be on another node.
         channel.non_colocated = !channel.control.is_managed();
         channel.append_state.on_become_leader();
         channel.start_redelivery(ctx, index);
         channel.schedule(ctx, index);
     }
 
-    /// Clears the leader state if this replica was the leader. Queued SENDs are rejected, and appended SENDs that were
-    /// not acked yet end with an unknown outcome.
+    /// Clears the leader state if this replica was the leader.
+    ///
+    /// SENDs that were not appended yet end with `SendOutcome::Moved`, and the shards that own the senders' connections
+    /// retry them. SENDs that were appended but not acked yet end with `SendOutcome::Unknown`. Waiting reads fail.
     pub(super) fn step_down(&mut self, ctx: &mut Ctx, index: u32) {
         let channel = &mut self.slab[index as usize];
         if !core::mem::replace(&mut channel.leading, false) {

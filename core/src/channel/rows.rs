@@ -1,7 +1,11 @@
-//! Translates the writes of a channel's Raft replica into store rows (docs/internals/storage.md).
+//! Translates the writes of a channel's Raft replica into store rows (docs/internals/storage.md):
 //!
-//! These are the log rows, their indexes, the epoch markers (the first log item of each leader), the *head row* that
-//! summarizes the log, and the *dirty row*, which exists while the head row may be out of date.
+//! - A *log row* holds one message, as an encoded [`Record`].
+//! - *Index rows* locate a message by its id or by the users in its audience. The *dedup row* is the index row that
+//!   locates it by sender and `client_msg_no`, to detect duplicate SENDs.
+//! - An *epoch marker* is the first log item of each leader, like Raft's no-op entry.
+//! - The *head row* summarizes the log.
+//! - The *dirty row* exists while the head row may be out of date.
 
 use super::{Channel, Channels, recent_cache};
 use crate::ctx::Ctx;
@@ -68,6 +72,8 @@ impl Channels {
                 channel.head.request_write();
             }
             Op::CommitHint { .. } => {
+                // A channel's Raft group emits this operation when it quiesces (becomes idle). The log then stops
+                // changing, so the head row stays up to date and the dirty row can be deleted.
                 channel.head.request_write();
                 channel.head.clear_dirty(ctx, channel.slot, &channel.key);
             }
@@ -76,8 +82,9 @@ impl Channels {
         Ok(())
     }
 
-    /// Writes one epoch marker or entry. If this replica proposed the entry, its [`Record`] is the first in `staged`.
-    /// Otherwise the entry was received from the leader, and its row is decoded.
+    /// Writes one epoch marker or entry. If this replica proposed the entry, the entry's [`Record`] is at the front of
+    /// `self.staged`. Otherwise the entry was received from the leader, and the record is decoded from the entry's
+    /// body.
     fn append_item(&mut self, ctx: &mut Ctx, index: u32, item: Item) -> Result<(), CorruptRow> {
         let channel = &mut self.slab[index as usize];
         let entry = match item {
@@ -108,8 +115,9 @@ impl Channels {
                 }
                 if record.is_tombstone() {
                     ctx.batch().put(Family::Log, &keys::log(channel.slot, channel.channel_no(), entry.index), row);
-                    // A tombstone replaces a pruned message, so it is already committed and distributed. Write the head
-                    // row in the same batch, so that the replica still knows this after a restart.
+                    // A tombstone is the placeholder for a deleted message whose content was removed from the log. That
+                    // message was already committed and distributed (pushed to its recipients). Write the head row in
+                    // the same batch, so that the replica still knows both facts after a restart.
                     channel.head.request_write();
                     channel.last_active = ctx.now.mono;
                     return Ok(());
@@ -119,6 +127,8 @@ impl Channels {
                 let hash = has_dedup_key.then(|| record.sent_hash());
                 channel.write_entry_rows(ctx, &mut self.scratch, entry.index, row, &record, hash);
                 if has_dedup_key {
+                    // `write_entry_rows` left the key of the new dedup row in `scratch`. The pruner, which removes the
+                    // rows of deleted messages, must not delete this row.
                     self.pruner.preserve_dedup_key(&self.scratch);
                 }
                 channel.admission.mark_follower();
@@ -132,8 +142,8 @@ impl Channels {
 impl Channel {
     /// Writes the log row of an entry and its index rows.
     ///
-    /// `hash` is the payload hash for the dedup row, which detects duplicate SENDs. It is `None` if the message has no
-    /// `client_msg_no`, and no dedup row is written then.
+    /// `hash` is the payload hash to store in the dedup row. If the message has no `client_msg_no`, `hash` is `None`
+    /// and no dedup row is written.
     fn write_entry_rows(
         &mut self,
         ctx: &mut Ctx,

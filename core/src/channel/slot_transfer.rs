@@ -1,7 +1,9 @@
 //! Prepares the channels of a slot for a transfer of the slot's leadership (cluster-and-raft 4.23).
 //!
-//! The old leader quiesces the channels if it has time. The new leader activates a channel immediately when a request
-//! needs it. It activates the remaining [dirty](super::dirty) channels, which were not quiesced, at a limited rate.
+//! If there is time before the transfer, the old slot leader *quiesces* the channels: their Raft groups store their
+//! final state and stop their timers. Channels that were not quiesced remain [dirty](super::dirty), and the new slot
+//! leader must *activate* them (load them and give them a leader). It does so immediately for a channel that a request
+//! needs, and at a limited rate for the others.
 
 use super::{Channel, Channels};
 use crate::ctx::Ctx;
@@ -14,7 +16,8 @@ use crate::slot::Slots;
 use alloc::vec::Vec;
 
 impl Channels {
-    /// Returns the slots that have an unacked SEND or a message that is not pushed yet. Scans all channels.
+    /// Returns the slots in which a channel has an unacked SEND, or a message whose push to the recipients is not
+    /// complete. Scans all channels in memory.
     #[must_use]
     pub fn busy_slots(&self) -> BTreeSet<SlotId> {
         let idle = |c: &Channel| {
@@ -26,8 +29,9 @@ impl Channels {
         self.slab.iter().filter(|(_, c)| !idle(c)).map(|(_, c)| c.slot).collect()
     }
 
-    /// Returns whether the replica `member` is more than `limits::BALANCE_LAG_MAX` entries behind in any channel of
-    /// `slot` that is not quiesced. Scans all channels.
+    /// Returns whether the replica `member` is more than `limits::BALANCE_LAG_MAX` entries behind the commit index in
+    /// any channel of `slot`. Considers only channels that this shard leads and that are not quiesced. Scans all
+    /// channels in memory.
     #[must_use]
     pub fn is_member_lagging(&self, slot: SlotId, member: Replica) -> bool {
         let mut groups = self.slab.iter().filter(|(_, c)| c.slot == slot).filter_map(|(_, c)| c.group.as_ref());
@@ -37,9 +41,10 @@ impl Channels {
         })
     }
 
-    /// Immediately quiesces the channels of `slot` that have no pending work.
+    /// Quiesces the channels of `slot` that this shard leads and that have no pending work, without waiting for their
+    /// idle timeout.
     ///
-    /// The slot's next leader then does not have to elect leaders for them or redeliver their last messages.
+    /// The slot's next leader then does not have to elect leaders for these channels or redeliver their last messages.
     pub fn quiesce_slot(&mut self, ctx: &mut Ctx, slots: &mut Slots, slot: SlotId) {
         let led = self.slab.iter().filter(|(_, c)| c.slot == slot && c.leading && c.head.is_dirty());
         for index in led.map(|(index, _)| index).collect::<Vec<_>>() {

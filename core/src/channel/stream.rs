@@ -1,12 +1,14 @@
 //! Handles message events, which update a message that was already sent, for example with streamed text (semantics 7).
-//! Events run at the channel's authority, so that they are distributed in order with the channel's messages.
+//! Events are processed at the channel's authority (the shard that leads the channel's slot), so that they are
+//! distributed (pushed to the recipients) in order with the channel's messages.
 //!
-//! Each event belongs to a *lane*, which is one stream of updates to the message. A lane's *snapshot* is its full
-//! content, and a *delta* is an event that appends to it.
+//! Each event belongs to a *lane*, which is one sequence of updates to the message. A lane's *snapshot* is its full
+//! content, and a *delta* is an event that appends to that content. A *stream* is the in-memory state of all lanes of
+//! one message.
 //!
-//! Deltas are accumulated in memory. The first delta of a lane, and every event that is not a delta, is proposed as a
-//! Raft command to the slot. The events of one message are processed sequentially: while a command is in flight, later
-//! events wait in a queue.
+//! Most deltas are only buffered in memory. All other events are stored by proposing a *command* (a Raft log entry) to
+//! the slot. A delta needs a command only if it is the first of its lane, or the first after a snapshot event. The
+//! events of one message are processed sequentially: while a command is in flight, later events wait in a queue.
 
 use super::{Channels, Phase};
 use crate::api::EventResponse;
@@ -36,10 +38,11 @@ use wukong_proto::{Event, Flags, Text};
 /// The accumulated deltas of one lane.
 #[derive(Clone, Debug, Default)]
 struct LaneBuffer {
-    /// The stored snapshot plus the deltas received since. `None` if all of the text is stored.
+    /// The stored snapshot plus the deltas received since it was stored. `None` after a snapshot event, until the next
+    /// delta arrives.
     text: Option<SnapshotBuilder>,
-    /// The size in bytes of the lane's stored snapshot. `text` starts as a copy of that snapshot, and later replaces
-    /// it.
+    /// The size in bytes of the lane's stored snapshot. `text` includes a copy of that snapshot and will replace it in
+    /// the store, so the size limit counts only the larger of the two.
     stored_bytes: usize,
     /// The seq of the lane's last stored event.
     seq: u64,
@@ -51,7 +54,8 @@ struct LaneBuffer {
 #[derive(Clone, Debug, Default)]
 struct Stream {
     lanes: BTreeMap<Text, LaneBuffer>,
-    /// The id of the message that `lanes` belongs to, if that message is restricted to an audience. Otherwise 0.
+    /// The id of the message that `lanes` belongs to, if that message is restricted to an audience (a list of users who
+    /// may see it). Otherwise 0.
     restricted_message_id: i64,
     /// The total size of the message's stored snapshots, in bytes.
     stored_bytes: usize,
@@ -87,10 +91,15 @@ impl Default for Streams {
 /// The kind of an event, derived from its type string (http-api 5.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum EventKind {
+    /// Appends to a lane's content.
     Delta,
+    /// Replaces a lane's content.
     Snapshot,
+    /// Ends one lane with the given status.
     End(LaneStatus),
+    /// Ends all lanes of the message.
     Finish,
+    /// Any other event type. It does not change the lane's content.
     Other,
 }
 
@@ -115,8 +124,8 @@ fn normalize_event_type(event_type: &Text) -> Text {
 trait EventJobExt {
     fn kind(&self) -> EventKind;
     fn lane(&self) -> Text;
-    /// Returns the hook parameters for this event if it ends one or more lanes and a hook feed subscribes to the
-    /// channel.
+    /// Returns the parameters for notifying hook receivers (such as the webhook) of this event. Returns `None` unless
+    /// the event ends one or more lanes and a receiver subscribes to the stream events of this channel.
     fn hook_params(&self, ctx: &Ctx) -> Option<StreamHookParams>;
     fn message_key(&self) -> MessageKey;
     fn respond(&self, ctx: &mut Ctx, result: Result<(u64, LaneStatus), Refusal>);
@@ -189,8 +198,9 @@ impl Stream {
         self.stored_bytes + self.lanes.values().map(|buffer| buffer.quota_bytes() - buffer.stored_bytes).sum::<usize>()
     }
 
-    /// Returns whether the message stays within `limits::EVENT_SNAPSHOT_BYTES_MAX` if `snapshots` are stored. Text in
-    /// memory is already counted, so only the growth of each lane needs free capacity.
+    /// Returns whether the message stays within `limits::EVENT_SNAPSHOT_BYTES_MAX` if `snapshots` are stored.
+    /// `quota_bytes` already includes the buffered text, so a snapshot needs free capacity only for the bytes by which
+    /// it makes its lane larger.
     fn has_capacity_for(&self, snapshots: &[(Text, Bytes)]) -> bool {
         let growth = |(lane, snapshot): &(Text, Bytes)| {
             snapshot.len().saturating_sub(self.lanes.get(lane).map_or(0, LaneBuffer::quota_bytes))
@@ -207,9 +217,9 @@ impl Stream {
         buffer.recent_delta_ids.contains(&delta_id(job)).then_some(buffer.seq)
     }
 
-    /// Builds the slot command for an event, including any buffered text that must be stored with it.
+    /// Builds the slot command for an event, including any buffered text that must be stored with the event.
     ///
-    /// Returns `None` for a delta whose lane is already buffered, because it needs no command.
+    /// Returns `None` for a delta whose lane already has buffered text, because such a delta needs no command.
     fn build_command(&self, ctx: &Ctx, job: &EventJob) -> Option<AppendEvent> {
         let (event, lane) = (&job.event, job.lane());
         let text = |lane: &Text| self.lanes.get(lane).and_then(|l| l.text.as_ref());
@@ -290,7 +300,8 @@ impl Stream {
             EventKind::Other | EventKind::Snapshot => {
                 if let Some(buffer) = self.lanes.get_mut(&lane) {
                     (buffer.seq, buffer.stored_bytes) = (outcome.lane.seq, outcome.lane.snapshot.len());
-                    // Keep the buffer itself, so that duplicate deltas are still detected.
+                    // A snapshot event replaces the buffered text. Keep the rest of the `LaneBuffer`, so that duplicate
+                    // deltas are still detected.
                     buffer.text.take_if(|_| job.kind() == EventKind::Snapshot);
                 }
             }
@@ -341,8 +352,9 @@ impl Channels {
                 }
                 return;
             };
-            // The buffered text belongs to another message that has the same `client_msg_no` and possibly a different
-            // audience. Sharing the buffer would show this event's text to the readers of that message.
+            // Reject the event if the buffered text belongs to another message with the same `client_msg_no`. That
+            // message may have a different audience, and sharing the buffer would show this event's text to that
+            // audience.
             if !stream.lanes.is_empty() && stream.restricted_message_id != job.audience_session.message_id {
                 job.respond(ctx, Err(CLIENT_MSG_NO_IN_USE));
                 continue;
@@ -393,7 +405,8 @@ impl Channels {
 
     /// Handles the outcome of an event's slot command: responds to the caller and continues with the queued events.
     ///
-    /// If the command failed or its outcome is unknown, the message's buffered text is discarded.
+    /// If the command met corrupt data or its outcome is unknown, the message's buffered text is discarded and its
+    /// queued events fail.
     pub fn on_event_applied(&mut self, ctx: &mut Ctx, slots: &mut Slots, proposal_id: u64, outcome: Outcome) {
         let Some(message_key) = self.streams.proposals.remove(&proposal_id) else { return };
         let Some(stream) = self.streams.streams.get_mut(&message_key) else { return };
@@ -402,7 +415,7 @@ impl Channels {
             let refusal =
                 if outcome == Outcome::Corrupt { Refusal::Store(StoreFault::Corrupt) } else { Refusal::Timeout };
             job.respond(ctx, Err(refusal));
-            // The stored snapshot is now unknown, so the buffered text may no longer be its correct continuation.
+            // It is now unknown which snapshot is stored, so the buffered text may no longer match it.
             return self.remove_stream(ctx, &message_key);
         };
         match outcome.result {
@@ -443,7 +456,8 @@ impl Channels {
     }
 
     /// Queues an event for the recipients that are online, after the channel's earlier messages (semantics 7.3.3).
-    /// Offline recipients never receive it.
+    /// Offline recipients never receive it. The event is dropped if the channel cannot be loaded, is stopped, or has
+    /// too many queued deliveries.
     fn distribute_event(
         &mut self,
         ctx: &mut Ctx,
@@ -481,7 +495,7 @@ impl Channels {
         let StreamSession { from_uid, audience, .. } = job.audience_session.clone();
         let extras = Extras { audience, ..Extras::default() }.into_non_empty();
         let extras = ctx.mutate(Mutant::EventsIgnoreAudience, extras, None);
-        // The record has no seq and is not stored, so clients do not ack it.
+        // This `Record` only carries the event. It has no seq and is not stored, so clients do not ack it.
         let record = Record { flags: Flags::NO_PERSIST, from_uid, extras, ..Record::default() };
         let (channel_key, event) = (channel.key.clone(), Some(Box::new(event)));
         channel.outgoing.push(Arc::new(Delivery { event, ..Delivery::message(channel_key, record, None) }));
@@ -504,14 +518,15 @@ impl Channels {
         }
     }
 
-    /// Discards the buffered text of deleted messages, so that ending a lane cannot store that text again.
+    /// Discards the buffered text of deleted messages. Otherwise a later event that ends a lane would store the deleted
+    /// text again.
     pub fn remove_message_streams(&mut self, ctx: &mut Ctx, key: &ChannelKey, client_msg_nos: Vec<Text>) {
         let channel = crate::ids::channel::base_key(key);
         client_msg_nos.into_iter().for_each(|client_msg_no| self.remove_stream(ctx, &(channel.clone(), client_msg_no)));
     }
 
-    /// Discards the buffered text and the pending events of all messages in `slot` after its leadership moved. The new
-    /// leader does not know about the text buffered here.
+    /// Discards the buffered text and fails the pending events of all messages in `slot`. Called when this shard stops
+    /// leading the slot. The text is not passed to the new leader.
     pub(super) fn remove_slot_streams(&mut self, ctx: &mut Ctx, slot: SlotId) {
         let in_slot = |(channel, _): &&MessageKey| slot_of(&channel.id, ctx.config.slots) == slot;
         let to_remove: Vec<MessageKey> = self.streams.streams.keys().filter(in_slot).cloned().collect();

@@ -1,7 +1,8 @@
 //! Per-IP limits: the connection rate, the number of unauthenticated connections, and the rate of failed logins
-//! (docs/internals/architecture.md).
+//! (docs/internals/architecture.md). In this file, an *address* is a [`Network`]: one IPv4 address or one IPv6 /64
+//! prefix.
 //!
-//! Both rates are token buckets. Each bucket is stored as the time at which it will be full again.
+//! Both rates are limited by token buckets. Each bucket is stored as the time at which it will be full again.
 
 use crate::config::AddressLimits;
 use crate::limits;
@@ -39,8 +40,8 @@ impl AddressState {
 #[derive(Clone, Debug)]
 pub(super) struct AddressLimiter {
     limits: AddressLimits,
-    /// Minimum average time between failed logins of one address on this shard. If an address fails more often and has
-    /// used up its burst allowance, the responses are delayed.
+    /// Minimum average time between failed logins of one address on this shard. If logins from an address fail more
+    /// often, and the address has used up its burst allowance, the responses to its failed logins are delayed.
     failed_login_interval: Duration,
     states: Map<Network, AddressState>,
     /// The keys of `states`, each exactly once, in the order in which they are checked for eviction.
@@ -53,7 +54,7 @@ const EVICT_SCAN_PER_CONNECT: usize = 4;
 
 impl AddressLimiter {
     /// Creates a limiter for one of `shards` shards. The connections of an address are spread over all shards, so each
-    /// shard allows only its share of the failed logins.
+    /// shard allows only its share of the node's failed login rate.
     pub fn new(limits: AddressLimits, shards: u8, hash_seed: u64) -> Self {
         let failed_login_interval = limits::FAILED_LOGIN_INTERVAL * u32::from(shards.max(1));
         Self {

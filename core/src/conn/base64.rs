@@ -1,8 +1,9 @@
 //! Fast base64 for message encryption. It processes groups of 48 bytes with arithmetic that the compiler can vectorize.
 //!
-//! A typical message needs about 1,500 bytes of base64. An implementation with one table lookup per byte took a quarter
-//! of the CPU time of a message. When decoding, the last group, which may be partial or padded, is left to the `base64`
-//! crate.
+//! A typical message needs about 1,500 bytes of base64. With one table lookup per byte, base64 took a quarter of the
+//! CPU time spent on a message.
+//!
+//! When decoding, the last group is passed to the `base64` crate, because that group may be partial or padded.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -43,7 +44,7 @@ pub fn encode_last(group: &[u8; GROUP_BYTES], len: usize, text: &mut [u8; GROUP_
 ///
 /// `out` must be at least [`base64::decoded_len_estimate`] bytes long.
 pub fn decode(text: &[u8], out: &mut [u8]) -> Option<usize> {
-    // The last group may have padding.
+    // The last group may have padding, so it stays in `rest` even if it is full. That is why 1 is subtracted.
     let full_groups = text.len().saturating_sub(1) / GROUP_CHARS;
     let (groups, rest) = text.split_at(full_groups * GROUP_CHARS);
     let (bytes, tail) = out.split_at_mut(full_groups * GROUP_BYTES);
@@ -66,6 +67,7 @@ fn decode_group(text: &[u8; GROUP_CHARS], bytes: &mut [u8; GROUP_BYTES]) -> bool
         let ([a, b, c, d], [e, f]) = (((bits >> 16) as u32).to_be_bytes(), (bits as u16).to_be_bytes());
         *chunk = [a, b, c, d, e, f];
     }
+    // An invalid character decodes to 255, so the OR is below 64 only if all characters are valid.
     values.iter().fold(0, |acc, v| acc | v) < 64
 }
 

@@ -1,5 +1,5 @@
 //! The checks that a SEND passes on the shard that owns its connection, before it is forwarded to the channel authority
-//! (semantics 2.6, 4.4).
+//! (the leader of the channel's slot). API sends that ask for permission checks also run them (semantics 2.6, 4.4).
 //!
 //! Each check is a *stage*, and the ordered list of stages is the *chain*.
 
@@ -17,8 +17,8 @@ pub enum StageResult {
     Continue,
     /// Forward the SEND to this slot leader. Only the last stage returns this.
     Route(SlotLeader),
-    /// There is no credit to send to the given shard, which is on this node. The SEND and all later SENDs of its
-    /// connection must wait.
+    /// The channel authority is the given shard of this node, and there is no *credit* (flow control permission) to
+    /// send to it. The SEND and all later SENDs of its connection must wait.
     Wait(ShardAddr),
     /// Reject the SEND with this reason code.
     Reject(ReasonCode),
@@ -61,7 +61,8 @@ pub(crate) fn run_chain(ctx: &mut Ctx, send_ban: bool, event: &mut SendEvent) ->
     StageResult::Reject(ReasonCode::SYSTEM_ERROR)
 }
 
-/// Checks the field sizes and the channel type, and sets the canonical channel key (semantics 4.4.1).
+/// Checks the field sizes, the channel ID and the channel type. Sets `event.channel` to the key under which the channel
+/// is stored (semantics 4.4.1).
 fn validate(sender: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResult {
     if event.payload.len() > limits::PAYLOAD_MAX || event.client_msg_no.len() > limits::CLIENT_MSG_NO_MAX {
         return StageResult::Reject(ReasonCode::NOT_ALLOW_SEND);
@@ -71,8 +72,8 @@ fn validate(sender: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResul
     }
     match channel::stored_key(&event.from_uid, &event.channel_id, event.channel_type) {
         Ok(mut key) => {
-            // Command messages go to a separate log, so that they do not consume the seqs of chat messages (semantics
-            // 4.3).
+            // Command messages (those with the `sync_once` flag) go to a separate log, so that they do not consume the
+            // seqs of chat messages (semantics 4.3).
             let is_command = event.flags.sync_once();
             let is_command = sender.ctx.mutate(Mutant::CommandInChatLog, is_command, false);
             if is_command {

@@ -66,14 +66,15 @@ impl fmt::Debug for SessionKeys {
 /// The reason why the client key of a CONNECT is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyError {
-    /// The key is missing. The CONNACK has reason code 21.
+    /// The key is missing. The CONNACK has reason code 21 (`ClientKeyIsEmpty`).
     Empty,
     /// The key is not the padded base64 of 32 bytes, or it is a low-order point, which yields an all-zero shared
-    /// secret. The CONNACK has reason code 2.
+    /// secret. The CONNACK has reason code 2 (`AuthFail`).
     Invalid,
 }
 
-/// The reason why an encrypted SEND is rejected. The SENDACK has reason code 9 in every case.
+/// The reason why an encrypted SEND is rejected. A SENDACK reports all variants as reason code 9
+/// (`PayloadDecodeError`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DecryptError {
     /// The `MsgKey` does not match the contents of the frame.
@@ -111,9 +112,9 @@ impl core::error::Error for DecryptError {}
 
 /// Scratch buffers that one shard reuses for all messages. They hold no state between calls.
 ///
-/// A frame that [`encrypt_recv`] has encrypted refers to slices of one of these buffers. That buffer can be reused only
-/// after the frame has been dropped, which is the usual case because frames are encoded immediately. Otherwise a new
-/// buffer is allocated.
+/// After [`encrypt_recv`], the payload and the `MsgKey` of the frame are slices of one of these buffers. That buffer
+/// can be reused only after the frame has been dropped. This is the usual case, because frames are encoded immediately.
+/// If the frame still exists, a new buffer is allocated.
 #[derive(Clone, Default)]
 pub struct CryptoBuffers {
     decrypted: Vec<u8>,
@@ -134,7 +135,8 @@ pub fn parse_client_key(text: &str) -> Result<[u8; 32], KeyError> {
     if text.is_empty() {
         return Err(KeyError::Empty);
     }
-    // 44 characters without padding decode to 33 bytes, so the buffer has one spare byte.
+    // A valid key has 44 characters, of which the last is padding. An invalid key of 44 characters without padding
+    // decodes to 33 bytes, so the buffer has one spare byte.
     let mut key = [0; 33];
     if text.len() == text_len(32) && matches!(STANDARD.decode_slice(text, &mut key), Ok(32)) {
         Ok(core::array::from_fn(|at| key[at]))

@@ -1,8 +1,9 @@
 //! Message delivery on the shard that owns the connection: builds the RECV frame for one recipient, encrypts it, and
 //! writes it to the connection (semantics 5.6).
 //!
-//! A connection is *lagging* if its client reads more slowly than messages arrive. Stored messages for such a
-//! connection are *withheld*: they are not written now, but are read from the log later.
+//! A connection is *lagging* if its client reads more slowly than messages arrive. Messages for such a connection are
+//! *withheld*, which means that they are not written now. A withheld message that is stored in a channel's log is read
+//! from there and delivered later. Any other withheld message is dropped.
 
 use super::lagging::DeliveryDecision;
 use super::{ConnState, Conns, crypto};
@@ -17,13 +18,14 @@ use alloc::sync::Arc;
 use wukong_proto::{Flags, Recv, Text};
 
 impl Conns {
-    /// Delivers a pushed message or event to a connection of this shard. If the connection is lagging, a stored message
-    /// is delivered later.
+    /// Delivers a pushed message, or an event that updates a message, to a connection of this shard. If the connection
+    /// is lagging, a stored message is delivered later.
     pub fn deliver(&mut self, ctx: &mut Ctx, conn: ConnRef, delivery: &Arc<Delivery>) {
         self.deliver_or_withhold(ctx, conn.id, delivery, false);
     }
 
-    /// Writes a message and tracks it for retry, or withholds it if the connection is lagging.
+    /// Writes a message or an event to a connection, or withholds it if the connection is lagging. A stored message is
+    /// also tracked, so that it is resent if the client does not acknowledge it.
     ///
     /// `is_catch_up` is `true` for a message that was withheld earlier and has now been read from the log. Such a
     /// message is written even if the connection is still lagging.
@@ -40,20 +42,21 @@ impl Conns {
         if delivery.record.is_imported() {
             return;
         }
-        // An expired message is not pushed (semantics 4.7).
+        // Write nothing to a connection that is not active. Do not write an expired message either (semantics 4.7).
         if conn.state != ConnState::Active || delivery.record.is_expired(ctx.now.wall.0) {
             let reason =
                 if conn.state == ConnState::Active { WithholdReason::Expired } else { WithholdReason::Closing };
             return ctx.record_delivery_step(delivery, || conn.timeline_step(id, StepKind::Withheld(reason)));
         }
-        // A message must not be echoed to the connection that sent it. If the message was read from the log,
-        // `delivery.origin` does not name that connection, so look it up in `self.origins`.
+        // A message must not be echoed to its *origin*, the connection that sent it. A message that was read from the
+        // log has no `delivery.origin`, so look up its origin in `self.origins`.
         let may_be_origin =
             delivery.origin.is_none() && delivery.event.is_none() && delivery.record.from_uid == conn.uid;
         if may_be_origin && self.origins.contains(delivery.record.message_id, id) {
             return;
         }
-        // The message was already written to this connection, and the retry timer will resend it (semantics 5.7.5).
+        // Skip a redelivered message that was already written to this connection and is still unacknowledged. The retry
+        // timer will resend it (semantics 5.7.5).
         if delivery.redelivered && conn.unacked.position(delivery.record.message_id).is_some() {
             return;
         }
@@ -69,7 +72,8 @@ impl Conns {
                     conn.timeline_step(id, StepKind::Withheld(WithholdReason::Lagging))
                 });
             }
-            // Close without a DISCONNECT frame. SDKs treat any DISCONNECT as a kick and do not reconnect.
+            // The connection has missed too many messages. Close it without a DISCONNECT frame, because client SDKs
+            // treat any DISCONNECT as a kick and do not reconnect.
             DeliveryDecision::Close => return self.close(ctx, id, CloseReason::Lagging),
         }
         if let Some(event) = &delivery.event {
@@ -81,7 +85,8 @@ impl Conns {
         self.write_recv(ctx, id, delivery, delivery.redelivered);
     }
 
-    /// Builds, encrypts and queues a RECV. `dup` sets the DUP flag, which marks a retry or a redelivery.
+    /// Builds, encrypts and queues a RECV. `dup` sets the DUP flag, which tells the client that it may already have the
+    /// message. The flag is set on a retry, and on a redelivery after a restart or a change of leader.
     pub(super) fn write_recv(&mut self, ctx: &mut Ctx, id: ConnId, delivery: &Delivery, dup: bool) {
         let Some(conn) = self.map.get_mut(&id) else { return };
         let mut recv = build_recv(delivery, &conn.uid, conn.version, dup);
@@ -118,7 +123,8 @@ fn build_recv(delivery: &Delivery, uid: &Text, version: u8, dup: bool) -> Recv {
     } else if is_sender || delivery.channel.kind == channel_type::AGENT {
         peer(base_id(&delivery.channel.id), uid).map_or_else(Text::default, Text::from)
     } else {
-        // The recipient sees the sender as the channel ID, even if the sender is the system uid (INV-20).
+        // In a person channel, the recipient sees the sender's uid as the channel ID, even if the sender is the system
+        // uid (INV-20).
         record.from_uid.clone()
     };
     Recv {

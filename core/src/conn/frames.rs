@@ -1,5 +1,8 @@
 //! Inbound data of a client connection: detects the protocol, decodes frames, and handles CONNECT, SEND, RECVACK and
 //! PING (wire-protocol 8). SEND payloads are decrypted here, on the shard that owns the connection.
+//!
+//! A connection is *blocked* while none of its frames may be handled, for example during the login or while it has too
+//! many SENDs without a SENDACK (see `Conn::is_blocked`).
 
 use super::send::CachedSendBan;
 use super::wire::{ConnDecoder, DecodeResult};
@@ -44,7 +47,8 @@ impl Conns {
         conn.traffic.in_packet_bytes += bytes.len() as u64;
         if !conn.protocol_detected {
             match detect(&bytes) {
-                // The first bytes of a TLS handshake would be detected as a CONNECT that is too short, so exclude them.
+                // `detect` mistakes the start of a TLS handshake for a binary CONNECT. Exclude TLS here, so that the
+                // last arm reports it as the wrong protocol.
                 Detection::Detected(Protocol::Binary, _) if ForeignProtocol::guess(&bytes) != ForeignProtocol::Tls => {
                     conn.protocol_detected = true
                 }
@@ -165,7 +169,8 @@ impl Conns {
             (_, Frame::Send(send)) if !send.before_connack => return self.on_send(ctx, id, send, request_id),
             (_, Frame::RecvAck(ack)) => {
                 ctx.counters.recvacks += 1;
-                // RECVs with the `no_persist` flag are not tracked for retry (wire-protocol 8.5).
+                // The server does not track RECVs with the `no_persist` flag for retry, so their RECVACKs need no
+                // handling (wire-protocol 8.5).
                 if !ack.flags.no_persist() {
                     self.on_recv_ack(ctx, id, ack.message_id);
                 }
@@ -177,14 +182,15 @@ impl Conns {
             }
             (_, Frame::Disconnect(_)) => self.close(ctx, id, CloseReason::PeerDisconnect),
             // These frames are ignored and do not close the connection. Some clients send an EVENT after each CONNACK.
-            // Some send a SEND before they have read the CONNACK, and resend it afterward.
+            // A SEND gets here only if the client wrote it before reading the CONNACK (`Send::before_connack`). The
+            // client resends such a SEND afterward.
             (_, Frame::Pong | Frame::Sub(_) | Frame::Event(_) | Frame::Send(_)) => ctx.counters.frames_ignored += 1,
             (_, _) => self.on_unexpected_frame(ctx, id, &request_id),
         }
         FrameFlow::Continue
     }
 
-    /// Validates a CONNECT and forwards it to the user authority.
+    /// Validates a CONNECT and forwards it to the user authority, which is the shard that leads the user's slot.
     fn on_connect(&mut self, ctx: &mut Ctx, id: ConnId, connect: Connect, request_id: Text) {
         let Some(conn) = self.map.get_mut(&id) else {
             return;
@@ -224,8 +230,8 @@ impl Conns {
         self.start_login(ctx, Box::new(event));
     }
 
-    /// Assigns a message ID to a SEND and processes it. If no ID is available, blocks the connection until one is. If
-    /// that wait has already timed out, rejects the SEND instead.
+    /// Assigns a message ID to a SEND and processes the SEND. If no ID is available, blocks the connection until one
+    /// is. However, if an earlier SEND has timed out during the current shortage of IDs, rejects this SEND immediately.
     fn on_send(&mut self, ctx: &mut Ctx, id: ConnId, send: Send, request_id: Text) -> FrameFlow {
         let Some(message_id) = self.ids.next_id(ctx) else {
             // No further frames of this connection are decoded while the SEND waits for an ID.
@@ -251,8 +257,8 @@ impl Conns {
         FrameFlow::Continue
     }
 
-    /// Called when the reservation of a new block of message IDs is durable. Resumes the connections that were waiting
-    /// for an ID.
+    /// Resumes the connections that were waiting for a message ID. Called when a newly reserved block (range) of IDs
+    /// has become durable.
     pub fn on_id_block_reserved(&mut self, ctx: &mut Ctx) {
         self.ids.on_reserved();
         if ctx.has_mutant(Mutant::OnlyOneIdWaiterWoken) {
@@ -266,7 +272,8 @@ impl Conns {
         }
     }
 
-    /// Records the pending ack of a SEND, decrypts the payload, and passes the SEND on to the checks in `chain.rs`.
+    /// Records that the SEND awaits a SENDACK, decrypts the payload, and passes the SEND on to the checks in
+    /// `chain.rs`.
     fn process_send(&mut self, ctx: &mut Ctx, id: ConnId, message_id: i64, mut send: Send, request_id: Text) {
         ctx.counters.sends += 1;
         let Some(conn) = self.map.get_mut(&id) else {
@@ -277,6 +284,7 @@ impl Conns {
         }
         let blocked_deadline = core::mem::replace(&mut conn.blocked_send_deadline, Instant::NEVER);
         let deadline = blocked_deadline.min(ctx.now.mono + ctx.config.timeouts.send);
+        // The value that the SENDACK repeats, so that the client can match it to this SEND.
         let echo = match conn.version {
             _ if conn.decoder.is_json() => request_id,
             6.. => send.client_msg_no.clone(),
@@ -308,9 +316,9 @@ impl Conns {
         let payload = match decrypted {
             Ok(payload) => payload,
             Err(_) if conn.before_connack => {
-                // The client sent this SEND before it had the session keys, and resends it once it has them
-                // (wire-protocol 15.4). Drop it silently, because the client would mistake a rejection for the response
-                // to the resent SEND.
+                // The client sent this SEND before it had the session keys, and will resend it once it has them
+                // (wire-protocol 15.4). Drop this SEND silently, because the client would mistake a rejection for the
+                // response to the resent SEND.
                 conn.pending_ack_bytes -= send.payload.len();
                 conn.pending_ack_count -= 1;
                 conn.pending_acks.pop_back();

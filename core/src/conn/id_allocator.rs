@@ -4,9 +4,12 @@
 //! counter. The time comes from `SteadyClock`, which is not affected by jumps of the wall clock.
 //!
 //! IDs are allocated from *blocks*, each of which covers a range of time. A shard *reserves* a block by storing the
-//! block's end in its reservation row, and uses the block only after that write is durable. Therefore neither a restart
-//! nor a clock that jumps back can cause a duplicate ID (INV-11). While the next reservation is being written, the rest
-//! of the current block is used, even if its time range has passed.
+//! block's end in the shard's *reservation row*, and uses the block only after that write is durable. After a restart,
+//! the shard continues at or above the stored end. Therefore neither a restart nor a clock that jumps back can cause a
+//! duplicate ID (INV-11).
+//!
+//! Until the next reservation is durable, the shard uses the rest of the current block, even if its time range has
+//! passed. The timestamp of an ID can therefore be older than the time of its allocation.
 
 use crate::ctx::{Ctx, LoadWaiter, PersistWaiter};
 use crate::error::StoreFault;
@@ -23,7 +26,8 @@ use bytes::Bytes;
 
 /// Number of IDs per millisecond and shard.
 const IDS_PER_MS: u64 = 256;
-/// The next block is reserved when fewer than this many milliseconds of the current block remain.
+/// The next block is reserved when fewer than this many milliseconds of the current block remain. It is also reserved
+/// when the unused IDs of the block cover less than a quarter of this time.
 const RESERVE_AHEAD_MS: u64 = limits::ID_BLOCK_MS / 2;
 
 /// A durably reserved range of IDs. Within a block, an ID is represented by its *unit*, which is
@@ -45,13 +49,13 @@ pub struct MessageIdAllocator {
     reserving: Option<(u64, u64)>,
     /// The end of the last reserved block, in Unix milliseconds.
     reserved_end_ms: u64,
-    /// `true` if a sync has been requested for the reservation in flight.
+    /// `true` if a disk sync has been requested for the reservation in flight.
     sync_requested: bool,
 }
 
 impl MessageIdAllocator {
-    /// Creates the allocator and starts loading the previous reservations of all shards. Also loads the steady clock
-    /// row, which another shard may already have written.
+    /// Creates the allocator and starts loading the reservation rows of all shards of this node. Also loads the row
+    /// that stores the steady clock, which another shard may already have written since the server started.
     pub fn boot(ctx: &mut Ctx) -> Self {
         let get = |key| Query::Get { family: Family::Raft, key };
         let blocks = Query::Range {
@@ -76,7 +80,8 @@ impl MessageIdAllocator {
     /// Returns the fault if the load failed for a reason other than corruption. No ID may be allocated in that case.
     pub fn on_blocks_loaded(&mut self, ctx: &mut Ctx, results: Option<Vec<QueryResult>>) -> Result<(), StoreFault> {
         let fault = QueryResult::fault(results.as_deref());
-        // `fault` is also `Corrupt` if every query succeeded, so this returns only for other failures.
+        // `QueryResult::fault` also returns `Corrupt` if every query succeeded. So the code below handles both success
+        // and corruption, and only other failures are returned.
         if fault != StoreFault::Corrupt {
             return Err(fault);
         }
@@ -84,7 +89,8 @@ impl MessageIdAllocator {
         let end_ms = QueryResult::decode_row::<Counter>(results.next()).map(|row| row.map_or(0, |c| c.value));
         start_steady_clock(ctx, results.next(), results.next());
         let Ok(end_ms) = end_ms else {
-            // A corrupt disk block affects many rows. Losing this one row must not take the whole shard out of service.
+            // This shard's reservation row is corrupt. One corrupt disk block affects many rows and can include this
+            // one, which must not take the whole shard out of service. Recover from the newest stored message IDs.
             let newest_id_query = |slot| Query::Range {
                 family: Family::Index,
                 from: Bytes::copy_from_slice(&keys::message_id(SlotId(slot), 0)),
@@ -179,13 +185,14 @@ impl MessageIdAllocator {
         if self.reserving.is_none() && self.next_block.is_none() {
             let expires_soon = self.current.is_none_or(|b| clock_unit + RESERVE_AHEAD_MS * IDS_PER_MS >= b.end);
             if expires_soon || remaining < RESERVE_AHEAD_MS * IDS_PER_MS / 4 {
-                // If no caller is waiting for an ID yet, the write does not need its own sync. It becomes durable with
-                // the next sync.
+                // If this caller got an ID, no caller is waiting for the new block. The write then needs no disk sync
+                // of its own, and becomes durable with the next one.
                 let class = if allocated_unit.is_none() { PersistClass::Sync } else { PersistClass::Lazy };
                 self.reserve(ctx, class);
             }
         } else if allocated_unit.is_none() && self.reserving.is_some() && !self.sync_requested {
-            // A caller is now waiting for the lazily written reservation, so request a sync.
+            // A caller is now waiting for a reservation that was written without a disk sync. Write the row again, with
+            // a sync.
             self.sync_requested = true;
             let key = keys::id_block(ctx.config.shard);
             let row = Counter { value: self.reserving.map_or(self.reserved_end_ms, |(_, to)| to) };
@@ -200,9 +207,10 @@ impl MessageIdAllocator {
     }
 }
 
-/// Starts the steady clock above the timestamp of every ID that any shard has reserved.
+/// Starts the steady clock above the timestamp of every ID that any shard of this node has reserved.
 ///
-/// After each server start, the first shard that calls this function stores the clock, and the other shards reuse it.
+/// After each server start, the first shard that calls this function stores the clock, together with the incarnation
+/// (the number of this server start). The other shards find the current incarnation in the row and reuse that clock.
 fn start_steady_clock(ctx: &mut Ctx, blocks: Option<QueryResult>, steady_row: Option<QueryResult>) {
     let steady_row = QueryResult::decode_row::<SteadyTimeRow>(steady_row).ok().flatten();
     let incarnation = ctx.incarnation.0;

@@ -1,10 +1,12 @@
 //! Catch-up for connections whose clients read more slowly than messages arrive (semantics 2.4.4).
 //!
 //! A connection is *lagging* from the time its output buffer exceeds a threshold until the buffer drains to half of
-//! that threshold. During that time, stored messages are not written to the connection, but are recorded as *missed*.
+//! that threshold. During that time, no messages are written to the connection. A message that is stored in a channel's
+//! log is recorded as *missed*, and any other message is dropped.
+//!
 //! Afterwards the connection *catches up*: the shard reads the missed messages from the channel logs, page by page, and
 //! delivers them. New messages of a channel are queued behind its missed ones, which preserves order. This way, a burst
-//! of messages does not disconnect a client that keeps reading.
+//! of messages does not disconnect a client that keeps reading, unless the number of missed messages reaches its limit.
 
 use super::{ConnState, Conns};
 use crate::ctx::Ctx;
@@ -65,6 +67,7 @@ pub(super) enum DeliveryDecision {
 }
 
 impl LagState {
+    /// Returns `true` if a log read is in flight.
     pub const fn is_awaiting_page(&self) -> bool {
         self.page_len > 0
     }
@@ -80,8 +83,8 @@ impl LagState {
         if ctx.has_mutant(Mutant::LaggingThresholdIgnored) {
             return DeliveryDecision::Write;
         }
-        // The page that is being read may consist of one large message. Until that page arrives, withhold other large
-        // messages, because the output buffer may not have space for both.
+        // The page that is being read may consist of one large message. Until that page arrives, withhold large stored
+        // messages, because the output buffer may not have space for both the page and such a message.
         let fits = !self.is_awaiting_page() || delivery.size() as usize <= ctx.config.outbound_lagging / 4;
         let record = &delivery.record;
         let lagging = self.lagging_since.is_some();
@@ -140,14 +143,15 @@ impl LagState {
         Some((channel.clone(), ReadKind::Find { seqs, ids: Vec::new(), client_msg_nos: Vec::new() }))
     }
 
-    /// Returns the channel that is being read, and its missed messages.
+    /// Returns the first channel of the queue, to which the current page belongs, and the missed messages of that
+    /// channel.
     fn current_channel(&mut self) -> Option<(&ChannelKey, &mut VecDeque<MissedMessage>)> {
         let channel = self.channel_queue.front()?;
         Some((channel, self.missed.get_mut(channel)?))
     }
 
-    /// Removes the current page from the missed messages, and returns deliveries for the `records` that the log read
-    /// returned. A missed message without a matching record has been deleted or has expired, and is skipped
+    /// Removes the current page from the missed messages, and converts `records`, the result of the log read, to
+    /// deliveries. A missed message without a matching record has been deleted or has expired, and is skipped
     /// permanently.
     fn complete_page(&mut self, records: Vec<Record>) -> Deliveries {
         let mut records = records.into_iter().peekable();
@@ -199,8 +203,8 @@ impl Conns {
         }
     }
 
-    /// Requests the next page of missed messages, unless the connection is lagging, a read is in flight, or a retry is
-    /// not due yet. Ends the catch-up when no missed message is left.
+    /// Requests the next page of missed messages. Does nothing if the connection is lagging, if a log read is in
+    /// flight, or if it is too early to retry a failed read. Ends the catch-up when no missed message is left.
     pub(super) fn catch_up(&mut self, ctx: &mut Ctx, id: ConnId) {
         let Some(conn) = self.map.get_mut(&id) else { return };
         let now = ctx.now.mono;

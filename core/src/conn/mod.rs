@@ -1,8 +1,11 @@
 //! Client connections (semantics 3.1).
 //!
-//! Each socket has one state machine on the shard that accepted it, which is called its *owner*. This module holds the
-//! connection state and handles opening, login results, output, SENDACKs and closing. The submodules add decoding,
-//! delivery, retries and limits to [`Conns`].
+//! Each socket has one state machine on the shard that accepted it. That shard is the connection's *owner*. Logins are
+//! decided by the *user authority*, the shard that leads the user's slot. The user authority also keeps a registry of
+//! the user's connections.
+//!
+//! This module holds the connection state and handles opening, login results, output, SENDACKs and closing. The
+//! submodules add decoding, delivery, retries and limits to [`Conns`].
 
 pub mod address;
 mod base64;
@@ -72,8 +75,8 @@ enum ConnState {
     Refused,
     /// Logged in.
     Active,
-    /// Kicked. SENDs are still acknowledged, but no new messages are delivered. The connection is closed at
-    /// `Conn::deadline`.
+    /// *Kicked*: the server has ended this login. SENDs are still acknowledged, but no new messages are delivered. The
+    /// connection is closed at `Conn::deadline`.
     Draining(CloseReason),
     /// The runtime has been asked to close the socket. Waiting for `Input::ConnClosed`.
     Closing,
@@ -130,12 +133,14 @@ struct Conn {
     fully_decoded: bool,
     /// `true` while decoding bytes that arrived before the CONNACK was written.
     before_connack: bool,
-    /// `true` while a SEND waits for credit to be forwarded to a local shard.
+    /// `true` while a SEND waits for *credit* (flow control permission), which it needs to be forwarded to a shard of
+    /// this node.
     waits_for_credit: bool,
     device_flag: u8,
-    /// Device level: 0 is slave, 1 is master.
+    /// The device level, in upstream WuKongIM's terms: 0 is a slave (secondary) device, 1 is a master (primary) device.
     level: u8,
-    /// `true` from when the output buffer exceeds the lagging threshold until it drains to half of that threshold.
+    /// `true` while the client reads too slowly: from when the output buffer exceeds `ShardConfig::outbound_lagging`
+    /// until it drains to half of that size.
     lagging: bool,
     send_ban: CachedSendBan,
     usage: UnreportedUsage,
@@ -156,13 +161,14 @@ struct Conn {
     output_bytes: usize,
     decoder: ConnDecoder,
     uid: Text,
-    /// Encoded frames to pass to the runtime at the end of the turn.
+    /// Encoded frames to pass to the runtime at the end of the turn (the current iteration of the shard's event loop).
     frames: Frames,
     /// Pending acks in ascending order of message ID.
     pending_acks: VecDeque<PendingAck>,
     /// The RECVs that the client has not acknowledged yet.
     unacked: UnackedRecvs,
-    /// Catch-up state. Present from when the connection starts lagging until it has caught up.
+    /// The messages that were withheld while the connection was lagging, and the progress in delivering them. Present
+    /// from when the connection starts lagging until it has caught up.
     lag: Option<Box<LagState>>,
     keys: Option<SessionKeys>,
     /// Present until the login is accepted, the refusal is sent, or the connection is closed.
@@ -330,11 +336,13 @@ impl Conns {
         }
     }
 
-    /// Applies the connection limits to a new connection. At a per-shard or per-IP limit, the oldest unauthenticated
-    /// connection is closed to admit the new one.
+    /// Applies the connection limits to a new connection. At a limit on the number of connections, an older connection
+    /// is closed to admit the new one. This is the oldest unauthenticated connection of the shard or, for the per-IP
+    /// limit, of the same address.
     ///
     /// Returns the client address under which the per-IP limits count the new connection, if any. An error is the
-    /// reason to close the new connection.
+    /// reason to close the new connection: the shard is shutting down, it is full of connections that cannot be
+    /// evicted, or the address has exceeded its connection rate.
     fn admit_unauthenticated(
         &mut self,
         ctx: &mut Ctx,
@@ -366,8 +374,8 @@ impl Conns {
         Ok(network)
     }
 
-    /// Stops tracking a connection as unauthenticated, after its login has ended or it has been closed. Returns `None`
-    /// if that was already done.
+    /// Stops tracking a connection as unauthenticated, after its login has ended or it has been closed. Returns the
+    /// handshake state, or `None` if the handshake was already finished.
     fn finish_handshake(&mut self, id: ConnId) -> Option<Box<Handshake>> {
         let conn = self.map.get_mut(&id)?;
         let handshake = conn.handshake.take()?;
@@ -378,10 +386,10 @@ impl Conns {
         Some(handshake)
     }
 
-    /// Returns the connection to evict first: the oldest refused one, or else the one that has waited longest to log
-    /// in.
+    /// Returns the connection to evict first: the oldest one whose login was refused, or else the one that has waited
+    /// longest to log in.
     ///
-    /// The runtime closes this connection when there is no capacity for a new socket.
+    /// The runtime uses this to choose a connection to close when there is no capacity for a new socket.
     #[must_use]
     pub fn oldest_unauthenticated(&self) -> Option<ConnId> {
         let refused = self.refused.first().map(|(_, conn)| *conn);
@@ -413,7 +421,7 @@ impl Conns {
         }
     }
 
-    /// Ends the session, releases its resources, and moves the connection to `Closing`. Idempotent.
+    /// Unregisters the connection, releases its resources, and moves it to `Closing`. Idempotent.
     fn tear_down(&mut self, ctx: &mut Ctx, id: ConnId) {
         self.end_session(ctx, id);
         let Some(conn) = self.map.get_mut(&id) else {
@@ -452,7 +460,7 @@ impl Conns {
         self.flush_one(ctx, id);
         self.tear_down(ctx, id);
         if let Some(conn) = self.map.get_mut(&id) {
-            // Nothing further is decoded or written.
+            // Nothing further is decoded or written. Replacing the decoder frees the buffered input.
             conn.decoder = ConnDecoder::binary();
             ctx.arm(Timer::Conn(id), &mut conn.timer_at, Instant::NEVER);
         }
@@ -481,8 +489,9 @@ impl Conns {
         if conn.state == ConnState::Closing {
             return;
         }
-        // The frames of many connections share one chunk of memory. For a slow connection, copy small frames out of
-        // their chunks. Otherwise each waiting frame would keep a whole chunk allocated.
+        // The frames of many connections are slices of one shared chunk of memory (see `Self::encode`). For a slow
+        // connection, copy small frames out of their chunks. Otherwise each waiting frame would keep a whole chunk
+        // allocated.
         let should_copy =
             conn.output_bytes >= limits::FRAME_CHUNK_BYTES / 2 && frame.len() < limits::FRAME_CHUNK_BYTES / 2;
         let frame = if should_copy { Bytes::copy_from_slice(&frame) } else { frame };
@@ -495,7 +504,8 @@ impl Conns {
         }
         conn.frames.push(frame);
         if conn.output_bytes > ctx.config.outbound_max {
-            // The client is not reading. After it reconnects, it fetches the messages that it has missed.
+            // The client is not reading, so close the connection. After the client reconnects, it fetches the messages
+            // that it has missed.
             self.close(ctx, id, CloseReason::SlowReader);
         } else if conn.output_bytes > ctx.config.outbound_lagging && !conn.lagging && conn.state == ConnState::Active {
             self.set_lagging(ctx, id, true);
@@ -633,6 +643,8 @@ impl Conns {
             let frame = Disconnect { flags: Flags::default(), reason: ReasonCode::CONNECT_KICK, text };
             self.put_disconnect(ctx, id, &frame, format);
         }
+        // In a cluster, unregister now. Otherwise the connection would be reported as logged in to the next leader of
+        // the user's slot.
         if !ctx.config.is_standalone() {
             self.unregister(ctx, id);
         }

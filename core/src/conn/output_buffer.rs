@@ -20,10 +20,11 @@ pub(super) struct OutputBufferUsage {
     /// Total size of all output buffers in bytes.
     bytes: usize,
     /// Sizes are compared in units of `1 << bucket_shift` bytes, called buckets, so that small changes do not update
-    /// `by_size`. The shift is chosen so that `max` is between 65,536 and 131,072 buckets.
+    /// `by_size`. The shift is chosen so that `max` equals 65,536 to 131,072 buckets. For a smaller `max`, a bucket is
+    /// one byte.
     bucket_shift: u32,
-    /// (Buffer size in buckets, connection). Buffers smaller than one bucket are omitted, so clients that read promptly
-    /// do not appear here.
+    /// The connections ordered by buffer size, as (size in buckets, connection). Buffers smaller than one bucket are
+    /// omitted, so clients that read promptly usually do not appear here.
     by_size: BTreeSet<(usize, ConnId)>,
 }
 
@@ -53,7 +54,8 @@ impl OutputBufferUsage {
         }
     }
 
-    /// Returns the connection with the largest buffer if the total exceeds the limit.
+    /// Returns the connection with the largest buffer if the total exceeds the limit. Returns `None` if the total is
+    /// within the limit, or if every buffer is smaller than one bucket.
     #[inline]
     fn largest_if_over_limit(&self) -> Option<ConnId> {
         if self.bytes <= self.max {
@@ -70,8 +72,8 @@ impl Conns {
         self.output_buffers.bytes()
     }
 
-    /// Applies new per-IP and output buffer limits. Closes connections immediately if the total exceeds the new output
-    /// buffer limit.
+    /// Applies new per-IP and output buffer limits. Closes connections immediately if the total size of the output
+    /// buffers exceeds the new limit.
     pub fn set_limits(&mut self, ctx: &mut Ctx, limits: ShardLimits) {
         ctx.config.address_limits = limits.address;
         self.address_limiter.set_limits(ctx.now.mono, limits.address);

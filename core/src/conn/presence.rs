@@ -1,9 +1,11 @@
-//! The owner's side of *presence* in a cluster: keeping each slot leader informed about the connections of its users
-//! (semantics 3.8). The owner is the shard that holds the socket. The slot leader's side is in `user/slot_presence.rs`.
+//! The owner's side of *presence* in a cluster: keeping each slot leader informed about the connections of the slot's
+//! users (semantics 3.8). The owner is the shard that holds the socket. The slot leader, also called the *user
+//! authority*, keeps these connections in its in-memory *registry* (`user/slot_presence.rs`).
 //!
 //! When a slot gets a new leader, the owner sends that leader the *sessions* (logged-in connections) of the slot's
-//! users. This is a *presence resync*, and logins wait until it completes. If a slot has no known leader for too long,
-//! its sessions are closed, so that their clients reconnect to another node and fetch the messages that they missed.
+//! users. This is a *presence resync*, and logins of these users wait until it completes. If a slot has no known leader
+//! for too long, its sessions are closed, so that their clients reconnect to another node and fetch the messages that
+//! they missed.
 
 use super::Conns;
 use crate::ctx::{Ctx, Timer};
@@ -29,9 +31,10 @@ struct SlotConns {
     resync_acked: bool,
     /// When the sessions are closed if the slot still has no leader. `None` if no such timeout is running.
     close_at: Option<Instant>,
-    /// Logged-in connections and their login sequence numbers.
+    /// The logged-in connections, each with the sequence number that the slot leader assigned to its login.
     sessions: BTreeMap<ConnId, LoginSeq>,
-    /// CONNECTs that have no verdict yet. The flag is `true` if the CONNECT has been sent at least once.
+    /// The CONNECTs that the slot leader has not accepted or refused yet. The flag is `true` if the CONNECT has been
+    /// sent to a leader at least once.
     pending_logins: BTreeMap<ConnId, (Box<ConnectEvent>, bool)>,
 }
 
@@ -40,8 +43,8 @@ struct SlotConns {
 pub(super) struct OwnerPresence {
     /// Indexed by slot. Empty on a standalone node.
     by_slot: Vec<SlotConns>,
-    /// When this node lost its quorum: it has no links to a majority of nodes, or no slot has a known leader. `None`
-    /// while it has a quorum.
+    /// When this node lost its quorum. This means that the node cannot reach a majority of the nodes, or that no slot
+    /// has a known leader. `None` while the node has a quorum.
     no_quorum_since: Option<Instant>,
     /// `true` if the quorum has been lost for at least `PARTITION_TIMEOUT`.
     partitioned: bool,
@@ -92,6 +95,8 @@ impl Conns {
         }
     }
 
+    /// Sends a CONNECT to the user authority `to`. Closes the connection if flow control (credit) does not allow that
+    /// now.
     fn forward_login(&mut self, ctx: &mut Ctx, to: ShardAddr, event: Box<ConnectEvent>) {
         if !ctx.has_credit(to, WorkClass::Admit) {
             return self.close(ctx, event.conn.id, CloseReason::ConnectUnavailable);
@@ -103,8 +108,8 @@ impl Conns {
     /// Updates the presence state for the user authority's verdict on a login. Returns `false` if the caller must
     /// ignore the verdict.
     ///
-    /// An acceptance from a previous leader is ignored. The resync did not include this connection, so the current
-    /// leader does not know it and must accept the CONNECT itself.
+    /// An acceptance from a previous leader is ignored. The login was still pending during the resync, so the resync
+    /// did not include this connection. The current leader must therefore accept the CONNECT itself.
     pub(super) fn apply_verdict(&mut self, ctx: &mut Ctx, id: ConnId, verdict: ConnectVerdict) -> bool {
         let Some(conn) = self.map.get(&id) else { return false };
         let Some(slot_conns) = self.presence.slot_mut(ctx.leader_for_key(&conn.uid).slot) else { return true };
@@ -125,8 +130,9 @@ impl Conns {
         true
     }
 
-    /// Returns `true` if a kick comes from a previous leader and the current leader has since accepted the connection's
-    /// login. Such a kick must be ignored.
+    /// Returns `true` if a *kick* (a request to end the connection's session) must be ignored. That is the case if the
+    /// sender `from` is a previous leader, and the current leader has since accepted the connection's login. A kick
+    /// from this shard itself is never ignored.
     #[must_use]
     pub fn is_stale_kick(&self, ctx: &Ctx, from: ShardAddr, conn: ConnRef) -> bool {
         let slot_conns = self
@@ -157,7 +163,7 @@ impl Conns {
         ctx.notify(to, Notification::ConnClosed { conn: ctx.local_address(id), uid });
     }
 
-    /// Handles a change of routes or links by sending a resync to each new slot leader.
+    /// Sends a resync to each new slot leader. Called after the routing table or the links to other nodes have changed.
     ///
     /// Starts the partition timeout for each slot that has no leader, and for the whole node if it has lost its quorum.
     pub fn resync_presence(&mut self, ctx: &mut Ctx) {
@@ -242,8 +248,9 @@ impl Conns {
         logins.into_iter().for_each(|event| self.forward_login(ctx, leader, event));
     }
 
-    /// Closes the connections that have been without a slot leader or a quorum for too long. Sessions are closed
-    /// gradually, so that their clients do not all reconnect at once.
+    /// Closes the sessions of each slot that has had no leader for `PARTITION_TIMEOUT`. If the node has had no quorum
+    /// for that long, closes all sessions and pending logins. Sessions are closed gradually, so that their clients do
+    /// not all reconnect at once.
     pub fn close_partitioned(&mut self, ctx: &mut Ctx) {
         if ctx.has_mutant(Mutant::PartitionedNodeKeepsClients) {
             return;

@@ -1,8 +1,9 @@
-//! Rate limiting on the owner, which is the shard that holds the socket. The user authority's side is in
-//! [`crate::user::rate_limit`].
+//! Rate limiting on the owner, which is the shard that holds the socket. The owner reports the SENDs of each connection
+//! to the *user authority*, the shard that leads the user's slot. The user authority adds up the reports and
+//! *throttles* the connections of a user who exceeds a limit ([`crate::user::rate_limit`]).
 //!
-//! When a user exceeds a limit, the owner pauses decoding on the connection, so further frames wait in the socket.
-//! PINGs are among those frames, and a client that gets no PONG times out. A single pause therefore lasts at most
+//! The owner pauses decoding on a throttled connection, so further frames wait in the socket. PINGs are among those
+//! frames, and a client that gets no PONG times out. A single pause therefore lasts at most
 //! [`limits::RATE_LIMIT_PAUSE_MAX`]. After that, the owner handles frames up to and including the next SEND, and pauses
 //! again if the user is still over the limit.
 
@@ -46,11 +47,12 @@ impl Pause {
 pub(super) struct UnreportedUsage {
     messages: u32,
     bytes: u32,
-    /// A second rate limiter, used while the user authority is on another shard. It counts only the reported usage of
-    /// this connection, and throttles the connection if that usage alone exceeds the user's limits.
+    /// A rate limiter on the owner, in addition to the one on the user authority. It is used only while the authority
+    /// is on another shard. It counts only the reported usage of this connection, and throttles the connection if that
+    /// usage alone exceeds the user's limits.
     ///
-    /// The authority's throttle notification takes time to arrive, and is lost if the link goes down. Without this
-    /// limiter, nothing would slow down a flood of SENDs that this shard rejects without forwarding them.
+    /// The authority's throttle notification takes time to arrive, and is lost if the link to its node goes down.
+    /// Without this limiter, nothing would slow down a flood of SENDs that this shard rejects without forwarding them.
     local_limiter: Option<Box<RateLimiter>>,
 }
 
@@ -139,8 +141,8 @@ impl Conns {
     fn pause(&mut self, ctx: &mut Ctx, id: ConnId, until: Instant) {
         let now = ctx.now.mono;
         let Some(conn) = self.map.get_mut(&id) else { return };
-        // If the pause has expired but still blocks decoding, its timer is due. Let the timer end the pause, because
-        // only the timer resumes decoding of the buffered frames.
+        // If the throttling has ended but decoding is still paused, the connection's timer is about to fire. Let the
+        // timer end the pause, because only the timer resumes decoding of the buffered frames.
         let ends_by_timer = until <= now && conn.pause.as_ref().is_some_and(|p| p.is_blocking());
         let ends_by_timer = ctx.mutate(Mutant::RateLimitResumeLost, ends_by_timer, false);
         if ends_by_timer {

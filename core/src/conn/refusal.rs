@@ -2,7 +2,7 @@
 //!
 //! The CONNACK with the failure reason is sent immediately, or after a delay if the client's address has too many
 //! failed logins. The connection stays open for a few seconds after the CONNACK. Some clients reconnect within half a
-//! second of every close, so closing immediately would cause a fast, endless loop.
+//! second after the connection closes, so closing it immediately would cause a fast, endless loop of reconnects.
 
 use super::{Conn, ConnState, Conns};
 use crate::ctx::Ctx;
@@ -28,8 +28,9 @@ fn record_refusal(ctx: &mut Ctx, id: ConnId, conn: &Conn, error: LoginError) {
 }
 
 impl Conns {
-    /// Handles a login that the user authority refused. Discards all further input from the connection, and delays the
-    /// CONNACK if the client's address has too many failed logins.
+    /// Handles a login that the user authority (the leader of the user's slot) refused. Discards all further input from
+    /// the connection. If authentication failed and the client's address has too many such failures, delays the
+    /// CONNACK.
     pub(super) fn on_login_refused(&mut self, ctx: &mut Ctx, id: ConnId, error: LoginError) {
         let now = ctx.now.mono;
         let Some(conn) = self.map.get_mut(&id).filter(|c| c.state == ConnState::Authenticating) else {

@@ -41,8 +41,10 @@ pub(super) struct UnackedRecvs {
     scheduled: bool,
 }
 
-/// Schedules RECV retries for all connections of a shard. The same queue schedules retries of the log reads of lagging
-/// connections (see `lagging.rs`).
+/// Schedules RECV retries for all connections of a shard.
+///
+/// It also schedules retries of failed *catch-up reads*. These are log reads for a *lagging* connection, whose client
+/// reads too slowly (see `lagging.rs`).
 #[derive(Clone, Debug)]
 pub(super) struct RetryScheduler {
     /// Connections ordered by the time of their next check.
@@ -57,8 +59,9 @@ impl RetryScheduler {
         Self { queue: BTreeSet::new(), timer_at: Instant::NEVER, bytes: 0 }
     }
 
-    /// Starts tracking a RECV that is about to be written, so that it can be resent. If the connection has too many
-    /// unacknowledged RECVs, the RECV is not tracked and is never resent (semantics 5.7.4).
+    /// Starts tracking a RECV that is about to be written, so that it can be resent. If the number or the total size of
+    /// the connection's unacknowledged RECVs is at its limit, the RECV is not tracked and is never resent (semantics
+    /// 5.7.4).
     ///
     /// `sessions` is the number of logged-in connections that share the shard's memory budget for unacknowledged RECVs.
     pub fn track(
@@ -89,6 +92,7 @@ impl RetryScheduler {
         }
     }
 
+    /// Schedules a check of the connection at `at`. The check resends its due RECVs and retries a failed catch-up read.
     pub fn schedule(&mut self, ctx: &mut Ctx, id: ConnId, at: Instant) {
         self.queue.insert((at, id));
         if at < self.timer_at {
@@ -130,10 +134,10 @@ impl UnackedRecvs {
         }
     }
 
-    /// Returns the next RECV that is due and reschedules it.
+    /// Returns the next RECV that is due to be resent, and schedules its following retry.
     ///
-    /// Drops RECVs that have expired or reached the retry limit. After the retry limit, the client gets the message
-    /// only by fetching it from the server.
+    /// Drops RECVs whose message has expired, and RECVs that have reached the retry limit. After the retry limit, the
+    /// client gets the message only by fetching it from the server.
     fn poll_due(&mut self, now: Now, total_bytes: &mut usize) -> Option<Arc<Delivery>> {
         loop {
             let entry = self.entries.front_mut().filter(|entry| entry.due <= now.mono)?;
@@ -150,7 +154,8 @@ impl UnackedRecvs {
 }
 
 impl Conns {
-    /// Handles a RECVACK: stops retrying the message and, for a command, records the acknowledgment in the user's slot.
+    /// Handles a RECVACK: stops retrying the message. For a command message (one with the `sync_once` flag), may also
+    /// record the acknowledgment in the user's slot.
     pub(super) fn on_recv_ack(&mut self, ctx: &mut Ctx, id: ConnId, message_id: i64) {
         if ctx.has_mutant(Mutant::RecvackIgnored) {
             return;
@@ -162,7 +167,8 @@ impl Conns {
             Some(delivery) => ctx.record_delivery_step(delivery, || conn.timeline_step(id, StepKind::RecvAcked)),
             None => ctx.record_step(|| TimelineStep { message_id, ..conn.timeline_step(id, StepKind::RecvAcked) }),
         }
-        // A command counts as acknowledged once the user's master device has received it (semantics 5.8).
+        // A command message counts as acknowledged only once a master device of the user (level 1) has received it
+        // (semantics 5.8).
         let Some(delivery) = acked.filter(|delivery| delivery.record.flags.sync_once() && conn.level == 1) else {
             return;
         };
@@ -171,16 +177,18 @@ impl Conns {
         let command =
             Box::new(Command::User(UserCommand::AckCommands { uid: conn.uid.clone(), up_to, clear_unacked: false }));
         let leader = ctx.leader_for_key(&conn.uid);
-        // Call ID 0 means that no caller waits for the result. If the proposal fails, the client gets the command again
-        // the next time it fetches its commands.
+        // Call ID 0 means that no caller waits for the result. If the proposal fails, the client gets the command
+        // message again the next time it fetches its command messages.
         ctx.send_to_leader(
             leader,
             ShardRequest::Propose { reply_to: ctx.local_address(0), slot: leader.slot, command },
         );
     }
 
-    /// Resends up to one batch of RECVs that were not acknowledged in time. Returns the cost for the turn's event
-    /// budget: the number of resent RECVs, but at least 1 per connection checked.
+    /// Resends up to one batch of RECVs that were not acknowledged in time.
+    ///
+    /// Returns the amount of work done, which counts toward the budget of the current event loop iteration. This is the
+    /// number of resent RECVs, but at least 1 per connection checked.
     pub fn on_retry_timer(&mut self, ctx: &mut Ctx) -> usize {
         ctx.arm(Timer::RecvRetry, &mut self.retries.timer_at, Instant::NEVER);
         let mut handled = 0;
@@ -227,6 +235,7 @@ impl Conns {
             if conn.unacked.scheduled {
                 self.retries
                     .queue
+                    // If some RECVs are due but could not be resent now, check again after a short delay.
                     .insert((if next <= now { now + limits::RECV_RETRY_BATCH_INTERVAL } else { next }, id));
             }
             break;

@@ -1,10 +1,14 @@
-//! Forwards decoded SENDs to their channel authority (semantics 4.4). A SEND first passes the *chain*, which is the
-//! sequence of checks in `chain.rs`. It is queued if it cannot be checked or forwarded yet.
+//! Forwards decoded SENDs to their *channel authority*, the shard that leads the channel's slot (semantics 4.4). A SEND
+//! first passes the *chain*, which is the sequence of checks in `chain.rs`. The SEND is queued if it cannot be checked
+//! or forwarded yet.
 //!
-//! One check is the user's *send ban*, a flag that forbids the user to send. A connection receives the flag with its
-//! login verdict and caches it. Like all cached user data, the flag may be used only under a lease (`ctx/lease.rs`).
-//! This also holds after the connection has been unregistered from the user authority. After an invalidation, the next
-//! SEND requests the flag again.
+//! One check is the user's *send ban*, a flag that forbids the user to send. A connection receives the flag when its
+//! login is accepted, and caches it. When the flag changes, the cached copy is invalidated, and the next SEND requests
+//! the flag again from the leader of the user's slot.
+//!
+//! In a cluster, the cached flag may be used only while this shard holds a *lease*, a time-limited permission from the
+//! node of that leader (`ctx/lease.rs`). These rules also apply to a kicked connection, which can still send although
+//! that leader no longer tracks it.
 
 use super::Conns;
 use super::chain::{StageResult, run_chain};
@@ -58,15 +62,15 @@ impl CachedSendBan {
     }
 }
 
-/// The queued SENDs of one connection. The first SEND waits for a send ban lookup, a lease or credit, and the others
-/// wait behind it. The queue can outlive the connection.
+/// The queued SENDs of one connection. The first SEND waits for a send ban lookup, a lease or credit (flow control
+/// permission), and the others wait behind it. The queue can outlive the connection.
 #[derive(Clone, Debug)]
 struct SendQueue {
     ban: CachedSendBan,
     events: VecDeque<Box<SendEvent>>,
 }
 
-/// The SENDs of all connections that have not passed the chain yet.
+/// The queued SENDs of all connections. These SENDs have not passed the chain yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SendQueues {
     queues: BTreeMap<ConnId, SendQueue>,
@@ -77,8 +81,8 @@ pub(super) struct SendQueues {
 /// The IDs of the most recent messages in ascending order, each with the connection that sent the message (its
 /// *origin*).
 ///
-/// A new channel leader redelivers messages from its log, which does not store the origin. This list prevents such a
-/// message from being echoed to the connection that sent it.
+/// A new channel leader redelivers messages from its log, and the log does not store the origin. This list prevents
+/// such a message from being echoed to its origin.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MessageOrigins(VecDeque<(i64, ConnId)>);
 
@@ -96,8 +100,9 @@ impl MessageOrigins {
 }
 
 impl Conns {
-    /// Allocates a new message ID for retrying a SEND, or returns `None` if no ID is available. Records `conn` as the
-    /// origin of the new ID, so that the message is not echoed to that connection (INV-16).
+    /// Allocates a new message ID for a SEND that is being retried, or returns `None` if no ID is available. Records
+    /// `conn` as the origin of the new ID, so that the message is not echoed to that connection (INV-16). A SEND from
+    /// an API call has no real connection, so no origin is recorded for it.
     pub fn next_retry_id(&mut self, ctx: &mut Ctx, conn: ConnId) -> Option<i64> {
         let message_id = self.ids.next_id(ctx)?;
         if conn.call().is_none() {
@@ -128,7 +133,8 @@ impl Conns {
         queue.events.push_back(event);
     }
 
-    /// Runs the chain, then forwards or rejects the SEND. If the SEND must wait, hands it back to the caller.
+    /// Runs the chain, then forwards or rejects the SEND and returns `None`. If the SEND must wait, returns it to the
+    /// caller.
     fn try_forward(
         &mut self,
         ctx: &mut Ctx,
@@ -165,7 +171,7 @@ impl Conns {
         while let Some(event) = queue.events.pop_front() {
             let size = event.size();
             if event.deadline <= ctx.now.mono {
-                // The connection's timer sends the SENDACK for the timeout.
+                // The SEND has timed out. Drop it here: the connection's timer sends its SENDACK.
                 ctx.on_unforwarded_send_failed(&event);
             } else if let Some(event) = self.try_forward(ctx, &mut queue.ban, event) {
                 queue.events.push_front(event);

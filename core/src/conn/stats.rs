@@ -31,7 +31,7 @@ impl Conn {
 }
 
 impl Conns {
-    /// Records a `Disconnected` timeline step if the connection has a session. `reason` is `None` if the server did not
+    /// Records a `Disconnected` timeline step if the connection is logged in. `reason` is `None` if the server did not
     /// initiate the close.
     pub(super) fn record_disconnect(&self, ctx: &mut Ctx, id: ConnId, reason: Option<CloseReason>) {
         let Some(conn) = self.map.get(&id) else { return };
@@ -42,6 +42,7 @@ impl Conns {
             ConnState::Draining(reason) => {
                 ctx.record_step(|| conn.timeline_step(id, StepKind::Disconnected(Some(reason))))
             }
+            // The connection never logged in, or its disconnect has already been recorded.
             _ => {}
         }
     }

@@ -37,8 +37,8 @@ impl Conns {
         }
     }
 
-    /// Handles all expired deadlines of a connection (state timeout, rate limit pause, idle timeout and SEND timeouts),
-    /// and rearms its timer.
+    /// Handles all expired deadlines of a connection, and rearms its timer. The deadlines are the timeout of the
+    /// current `ConnState`, the end of a rate limit pause, the idle timeout and the SEND timeouts.
     pub fn on_timer(&mut self, ctx: &mut Ctx, id: ConnId) {
         let now = ctx.now.mono;
         let Some(conn) = self.map.get_mut(&id) else {
@@ -74,8 +74,8 @@ impl Conns {
             self.time_out_blocked_send(ctx, id);
         }
         while let Some(ack_id) = self.first_overdue_ack(id, now) {
-            // The message may or may not have been stored. The client resends it with the same `client_msg_no`, so that
-            // a duplicate is detected (semantics 3.1.5).
+            // The SEND timed out, and its message may or may not have been stored. The client can safely resend it with
+            // the same `client_msg_no`, because the server then detects a duplicate (semantics 3.1.5).
             ctx.counters.sendacks_timed_out += 1;
             self.on_send_ack(ctx, id, ack_id, ack_id, 0, ReasonCode::SYSTEM_ERROR);
         }

@@ -1,7 +1,7 @@
 //! Tracks unauthenticated connections by age.
 //!
-//! When a connection limit is reached, the oldest unauthenticated connection is closed to admit a new one. Clients that
-//! connect but do not log in therefore cannot lock out others.
+//! When a limit on the number of connections is reached, the oldest unauthenticated connection is closed to admit a new
+//! one. Clients that connect but do not log in therefore cannot lock out others.
 
 use super::address::Network;
 use crate::ids::ConnId;
@@ -40,6 +40,7 @@ impl UnauthenticatedConns {
         self.all.first().map(|(_, conn)| *conn)
     }
 
+    /// Returns the connection from `network` that has waited longest to log in.
     pub fn oldest_in_network(&self, network: Network) -> Option<ConnId> {
         let first = self.by_network.range((network, Instant(0), ConnId(0))..).next();
         first.filter(|(entry_network, ..)| *entry_network == network).map(|(.., conn)| *conn)

@@ -118,9 +118,9 @@ impl ConnDecoder {
         }
     }
 
-    /// Decodes the next frame of an unauthenticated connection. The frame may have at most `UNAUTHENTICATED_BYTES_MAX`
-    /// bytes, which is enough for a CONNECT. The limit applies in the same way however the frame is split across socket
-    /// reads.
+    /// Decodes the next frame of an unauthenticated connection. Returns `TooLong` if the frame has more than
+    /// `UNAUTHENTICATED_BYTES_MAX` bytes, a limit that is large enough for a CONNECT. The result does not depend on how
+    /// the frame is split across socket reads.
     pub fn next_unauthenticated(&mut self) -> DecodeResult {
         let before = self.buffered();
         let next = self.next();
@@ -212,6 +212,7 @@ impl Conns {
         self.close(ctx, id, CloseReason::Violation);
     }
 
+    /// Queues a JSON-RPC error response and returns its length in bytes. `code` is a reason code, or 0 if none applies.
     fn put_error(&mut self, ctx: &mut Ctx, id: ConnId, request_id: &Text, code: i64, message: &dyn Display) -> u64 {
         self.put(ctx, id, |out| jsonrpc::put_error(request_id, code, message, out))
     }
@@ -251,8 +252,8 @@ impl Conns {
     }
 
     pub(super) fn put_pong(&mut self, ctx: &mut Ctx, id: ConnId, request_id: &Text) {
-        // A binary PING has no request ID, and a JSON-RPC ping without an ID never reaches this function. An empty ID
-        // therefore means the binary protocol.
+        // An empty ID means the binary protocol. A binary PING has no request ID, and the JSON-RPC decoder ignores a
+        // ping without an ID.
         ctx.frame_bytes.pong_bytes += if request_id.is_empty() {
             self.put(ctx, id, wukong_proto::encode_pong)
         } else {

@@ -1,13 +1,15 @@
-//! Forwards SENDs from this shard's connections and API calls to their channel authorities. In a cluster, each SEND is
-//! buffered until its outcome is known, so that it can be retried (semantics 4.4.7).
+//! Forwards SENDs from this shard's connections and API calls to their *channel authority*, the shard that leads the
+//! channel's slot. In a cluster, each SEND is buffered until its outcome is known or its deadline passes, so that it
+//! can be retried (semantics 4.4.7).
 //!
-//! The SENDs from one sender to one channel form a *send window*. A window is sent in *attempts*. Each attempt uses one
-//! *route*, which is the leader and epoch of the channel's slot. An attempt ends when the route changes or a SEND is
-//! not accepted. The next attempt starts with the oldest SEND, but only after every SEND of the previous attempt has a
-//! response or is considered lost.
+//! The buffered SENDs from one sender to one channel form a *send window*. A window is sent in *attempts*. Each attempt
+//! uses one *route*, which is the leader and epoch of the channel's slot. An attempt ends when the route changes or a
+//! SEND is not accepted. The next attempt starts with the oldest SEND, but only after every SEND of the previous
+//! attempt has a response or is considered lost.
 //!
-//! When a SEND is rejected with `RateLimit`, the other SENDs in its window normally get the same rejection instead of a
-//! retry. Otherwise every further attempt would have to wait in the channel's full queue.
+//! When a SEND is rejected with `RateLimit`, the channel's queue is usually full. The other SENDs in the window are
+//! then rejected too instead of being retried, because every further attempt would wait in that queue again.
+//! `is_rate_limited` lists the exceptions.
 
 use super::orphans::Orphans;
 use super::{Ctx, RunKey, Timer};
@@ -30,8 +32,8 @@ enum SendState {
     Waiting,
     /// Sent at this position of the current attempt.
     Sent(u64),
-    /// Accepted, but its ack is delayed until an earlier SEND that is being retried has been acked. This keeps the acks
-    /// in order (INV-8).
+    /// Accepted, but not acked yet. The ack waits for an earlier SEND that is being retried, so that the acks stay in
+    /// order (INV-8).
     Done(SendOutcome),
 }
 
@@ -71,10 +73,11 @@ struct SendWindow {
     next_position: u64,
     /// Earliest start of the next attempt on the same route. `None` until the current attempt has ended.
     retry_at: Option<Instant>,
-    /// After a leader change, when the window stops waiting for responses from the previous leader. Otherwise `NEVER`.
+    /// The time at which the window stops waiting for responses from the previous leader. `NEVER` unless the route has
+    /// changed during the current attempt.
     grace_deadline: Instant,
-    /// SENDs up to this arrival number were already buffered at this window's last `RateLimit` rejection. See
-    /// `is_rate_limited`.
+    /// The arrival number of the shard's newest SEND when this window last got a `RateLimit` rejection, or 0 if it got
+    /// none. The rejection also applies to the window's SENDs up to this number (see `is_rate_limited`).
     rate_limited_up_to: u64,
 }
 
@@ -94,6 +97,7 @@ pub(super) struct Forwards {
     bytes_by_slot: Vec<usize>,
     /// Arrival number of the newest SEND.
     last_number: u64,
+    /// The deadline of `Timer::Forwards`, or `NEVER` if the timer is not armed.
     timer_at: Instant,
 }
 
@@ -167,13 +171,15 @@ impl SendWindow {
         ctx.forwards.bytes -= event.size();
         ctx.forwards.bytes_by_slot[usize::from(self.slot.0)] -= event.size();
         ctx.counters.sends_outcome_unknown += u64::from(outcome == SendOutcome::Unknown);
+        // The client sees both of these outcomes as `SystemError`, so it may resend the message.
         if matches!(outcome, SendOutcome::Unknown | SendOutcome::Refused(ReasonCode::SYSTEM_ERROR)) {
             ctx.forwards.orphans.on_send_failed(ctx.now.mono, &event);
         }
         ctx.finish_send(&event, outcome);
     }
 
-    /// Fails the waiting SENDs that would overtake a failed SEND of a closed connection. See [`Orphans`].
+    /// Fails each waiting SEND whose connection has closed and that would overtake an earlier, failed SEND of that
+    /// connection. See [`Orphans`].
     fn abandon_orphans(&mut self, ctx: &mut Ctx) {
         for index in (0..self.sends.len()).rev() {
             if self.sends[index].state == SendState::Waiting
@@ -186,8 +192,10 @@ impl SendWindow {
 
     /// Returns whether the SEND at `index` must be rejected because another SEND in the window got `RateLimit`.
     ///
-    /// Two kinds of SENDs are retried anyway. A SEND with an unknown outcome may already be stored, so a rejection
-    /// could be false. A SEND from an API call may already have been reported to the caller as successful.
+    /// Two kinds of SENDs are retried anyway:
+    ///
+    /// - A SEND with an unknown outcome. Its message may already be stored, so a rejection could be wrong.
+    /// - A SEND from an API call. The call may already have returned success, and could not report the rejection.
     fn is_rate_limited(&self, index: usize) -> bool {
         let send = &self.sends[index];
         send.number <= self.rate_limited_up_to && !send.outcome_unknown && send.event.conn.id.call().is_none()
@@ -235,7 +243,7 @@ impl SendWindow {
             SendOutcome::Accepted { .. } if self.sends.range(..index).any(must_ack_first) => {
                 self.set_state(index, SendState::Done(outcome))
             }
-            // An earlier attempt may have stored the message, so a rejection could be false.
+            // An earlier attempt may have stored the message, so it could be wrong to report a rejection.
             SendOutcome::Refused(_) if send.outcome_unknown => self.finish(ctx, index, SendOutcome::Unknown),
             SendOutcome::Unknown if retryable => {
                 self.sends[index].outcome_unknown = true;
@@ -261,7 +269,8 @@ impl SendWindow {
         }
     }
 
-    /// Starts a new attempt if one is needed and allowed. Returns whether SENDs may be sent now.
+    /// Starts a new attempt on the slot's current route if the previous attempt has ended, none of its SENDs is in
+    /// flight, and any backoff has passed. Returns whether SENDs may be sent now.
     fn update_route(&mut self, ctx: &mut Ctx) -> bool {
         let (now, route) = (ctx.now.mono, ctx.routes.get(self.slot));
         if route == self.route && self.retry_at.is_none() {
@@ -336,11 +345,12 @@ impl SendWindow {
 }
 
 impl Ctx {
-    /// Returns whether a SEND for the slot of `slot_leader` can be forwarded or buffered now.
+    /// Returns whether a SEND for the slot of `slot_leader` can be forwarded or buffered now. Two conditions must hold:
     ///
-    /// When the shard's buffer is full, each slot may still use an equal share of the limit, so a stalled slot cannot
-    /// block the others. A SEND also needs credit, unless the slot has no known leader, or its leader is remote and
-    /// less than `FORWARD_BURST_BYTES` are buffered for it.
+    /// - The buffer has capacity. Even when the shard has reached `SENDS_BUFFERED_BYTES_MAX`, each slot may use an
+    ///   equal share of that limit, so a stalled slot cannot block the others.
+    /// - This shard has credit for the leader. No credit is needed while the slot has no known leader. For a remote
+    ///   leader, no credit is needed while less than `FORWARD_BURST_BYTES` are buffered for the slot.
     pub fn can_forward(&self, slot_leader: SlotLeader) -> bool {
         let slot_bytes = self.forwards.bytes_by_slot[usize::from(slot_leader.slot.0)];
         let bytes_max = limits::SENDS_BUFFERED_BYTES_MAX;
@@ -417,9 +427,10 @@ impl Ctx {
     }
 
     /// Allocates new message IDs for the SENDs of a window that need one, and resends those SENDs. If `next_id` returns
-    /// `None`, `Timer::Forwards` causes another try later.
+    /// `None`, this function is called again after `Timer::Forwards` has fired.
     ///
-    /// Returns the cost for the turn's event budget, which is always 1.
+    /// Returns the number of events to count against the budget of the current turn (event loop iteration). This is
+    /// always 1.
     pub fn renew_message_ids(
         &mut self,
         window_id: u64,
@@ -454,7 +465,7 @@ impl Ctx {
         }
     }
 
-    /// Records that a SEND failed before it was forwarded. See [`Orphans`].
+    /// Records that a SEND failed with `SystemError` before it was forwarded. See [`Orphans`].
     pub fn on_unforwarded_send_failed(&mut self, event: &SendEvent) {
         if !self.config.is_standalone() {
             self.forwards.orphans.on_send_failed(self.now.mono, event);
@@ -466,8 +477,8 @@ impl Ctx {
         self.update_all_windows(|_, _| {});
     }
 
-    /// Treats the attempts in flight to `process` as lost after its link went down. The caller has already cleared the
-    /// routes to that process.
+    /// Handles the loss of the link to `process`: treats the attempts in flight to that process as lost. The caller has
+    /// already cleared the routes to that process.
     pub fn on_forwards_link_down(&mut self, process: ShardAddr) {
         self.update_all_windows(|ctx, window| {
             if window.route.leader.is_same_process(process) {
@@ -492,7 +503,7 @@ impl Ctx {
         }
     }
 
-    /// Returns the named in-flight counters of the send windows.
+    /// Returns the in-flight counters of the send windows as (description, value), for leak detection.
     pub fn forwards_in_flight(&self) -> [(&'static str, usize); 2] {
         let Forwards { by_key, awaiting_credit, bytes, .. } = &self.forwards;
         [("send windows", by_key.len() + awaiting_credit.len()), ("bytes of buffered SENDs", *bytes)]

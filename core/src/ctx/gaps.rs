@@ -1,4 +1,5 @@
-//! Sends a channel authority's responses to SENDs, and tracks gaps to preserve message order (semantics 4.4.7).
+//! The channel authority's side of forwarding: reports the outcome of each SEND, and tracks gaps to preserve message
+//! order (semantics 4.4.7).
 //!
 //! The *owner* (the sender's shard) forwards the SENDs from one sender to one channel in numbered *attempts* (see
 //! `forwards.rs`). A *gap* is a SEND of an attempt that was not accepted.
@@ -21,13 +22,14 @@ use wukong_proto::ReasonCode;
 struct GapBucket {
     /// Position of the first SEND that was not accepted, by (owner, send window ID, attempt).
     first_gap: BTreeMap<(ShardAddr, u64, u32), u64>,
-    /// Whether a gap could not be recorded because the bucket was full. If so, only the first SEND of each attempt is
-    /// accepted, because any later SEND might follow a gap.
+    /// Whether a gap could not be recorded because the bucket was full. Until this bucket is discarded, only the first
+    /// SEND of each attempt is accepted, because any later SEND might follow the unrecorded gap.
     overflowed: bool,
 }
 
-/// Recent gaps, in two buckets. New gaps go into the first bucket. A rotation discards the second bucket and replaces
-/// it with the first, so each gap is retained for at least [`limits::SEND_GAP_TTL`].
+/// Recent gaps, in two buckets. New gaps go into the first bucket. A *rotation* discards the second bucket and moves
+/// the first bucket into its place. Rotations are at least [`limits::SEND_GAP_TTL`] apart, so each gap is retained for
+/// at least that long.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SendGaps {
     buckets: [GapBucket; 2],
@@ -53,7 +55,8 @@ impl SendGaps {
 }
 
 impl Ctx {
-    /// Returns whether an earlier SEND of the same attempt as `event` was not accepted.
+    /// Returns whether an earlier SEND of the same attempt as `event` was not accepted. While a bucket is marked as
+    /// overflowed, returns `true` for every SEND except the first of an attempt.
     pub fn is_after_gap(&mut self, event: &SendEvent) -> bool {
         let Some(Forward { window, attempt, position, .. }) = event.forward else { return false };
         if self.has_mutant(Mutant::SendAcceptedAfterGap) {
@@ -71,8 +74,8 @@ impl Ctx {
         self.respond_to_send(event.conn, event.message_id, event.forward, outcome);
     }
 
-    /// Like [`Self::finish_send`], for callers that no longer have the `SendEvent`. `ack_id` is the message ID that the
-    /// owner assigned to the SEND.
+    /// Reports the outcome of a SEND to its owner. Unlike [`Self::finish_send`], it does not need the `SendEvent`.
+    /// `ack_id` is the message ID that the owner assigned to the SEND.
     ///
     /// If `forward` is `None`, the owner does not buffer the SEND for a retry, so the response is the final ack.
     pub fn respond_to_send(&mut self, conn: ConnRef, ack_id: i64, forward: Option<Forward>, outcome: SendOutcome) {

@@ -1,9 +1,12 @@
 //! Tracks the *leader requests* that this shard has accepted. These are requests addressed to the leader of a slot. The
 //! requester's side is in `outbound_requests.rs`.
 //!
-//! Each request gets a local number, and its reply address is replaced with [`ShardAddr::for_request`]. The code that
-//! serves the request responds to that address and never sees the requester's request ID. This module routes the
-//! response back to the requester.
+//! Each request gets a local number. Its reply address is replaced with a placeholder address that contains this number
+//! ([`ShardAddr::for_request`]). The code that serves the request responds to the placeholder and never sees the
+//! requester's request ID. This module routes the response back to the requester.
+//!
+//! Before this shard transfers the leadership of a slot, it *drains* the slot: it waits until the requests that it is
+//! serving have finished.
 
 use super::Ctx;
 use crate::api::RetryPolicy;
@@ -26,8 +29,8 @@ struct InboundRequest {
     leader_request: Option<Box<LeaderRequest>>,
     /// Whether the request must still wait until a quorum confirms that this shard leads the slot.
     unconfirmed: bool,
-    /// (Slot, whether the request is an API call) while the request is being served. The drain before a leadership
-    /// transfer waits for such requests. `None` before the request starts, or if the drain should not wait for it.
+    /// While the request is being served: its slot, and whether it is an API call. `None` before the request starts, or
+    /// if a drain should not wait for the request.
     serving: Option<(SlotId, bool)>,
     retry_policy: RetryPolicy,
 }
@@ -39,13 +42,13 @@ pub struct InboundRequests {
     accepted: BTreeMap<u64, InboundRequest>,
     /// API calls that have not started, as (slot, number). The calls of a slot start in arrival order.
     waiting_calls: BTreeSet<(SlotId, u64)>,
-    /// Numbers of the requests that the shard tries to start at the end of the turn.
+    /// Numbers of the requests that the shard tries to start at the end of the current turn (event loop iteration).
     pub recheck: BTreeSet<u64>,
     last_number: u64,
 }
 
 impl InboundRequests {
-    /// Returns the named in-flight counters of inbound requests.
+    /// Returns the in-flight counters of inbound requests as (description, value), for leak detection.
     pub fn in_flight(&self) -> [(&'static str, usize); 2] {
         [
             ("accepted inbound requests", self.accepted.len()),
@@ -53,7 +56,7 @@ impl InboundRequests {
         ]
     }
 
-    /// Records that a quorum has confirmed the leadership for this request.
+    /// Records that a quorum has confirmed that this shard leads the slot of the request `number`.
     pub fn mark_confirmed(&mut self, number: u64) {
         if let Some(entry) = self.accepted.get_mut(&number) {
             entry.unconfirmed = false;
@@ -65,8 +68,8 @@ impl InboundRequests {
         self.accepted.get(&number)?.leader_request.as_deref()
     }
 
-    /// Returns the request if it has not started and waits neither for a leadership confirmation nor for an earlier API
-    /// call.
+    /// Returns the request if it is ready to start. Returns `None` if it has already started, or still waits for a
+    /// leadership confirmation or for an earlier API call.
     pub fn get_startable(&self, number: u64) -> Option<&LeaderRequest> {
         let leader_request =
             self.accepted.get(&number).filter(|entry| !entry.unconfirmed)?.leader_request.as_deref()?;
@@ -92,8 +95,8 @@ impl InboundRequests {
         self.waiting_calls.range((slot, 0)..=(slot, u64::MAX)).next().map(|(_, number)| *number)
     }
 
-    /// Marks the request as started and returns it. If it is an API call, adds the slot's next waiting call to
-    /// `recheck`.
+    /// Marks the request as started and returns it, or returns `None` if it is unknown or has already started. If the
+    /// request is an API call, adds the slot's next waiting call to `recheck`.
     pub fn start(&mut self, number: u64) -> Option<Box<LeaderRequest>> {
         let entry = self.accepted.get_mut(&number)?;
         let leader_request = entry.leader_request.take()?;
@@ -110,6 +113,7 @@ impl InboundRequests {
         self.accepted.remove(&number)
     }
 
+    /// Drops all requests from `process` without a response, because the link to that process went down.
     pub(super) fn on_link_down(&mut self, process: ShardAddr) {
         let lost = self.accepted.iter().filter(|(_, entry)| entry.from.is_same_process(process));
         for number in lost.map(|(number, _)| *number).collect::<Vec<_>>() {
@@ -166,8 +170,9 @@ impl Ctx {
     /// Sends `result` to the requester. Does nothing if the request was already completed or its link went down.
     pub fn finish_request(&mut self, number: u64, mut result: Result<ShardResponse, RejectReason>) {
         if let Some(InboundRequest { from, id, retry_policy, .. }) = self.inbound_requests.remove(number) {
-            // If the response does not fit into the link's queue, send a small rejection instead. The request has run,
-            // so `Busy` (no effect) is allowed only if running it again is harmless.
+            // If the response does not fit into the link's queue, send a rejection instead, which is small. `Busy`
+            // tells the requester that the request had no effect. But the request may have run, so `Busy` is used only
+            // if running it again is harmless.
             if !self.shard_links.has_capacity(from, &result) {
                 result =
                     Err(if retry_policy == RetryPolicy::AnyOrder { RejectReason::Busy } else { RejectReason::Unknown });
@@ -182,6 +187,7 @@ impl Ctx {
             if entry.deadline > self.now.mono {
                 return self.arm_requests_timer(entry.deadline);
             }
+            // A request that has not started had no effect. A request that has started may have taken effect.
             let reason = if entry.leader_request.is_some() { RejectReason::Busy } else { RejectReason::Unknown };
             self.finish_request(*number, Err(reason));
         }

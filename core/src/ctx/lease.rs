@@ -1,11 +1,12 @@
-//! Leases that limit how long a shard may use cached slot data (semantics 4.6.9).
+//! Leases that limit how long a shard may use cached slot data (semantics 4.6.9). A standalone node needs no leases.
 //!
 //! A shard holds one lease per node, including its own node. The lease covers the data cached from the slots that the
-//! node leads. To renew it, the shard sends a lease request to every shard of that node. Once all of them have
-//! responded, the lease is valid until `LEASE_DURATION` after the request was sent. Shard messages arrive in order, so
-//! all cache invalidations that were sent before a response have been applied when the response arrives.
+//! node leads. To renew the lease, the shard sends a lease request to every shard of that node. Once all of them have
+//! responded, the lease is valid for `LEASE_DURATION`, counted from the time at which the requests were sent. Shard
+//! messages arrive in order. So when a response arrives, all cache invalidations that were sent before it have already
+//! been applied.
 //!
-//! Cached data about a user may be used under two conditions:
+//! Cached data about a user may be used only if both of these conditions hold:
 //!
 //! - [`Ctx::contact_version`] has not changed since the data was requested.
 //! - [`Ctx::check_lease`] succeeds for the node that leads the user's slot. If it fails, the caller waits with
@@ -64,18 +65,20 @@ impl Ctx {
         now < self.leases.held[index].expires_at
     }
 
-    /// Returns whether the cached system accounts came from the current leader of slot 0.
+    /// Returns whether the cached list of system accounts came from the current leader of slot 0, which stores that
+    /// list.
     pub fn has_current_system_uids(&self) -> bool {
         self.config.is_standalone() || self.system_uids_source == self.routes.get(SlotId(0))
     }
 
-    /// Returns whether the cached system accounts, which [`Self::is_system_uid`] uses, may be used now. Starts a lease
-    /// renewal if one is due.
+    /// Returns whether the cached list of system accounts may be used now, for example through [`Self::is_system_uid`].
+    /// Starts a lease renewal if one is due.
     pub fn check_system_lease(&mut self) -> bool {
         self.check_lease(self.slot_leader(SlotId(0)).shard.node()) && self.has_current_system_uids()
     }
 
-    /// Schedules `key` to run when a lease becomes valid, a slot leader changes, or the renewal interval has passed.
+    /// Schedules `key` to run when any lease becomes valid or a slot leader changes, and at the latest after
+    /// `LEASE_RENEW_INTERVAL`.
     pub fn wait_for_lease(&mut self, key: RunKey) {
         self.counters.lease_waits += u64::from(self.leases.waiting.insert(key));
         if self.leases.timer_at == Instant::NEVER {
@@ -110,7 +113,8 @@ impl Ctx {
         }
     }
 
-    /// Drops the lease for the node of `process`, because cache invalidations from that process may have been lost.
+    /// Drops the lease for the node of `process`, because cache invalidations from that process may have been lost. If
+    /// the cached system accounts came from that process, they are no longer current either.
     pub fn drop_lease(&mut self, process: ShardAddr) {
         self.leases.held.retain(|lease| lease.node != process.node());
         if self.system_uids_source.leader.is_same_process(process) {

@@ -1,8 +1,8 @@
 //! Sends shard messages to local shards (in this process) and remote shards, and implements credit-based flow control.
 //!
-//! Only *work* messages, which carry logins and chat messages, need credit. A shard has a separate *credit window* for
-//! each reachable shard and each [`WorkClass`]. Sending a work item consumes one credit. The target shard gives the
-//! credit back when it has finished the item.
+//! Only *work* messages need credit. Each of them carries one *work item*, such as a login or a SEND, to its next
+//! processing stage. A shard has a separate *credit window* for each reachable shard and each [`WorkClass`]. Sending a
+//! work item consumes one credit. The target shard gives the credit back when it has finished the item.
 
 use super::{Ctx, RunKey};
 use crate::config::ShardConfig;
@@ -26,7 +26,7 @@ pub(super) struct CreditWindow {
     /// resent to a local shard without a credit check (see `forwards.rs`). The target shard must give back the excess
     /// before credit is available again.
     credit: isize,
-    /// Credit for work from the other shard that is finished here, and that has not been given back yet.
+    /// Credit that this shard must still give back to the other shard: one for each finished work item from that shard.
     to_return: u32,
     /// Number of unfinished work items that a remote shard sent over the current link.
     remote_in_flight: u32,
@@ -67,7 +67,8 @@ impl Ctx {
         self.credit_windows.extend(shards.map(|shard| (shard, full.clone())));
     }
 
-    /// Returns the address of one shard of the process that runs on `node`, or `None` if there is no link to that node.
+    /// Returns the address of one shard of the process that runs on the remote `node`, or `None` if there is no link to
+    /// that node.
     pub fn linked_process(&self, node: NodeId) -> Option<ShardAddr> {
         self.credit_windows.iter().map(|(shard, _)| *shard).find(|shard| shard.node() == node && !self.is_local(*shard))
     }
@@ -154,6 +155,7 @@ impl Ctx {
         self.send_msg(to, ShardMsg::Notification(notification));
     }
 
+    /// Sends `msg` to this shard itself, to another local shard or to a remote shard. Does not consume credit.
     pub(super) fn send_msg(&mut self, to: ShardAddr, mut msg: ShardMsg) {
         if self.config.shard_msg_encode_every > 0 && self.is_local(to) {
             self.sample_codec_round_trip(&mut msg);
@@ -168,7 +170,8 @@ impl Ctx {
         }
     }
 
-    /// Returns the named in-flight counters of the run queue, the store and the credit windows.
+    /// Returns the in-flight counters of the run queue, the store and the credit windows as (description, value), for
+    /// leak detection.
     pub fn in_flight(&self) -> [(&'static str, usize); 9] {
         let windows = || self.credit_windows.iter().flat_map(|(_, by_class)| by_class.iter().zip(WorkClass::ALL));
         let used_credit = |(window, class): (&CreditWindow, WorkClass)| {
@@ -196,9 +199,9 @@ impl Ctx {
 
     /// Marks a work item from `from` as finished, so that its credit is given back.
     ///
-    /// Credit from a remote shard is valid only for the link on which the work arrived. After that link has gone down,
-    /// the caller must not call this function for the work. As a safeguard, the call is ignored if no work from the
-    /// current link is unfinished.
+    /// Credit from a remote shard is valid only for the link on which the work arrived. If that link has gone down
+    /// since, the caller must not call this function. As a safeguard, the call is ignored if the current link has no
+    /// unfinished work.
     pub fn finish_work(&mut self, from: ShardAddr, class: WorkClass) {
         let remote_count = u32::from(!self.is_local(from));
         if let Some(window) = self.credit_window(from, class).filter(|window| window.remote_in_flight >= remote_count) {
@@ -235,9 +238,9 @@ impl Ctx {
 
     /// Gives the credit for finished work back to the other shards.
     ///
-    /// A local shard gets its credit immediately. Credit for a remote shard normally waits for a frame that is sent to
-    /// that shard anyway. It is sent in a frame of its own once it amounts to a quarter of the full credit, or after
-    /// `SHARD_LINK_CREDIT_DELAY`.
+    /// A local shard gets its credit immediately. Credit for a remote shard is normally added to the next frame that
+    /// carries other messages to that shard. The credit is sent in a frame of its own once it amounts to a quarter of
+    /// the full credit, or after `SHARD_LINK_CREDIT_DELAY`.
     pub fn return_credit_to_others(&mut self) {
         let deadline = core::mem::replace(&mut self.credit_flush_at, Instant::NEVER);
         for i in 0..self.credit_windows.len() {

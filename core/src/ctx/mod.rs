@@ -2,7 +2,8 @@
 //! operations in flight, timers, routes and flow control for shard messages.
 //!
 //! The *state machines* are the parts of a shard, such as its connections, channels, slots and hook feeds. They do no
-//! I/O themselves. They queue outputs, which the *driver* (the runtime or the simulator) executes.
+//! I/O themselves. They queue outputs, which the *driver* (the runtime or the simulator) executes. A *turn* is one
+//! iteration of the shard's event loop. A *persist* is a write to the store, and a *load* is a read.
 
 mod forwards;
 mod gaps;
@@ -76,14 +77,17 @@ pub enum OpResult {
     Unmatched,
 }
 
-/// Tracks distributed messages whose hook tasks are not recorded yet (see `channel/hook_tasks.rs`).
+/// Tracks the channels that have pushed messages to their recipients, but have not committed the hook tasks for those
+/// messages yet (see `channel/hook_tasks.rs`). A *hook task* is a slot row that lists the events that are pending for a
+/// *feed*, which is one kind of event for one hook receiver.
 ///
-/// This includes *pushes without a channel*: transient commands that an API call sends directly to a list of users.
+/// The struct also tracks *pushes without a channel*. An API call sends such a push directly to a list of users. The
+/// push carries a command message (`sync_once`) that is not stored.
 #[derive(Clone, Debug, Default)]
 pub struct HookSources {
-    /// Indexes of the channels that are collecting stored messages for a later hook task.
+    /// Indexes of the channels that delay their hook tasks, so that one task can cover several stored messages.
     pub batching: Vec<u32>,
-    /// Indexes of the channels whose hook tasks will be proposed in the next slot command.
+    /// Indexes of the channels whose hook tasks are ready to be proposed to their slot's Raft group.
     pub ready: Vec<u32>,
     /// In standalone mode, the pushes without a channel that are in flight, by message ID. Each value holds the number
     /// of shards that have not accepted the push yet, and the offline recipients reported so far.
@@ -92,8 +96,8 @@ pub struct HookSources {
     pub unsent_pushes: VecDeque<(Vec<Text>, Arc<Delivery>)>,
     /// Total size of `unsent_pushes` in bytes.
     pub unsent_push_bytes: usize,
-    /// Feeds whose last hook call failed. They are unlikely to read new messages soon, so channels do not cache recent
-    /// messages for them.
+    /// Feeds whose last hook call failed. Channels do not cache recent messages for these feeds, because the feeds are
+    /// unlikely to read new messages soon.
     pub failing_feeds: Vec<Feed>,
     last_attempt_id: u64,
 }
@@ -130,7 +134,8 @@ pub struct Ctx {
     pub frame_bytes: FrameBytes,
     pub histograms: Histograms,
     pub timeline: Timeline,
-    /// Whether a fatal storage error has stopped the shard. A halted shard emits only observations.
+    /// Whether a fatal storage error has stopped the shard. A halted shard emits no outputs except observations, which
+    /// only report what has happened.
     pub halted: bool,
     /// Whether disk space is low. New writes are rejected while this is `true`.
     pub space_low: bool,
@@ -152,10 +157,10 @@ pub struct Ctx {
     pub shard_links: ShardLinks,
     /// Deadline for returning pending credit to remote shards. `NEVER` if there is none.
     credit_flush_at: Instant,
-    /// Number of local shard messages since the last one that was passed through the codec.
+    /// Number of local shard messages since the last one that was encoded and decoded to test the codec.
     msgs_since_codec_check: u32,
-    /// Peer processes whose link was reset and has not reopened, each with the time until which it still counts as
-    /// running.
+    /// Peer processes whose link was reset and has not reopened yet. Each has a deadline, until which
+    /// [`Self::is_running`] still returns `true` for it.
     pub reconnecting_peers: BTreeMap<NodeId, (PeerProcess, Instant)>,
     /// Reusable buffer for the items of a received peer frame.
     pub link_items: Vec<Item>,
@@ -175,7 +180,8 @@ pub struct Ctx {
     out: VecDeque<Output>,
     /// The writes of the current turn.
     batch: WriteBatch,
-    /// Whether `batch` must be synced to disk.
+    /// Whether `batch` must be synced to disk immediately. If not, it may wait briefly to share a sync with other
+    /// writes.
     batch_sync: bool,
     batch_waiters: Vec<PersistWaiter>,
     /// Queries that have not been submitted yet, in the order of `load_waiters`.
@@ -320,8 +326,8 @@ impl Ctx {
     /// Returns the version of the cached data about `uid`. That data is the user's send ban and the results of *contact
     /// checks*, which test a sender against the user's deny list and allow list.
     ///
-    /// The version changes when the user's record or lists change, or when an invalidation may have been missed. Data
-    /// that was requested under another version is stale.
+    /// The version changes when the user's stored record, deny list or allow list changes, or when an invalidation may
+    /// have been missed. Data that was requested under another version is stale.
     pub fn contact_version(&self, uid: &str) -> u32 {
         let changes = self.contact_versions[Self::contact_bucket(crc32fast::hash(uid.as_bytes()))];
         if self.config.is_standalone() {
@@ -332,7 +338,7 @@ impl Ctx {
         }
     }
 
-    /// Invalidates the cached data about `uid` after the user's record or lists have changed. See
+    /// Invalidates the cached data about `uid` after the user's stored record, deny list or allow list has changed. See
     /// [`Self::contact_version`].
     pub fn invalidate_contacts(&mut self, uid: &str) {
         let version = &mut self.contact_versions[Self::contact_bucket(crc32fast::hash(uid.as_bytes()))];
@@ -380,16 +386,19 @@ impl Ctx {
         self.links.send(envelope.to.node, slot, Item::Group { group, envelope });
     }
 
+    /// Sends a channel's committed assignment (its leader and replicas) from the slot leader to the replica `to`.
     pub fn send_assign(&mut self, to: Replica, channel: &ChannelKey, assignment: Arc<Assignment>) {
         let slot = slot_of(&channel.id, self.config.slots);
         self.links.send(to.node, slot, Item::Assign { channel: channel.clone(), assignment });
     }
 
+    /// Asks the channel's `leader` to hand its leadership over to `target`.
     pub fn send_handover(&mut self, leader: Replica, channel: &ChannelKey, generation: u64, target: Replica) {
         let slot = slot_of(&channel.id, self.config.slots);
         self.links.send(leader.node, slot, Item::Handover { channel: channel.clone(), generation, target });
     }
 
+    /// Sends a report from a channel's leader to the slot leader `to`.
     pub fn send_report(&mut self, to: Replica, channel: &ChannelKey, generation: u64, report: Report) {
         let slot = slot_of(&channel.id, self.config.slots);
         let from = self.replica();
@@ -447,7 +456,8 @@ impl Ctx {
         if !self.halted {
             return self.out.pop_front();
         }
-        // After a failed write, no ack can be trusted to be durable, so only observations are emitted.
+        // After a failed write, a queued ack could refer to data that is not durable. Drop all outputs except
+        // observations.
         while let Some(output) = self.out.pop_front() {
             if matches!(output, Output::Observation(_)) {
                 return Some(output);
@@ -467,8 +477,10 @@ impl Ctx {
         &mut self.batch
     }
 
-    /// Registers `waiter` to be notified when the current write batch has been written. `PersistClass::Sync` makes the
-    /// store sync the whole batch to disk.
+    /// Registers `waiter` to be notified when the current write batch has been written.
+    ///
+    /// If any waiter of the batch uses `PersistClass::Sync`, the store syncs the whole batch to disk immediately.
+    /// Otherwise the batch may wait briefly to share a sync with other writes.
     pub fn persist(&mut self, waiter: PersistWaiter, class: PersistClass) {
         self.batch_waiters.push(waiter);
         self.batch_sync |= class == PersistClass::Sync;
@@ -483,6 +495,7 @@ impl Ctx {
     }
 
     /// Submits the current write batch and the queued loads. The batch goes first, so that the loads see its writes.
+    /// `Load::needs_only_durable` describes the exception.
     pub fn flush_store(&mut self) {
         if !self.batch.is_empty() {
             // The next batch will probably have a similar size.
@@ -511,7 +524,8 @@ impl Ctx {
         }
         while !self.load_waiters.is_empty() && self.loads_in_flight < self.config.page_sizes.loads as usize {
             let (mut waiter_count, mut query_count) = (0, 0);
-            // Deduplication lookups get separate loads, because they do not need to wait for this turn's writes.
+            // Deduplication lookups get separate loads. They usually read only index rows, and such a load need not
+            // wait for the writes in flight (see `Load::needs_only_durable`).
             let is_lookup = |w: &LoadWaiter| matches!(w, LoadWaiter::ChannelDedup(..));
             let lookups = is_lookup(&self.load_waiters[0].0);
             for (waiter, n) in &self.load_waiters {
@@ -594,11 +608,12 @@ impl Ctx {
 
     /// Returns whether this shard, as a follower in the Raft group `group`, has capacity for more log entries.
     ///
-    /// A leader can commit without this follower, so this check is the only protection for the follower's memory and
-    /// disk.
+    /// The leader can commit without this follower, so a slow follower does not slow the leader down. This check is
+    /// therefore the only protection for the follower's memory and disk.
     ///
-    /// `ready_bytes` is not counted, because those messages wait for a commit in channels that this shard leads. If it
-    /// were counted, two shards that follow each other's channels could reject each other's entries forever.
+    /// `ready_bytes` is not counted. Those messages wait for a commit in channels that this shard leads, and that
+    /// commit needs the other shards to accept entries. If `ready_bytes` were counted, two shards that follow each
+    /// other's channels could reject each other's entries forever.
     pub fn can_accept_entries(&self, group: &crate::link::Group) -> bool {
         // While disk space is low, channels may still write a limited number of bytes, so that messages that were
         // already accepted can commit. Slots must keep working, so this limit does not apply to them.
@@ -654,7 +669,8 @@ impl Ctx {
         }
     }
 
-    /// Returns the earliest deadline of all timers and links, and its kind.
+    /// Returns the earliest deadline of all timers and links, and the kind of that deadline. Returns `None` if there is
+    /// no deadline.
     pub fn next_timeout(&self) -> Option<(Instant, TimerKind)> {
         let timer = self.timers.first().map(|(at, t)| (*at, t.kind()));
         let link = self.links.deadline().min(self.shard_links.deadline()).min(self.credit_flush_at).max(self.now.mono);

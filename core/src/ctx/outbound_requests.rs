@@ -1,8 +1,11 @@
-//! Sends *leader requests* (requests to the leader of a slot), and retries them when the leader changes
-//! (cluster-and-raft 4.24). The leader's side is in `inbound_requests.rs`.
+//! Sends *leader requests* (requests to the leader of a slot), and retries them when the leader changes, if their
+//! [`RetryPolicy`] allows that (cluster-and-raft 4.24). The leader's side is in `inbound_requests.rs`.
 //!
-//! The requester gets exactly one response: either the leader's, or a locally generated refusal of the same response
-//! type. A *route* is the leader and epoch of a slot, and an *attempt* is one transmission of a request.
+//! The requester gets exactly one response. It is either the leader's response, or a refusal that this module generates
+//! in the response type that the requester expects.
+//!
+//! A *route* is the leader and epoch of a slot, and an *attempt* is one transmission of a request. A *redirect* is a
+//! rejection that names a newer route.
 
 use super::{Ctx, Timer};
 use crate::api::RetryPolicy;
@@ -20,8 +23,9 @@ use alloc::vec::Vec;
 
 /// Selects one of a slot's request queues.
 ///
-/// API calls have their own queue because they issue further requests and wait for them, which could deadlock in a
-/// shared queue. The other two queues are separate so that reads do not wait behind writes.
+/// An API call issues further requests and waits for them. In a shared queue, those requests could wait behind API
+/// calls, which would be a deadlock. API calls therefore have their own queue. The other two queues are separate so
+/// that reads do not wait behind writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum RequestClass {
     /// Forwarded API calls.
@@ -48,8 +52,8 @@ struct PendingRequest {
     outcome_unknown: bool,
 }
 
-/// The requests of one class for one slot, by request number. All requests in flight use the same route, so they cannot
-/// overtake each other.
+/// The requests of one class for one slot. `waiting` and `sent` hold their request numbers. All requests in flight use
+/// the same route, so they cannot overtake each other.
 #[derive(Clone, Debug, Default)]
 struct RequestQueue {
     waiting: BTreeSet<u64>,
@@ -60,15 +64,15 @@ struct RequestQueue {
     /// The route that the last redirect named. This is second-hand information, so it is not added to the routing
     /// table.
     redirect_hint: Route,
-    /// After a route change, when the queue stops waiting for the previous leader to report the outcome of the writes
-    /// in flight. `None` while `route` is current.
+    /// After a route change, the time at which the queue stops waiting for the previous leader to respond to the
+    /// requests in flight. `None` while `route` is current.
     grace_deadline: Option<Instant>,
 }
 
 /// The leader requests of a shard that have no response yet.
 #[derive(Clone, Debug)]
 pub struct OutboundRequests {
-    /// Requests by number, which is also the order of their deadlines.
+    /// Requests by number. A request with a higher number never has an earlier deadline.
     pending: BTreeMap<u64, PendingRequest>,
     queues: BTreeMap<QueueKey, RequestQueue>,
     /// Number of API calls in `pending`.
@@ -95,7 +99,7 @@ impl OutboundRequests {
         self.call_count
     }
 
-    /// Returns the named in-flight counters of outbound requests.
+    /// Returns the in-flight counters of outbound requests as (description, value), for leak detection.
     pub fn in_flight(&self) -> [(&'static str, usize); 3] {
         [
             ("outbound leader requests", self.pending.len()),
@@ -109,6 +113,7 @@ impl OutboundRequests {
         self.call_count -= usize::from(pending.request.is_call());
         let queue = self.queues.get_mut(&pending.queue_key)?;
         queue.waiting.remove(&number);
+        // A request that is still in flight may take effect.
         pending.outcome_unknown |= queue.sent.remove(&number);
         Some(pending)
     }
@@ -268,13 +273,13 @@ impl Ctx {
         self.loopback.extend(request.into_refusal(refusal).map(ShardMsg::Response));
     }
 
-    /// Handles a leader's response. Returns the response for the requester, or `None` if the response is stale or is a
-    /// rejection, which this module handles itself.
+    /// Handles a leader's response, and returns the response for the requester. Returns `None` for a stale response,
+    /// and for a rejection. This module handles a rejection itself: it retries the request or generates a refusal.
     pub fn on_leader_response(&mut self, from: ShardAddr, leader_response: LeaderResponse) -> Option<ShardResponse> {
         let RequestId { number, attempt } = leader_response.id;
         let key = self.outbound_requests.pending.get(&number)?.queue_key;
-        // A leader that resigns announces this before it rejects its pending reads. Update the queue's route first, so
-        // that those reads are resent to the next leader instead of failing.
+        // A leader that resigns announces its resignation before it rejects its pending reads. Update the queue's route
+        // first, so that those reads are resent to the next leader instead of failing.
         self.advance_queue(key);
         let pending = self.outbound_requests.pending.get(&number).filter(|pending| pending.attempt == attempt)?;
         self.outbound_requests
@@ -287,6 +292,8 @@ impl Ctx {
             self.shard_links.fail(from.node(), ShardLinkFault::Invalid);
             result = Err(RejectReason::Unknown);
         }
+        // An earlier attempt may have taken effect, so a failure of this attempt does not prove that the call had no
+        // effect.
         if outcome_unknown && let Ok(ShardResponse::Call { response, .. }) = &mut result {
             response.mark_outcome_unknown();
         }
@@ -337,8 +344,8 @@ impl Ctx {
         }
     }
 
-    /// Drops the inbound requests from `process` and treats the attempts in flight to it as lost. The caller has
-    /// already cleared the routes to that process.
+    /// Handles the loss of the link to `process`. Drops the inbound requests from that process, and treats the attempts
+    /// in flight to it as lost. The caller has already cleared the routes to that process.
     pub fn on_requests_link_down(&mut self, process: ShardAddr) {
         self.inbound_requests.on_link_down(process);
         for number in self.outbound_requests.find_sent(|queue| queue.route.leader.is_same_process(process)) {

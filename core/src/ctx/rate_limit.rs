@@ -1,7 +1,9 @@
-//! The rate limiter for the messages, bytes and new chats of a user.
+//! The rate limiter for the messages, bytes and new chats of a user. A *new chat* is a channel whose first message is
+//! from this user.
 //!
-//! The user authority has one limiter for all connections of a user (see `user/rate_limit.rs`). A connection also has
-//! its own limiter while the user authority is on another shard (see `conn/rate_limit.rs`).
+//! The *user authority* (the shard that leads the user's slot) has one limiter for all connections of the user (see
+//! `user/rate_limit.rs`). A connection also has its own limiter while the user authority is on another shard (see
+//! `conn/rate_limit.rs`).
 
 use super::Ctx;
 use crate::config::UserLimits;
@@ -63,8 +65,8 @@ impl RateLimiter {
         self.bytes = Instant(self.bytes.max(now).0.saturating_add(cost));
     }
 
-    /// Charges for delivering a message to `count` recipients. Every `RECIPIENTS_PER_RATE_UNIT` recipients cost as much
-    /// as one message.
+    /// Charges for `count` deliveries to online recipients. Every `RECIPIENTS_PER_RATE_UNIT` deliveries cost as much as
+    /// one message, and the remainder is free.
     pub fn add_recipients(&mut self, now: Instant, quota: Quota, count: u32) {
         let messages = u64::from(count / limits::RECIPIENTS_PER_RATE_UNIT);
         self.messages = Instant(self.messages.max(now).0.saturating_add(quota.message_ns.saturating_mul(messages)));

@@ -70,7 +70,8 @@ impl Ctx {
         Some((ShardMsgTrace { from, to, link, checksum: crc32fast::hash(&batch) }, batch))
     }
 
-    /// Encodes and decodes every n-th local message to test the codec. See `ShardConfig::shard_msg_encode_every`.
+    /// Tests the codec: replaces every n-th local message with the result of encoding and decoding it, where n is
+    /// `ShardConfig::shard_msg_encode_every`.
     #[cold]
     pub(super) fn sample_codec_round_trip(&mut self, msg: &mut ShardMsg) {
         self.msgs_since_codec_check = (self.msgs_since_codec_check + 1) % self.config.shard_msg_encode_every;
@@ -80,7 +81,8 @@ impl Ctx {
         }
     }
 
-    /// Asks the driver to reset the failed links. The driver then notifies all shards on both nodes.
+    /// Asks the driver (the runtime or the simulator) to reset the failed links. The driver then notifies all shards on
+    /// both nodes.
     pub(super) fn reset_failed_links(&mut self) {
         while let Some((process, fault)) = self.shard_links.take_failed() {
             self.observe(Observation::ShardLinkFailed { node: process.node(), fault });
@@ -88,8 +90,8 @@ impl Ctx {
         }
     }
 
-    /// Records that the link to `node` was reset on purpose and is expected to reopen. The peer process still counts as
-    /// running for `LINK_RESET_GRACE`.
+    /// Records that the link to `node` was reset on purpose and is expected to reopen. For the next `LINK_RESET_GRACE`,
+    /// [`Self::is_running`] still returns `true` for the peer process.
     pub fn expect_reconnect(&mut self, node: NodeId, incarnation: Incarnation) {
         if let Some(process) = self.peer(node).filter(|process| process.incarnation == incarnation) {
             self.reconnecting_peers.insert(node, (*process, self.now.mono + limits::LINK_RESET_GRACE));

@@ -50,7 +50,10 @@ impl Ctx {
         self.record_delivery_step(delivery, || TimelineStep::for_user(&record.from_uid, kind()));
     }
 
-    /// Records the ack for the SEND that was assigned the message ID `ack_id`, in the histograms and the timeline.
+    /// Records the ack of a SEND in the histograms and the timeline.
+    ///
+    /// `ack_id` is the message ID that the SEND was assigned on arrival. `message_id` is the ID that the ack reports,
+    /// which can differ for a duplicate or a retry.
     ///
     /// `since_send_us` is the SENDACK latency in microseconds. It is `None` for a SEND from an API call, and for a SEND
     /// that never got a message ID.
@@ -69,10 +72,12 @@ impl Ctx {
         self.record_step(|| TimelineStep { message_id: ack_id, since_send_us, ..TimelineStep::new(kind) });
     }
 
-    /// Records the offline recipients of a push. The push has `recipients` recipients, of which `online` are online.
+    /// Records the offline recipients of a push. `recipients` is the total number of recipients, and `online` is the
+    /// number of those that are online.
     ///
-    /// If the push has at most `TIMELINE_OFFLINE_UIDS_MAX` recipients, each uid in `offline_uids` gets its own steps.
-    /// For a larger push, only the number of offline recipients is recorded.
+    /// If the push has at most `TIMELINE_OFFLINE_UIDS_MAX` recipients, each uid in `offline_uids` gets one step per
+    /// message, except for its own messages and those that are hidden from it. For a larger push, only the number of
+    /// offline recipients is recorded.
     pub fn record_offline_steps<'a>(
         &mut self,
         deliveries: &Deliveries,
@@ -95,7 +100,7 @@ impl Ctx {
         }
     }
 
-    /// Records the outcome of a hook call for each item about a stored message or an offline recipient.
+    /// Records the outcome of a hook call in the timeline of each message that the call reported.
     pub fn record_hook_steps<'a>(
         &mut self,
         feed: Feed,
@@ -117,6 +122,7 @@ impl Ctx {
                 HookItem::Offline { record, .. } | HookItem::Stored { record, .. } => {
                     self.record_step(|| with_message(record, TimelineStep::new(kind)));
                 }
+                // Online status changes and stream events have no timeline steps.
                 HookItem::Status { .. } | HookItem::Stream(_) => {}
             }
         }

@@ -1,13 +1,17 @@
 //! Keys that identify a waiting *state machine*, which is a part of a shard such as a connection, a channel or a slot.
-//! A state machine can wait for the store, for its turn to run, or for a timer. `shard.rs` uses the keys to call the
-//! right handler.
+//! A state machine can wait for the store, in the run queue, or for a timer. `shard.rs` uses the keys to call the right
+//! handler.
+//!
+//! A *load* is a read from the store, and a *page* is one part of a result that is read in several loads. In the
+//! comments below, "this slot" is the slot whose number the variant holds.
 //!
 //! A *channel index* is the position of a channel in the shard's channel table. Indexes are reused, so many keys
 //! contain a second number that lets the handler ignore outdated results:
 //!
 //! - The *activation* changes each time a channel is loaded into memory.
-//! - The *replica instance* changes at the same time, and also when the channel's generation ends.
-//! - A *load ID* identifies one read from the store.
+//! - The *replica instance* changes together with the activation, and also when the channel's Raft group is discarded,
+//!   for example because the channel was deleted.
+//! - A *load ID* identifies one load.
 
 use crate::config::TimerKind;
 use crate::ids::{ConnId, ConnRef, Feed, ShardAddr, SlotId};
@@ -19,18 +23,19 @@ use bytes::Bytes;
 /// in the order in which they were requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PersistWaiter {
-    /// A write of a slot's Raft group: (slot, write token).
+    /// A write of a slot's Raft group: (slot, the token that identifies the write to the group).
     SlotGroup(u16, WriteToken),
     /// The rows that were written when log entries of this slot were applied.
     SlotApplied(u16),
-    /// A chunk of a received slot snapshot, written to the staging area: (slot, snapshot ID, whether it is the last
-    /// chunk).
+    /// A chunk of a received slot snapshot: (slot, snapshot ID, whether it is the last chunk). Chunks are written to a
+    /// *staging table*, where they stay until the snapshot is complete.
     SlotChunk(u16, u64, bool),
-    /// A page of snapshot rows, moved from the staging area into the tables of this slot.
+    /// A page of snapshot rows, moved from the staging table into the tables of this slot.
     SlotRestored(u16),
     /// No state machine is notified. Only the write or sync itself matters.
     SyncOnly,
-    /// A write of a channel's Raft group: (channel index, replica instance, write token).
+    /// A write of a channel's Raft group: (channel index, replica instance, the token that identifies the write to the
+    /// group).
     ChannelGroup(u32, u64, WriteToken),
     /// The reservation of a block of message IDs.
     IdBlock,
@@ -43,16 +48,16 @@ pub enum LoadWaiter {
     SlotBoot(u16),
     /// Slot log entries that are not applied yet: (slot, first index).
     SlotEntries(u16, u64),
-    /// A page of dirty channels: (slot, key after which the page starts).
+    /// A page of a slot's *dirty channels*, which may have unfinished work: (slot, key after which the page starts).
     SlotDirty(u16, Option<Bytes>),
     /// A page of dirty channels for a slot leader on another node: (leader, slot).
     DirtyForLeader(ShardAddr, SlotId),
-    /// A page of the outbox of this slot.
+    /// A page of this slot's outbox, which holds the updates that the slot must still apply to other slots.
     SlotOutbox(u16),
-    /// A page of the table that records which lists of this slot (such as member lists) have been replaced and must be
-    /// deleted.
+    /// A page of the table of this slot's obsolete lists. These are member, allow or deny lists that have been replaced
+    /// and must be deleted.
     ObsoleteLists(u16),
-    /// A page of the entries of one replaced list: (slot, generation of the list).
+    /// A page of the entries of one obsolete list: (slot, generation number that identifies the list).
     ObsoleteListRows(u16, u64),
     /// A page of the system accounts.
     SystemAccounts,
@@ -60,35 +65,37 @@ pub enum LoadWaiter {
     Cluster,
     /// Slot log entries for a follower: (slot, the Raft group's request number).
     SlotLog(u16, u64),
-    /// Rows that queued slot commands need: (slot, load ID).
+    /// Rows that a slot needs for its queued commands (Raft log entries): (slot, load ID).
     SlotRows(u16, u64),
     /// A page of an outgoing slot snapshot: (slot, snapshot ID, chunk offset).
     SlotSnapshot(u16, u64, u64),
-    /// Snapshot rows of this slot, from the staging area.
+    /// Snapshot rows of this slot, from the staging table.
     SlotStagedRows(u16),
     /// The rows needed to authenticate a login, by login ID.
     UserAuth(u64),
-    /// A user's record, to look up the send ban for this connection.
+    /// A user's stored record, to find out whether the user of this connection is banned from sending.
     UserRecord(ConnRef),
-    /// A channel's head row: (channel index, activation).
+    /// A channel's *head row*, which summarizes its log: (channel index, activation).
     ChannelHead(u32, u64),
-    /// A channel's rows in the slot tables: (channel index, activation).
+    /// A channel's metadata rows in its slot, such as its assigned leader and replicas: (channel index, activation).
     ChannelMetadata(u32, u64),
-    /// The log rows needed to activate a channel: (channel index, activation).
+    /// The log rows that are needed to load a channel into memory: (channel index, activation).
     ChannelLog(u32, u64),
-    /// A page of a channel's redelivery backlog: (channel index, replica instance).
+    /// A page of the messages that a new channel leader must deliver again: (channel index, replica instance).
     ChannelRedelivery(u32, u64),
     /// Channel log entries for a follower: (channel index, replica instance, the Raft group's request number).
     ChannelEntries(u32, u64, u64),
-    /// Messages that must be pushed again because a slot did not accept their push: (channel index, load ID).
+    /// Messages that must be pushed again, because the slot of some recipients did not accept the first push: (channel
+    /// index, load ID).
     ChannelMissedPushes(u32, u64),
     /// Deduplication lookups: (channel index, activation, load ID).
     ChannelDedup(u32, u64, u64),
     /// A page of the table of obsolete channel logs, which no longer belong to any channel.
     ObsoleteLogs,
-    /// Rows of one obsolete channel log: (slot, channel number).
+    /// Rows of one obsolete channel log: (slot, the log's `ChannelNo`).
     ObsoleteLogRows(u16, u64),
-    /// A page of the table of channel logs that have deleted messages to prune.
+    /// A page of the table that records the deleted messages of each channel. It shows which logs must be *pruned*,
+    /// that is, have the rows of those messages removed.
     Prune,
     /// Rows needed to prune one channel log: (slot, generation of the channel).
     PruneRows(SlotId, u64),
@@ -98,7 +105,7 @@ pub enum LoadWaiter {
     Read(u64),
     /// Head rows that another node has requested, by load ID.
     Heads(u64),
-    /// A page of the stored rows of a hook feed: (feed, table ID).
+    /// A page of the stored rows of a hook feed, such as its pending hook tasks: (feed, table ID).
     Feed(Feed, u8),
     /// Rows for the API call with this number.
     Call(u64),
@@ -106,11 +113,11 @@ pub enum LoadWaiter {
     ChannelSenders(u32, u64),
     /// A page of a channel's members: (channel index, load ID).
     ChannelMembers(u32, u64),
-    /// The entries for one sender in a user's deny list and allow list, by load ID.
+    /// The rows that show whether one sender is on a user's deny list or allow list, by load ID.
     ContactCheck(u64),
     /// The stored state of the message ID allocator.
     IdBlock,
-    /// The newest message ID of each slot. Loaded when the stored ID block is corrupt.
+    /// The newest message ID of each slot. Loaded when the stored state of the message ID allocator is corrupt.
     NewestMessageIds,
 }
 
@@ -125,15 +132,18 @@ pub enum RunKey {
     Channel(u32),
     /// The channel with this index, after the credit that it waited for has arrived.
     ChannelCredit(u32),
-    /// The pusher's queue with this index (standalone only).
+    /// The push queue with this index (standalone only). A *push* is a batch of messages on its way from a channel to
+    /// the recipients.
     PushQueue(u32),
-    /// The pusher's queue of deliveries for the connections of this owner shard (cluster only).
+    /// The queue of deliveries to the given shard, which holds the connections of the recipients (cluster only).
     OwnerQueue(ShardAddr),
     /// The relay that passes pushes from other nodes to the local slot leaders (cluster only).
     Relay,
-    /// Pushes that waited for a presence resync (cluster only).
+    /// Pushes that waited while a new slot leader rebuilt its list of connections in a *presence resync* (cluster
+    /// only).
     ParkedPushes,
-    /// Unsent transient commands that are addressed directly to users, not to a channel (cluster only).
+    /// Queued command messages (`sync_once`) that are not stored and are addressed directly to users, not to a channel
+    /// (cluster only).
     PushesWithoutChannel,
     /// The send window with this ID, whose retries need new message IDs (see `forwards.rs`).
     RetryMessageIds(u64),
@@ -141,15 +151,15 @@ pub enum RunKey {
     Feeds,
     /// Retransmission of unacked RECVs.
     RecvRetry,
-    /// The presence state of the slots that this shard leads.
+    /// The state that tracks which users are connected, for the slots that this shard leads.
     SlotPresence,
 }
 
 /// FIFO queue of the state machines that are ready to run.
 ///
-/// The pusher's queues (`RunKey::PushQueue` and `RunKey::OwnerQueue`) have a separate FIFO, and the two FIFOs take
-/// turns. During a large fan-out, a connection or channel therefore waits for one push queue at a time instead of all
-/// of them.
+/// The keys of push queues (`RunKey::PushQueue` and `RunKey::OwnerQueue`) are in a separate FIFO, and `pop_front`
+/// alternates between the two FIFOs. During a large fan-out, a connection or channel therefore does not have to wait
+/// until all push queues have run.
 #[derive(Clone, Debug, Default)]
 pub struct RunQueue {
     /// All keys except those of push queues.
@@ -200,7 +210,7 @@ pub enum Timer {
     Forwards,
     /// Retransmission of unacked RECVs.
     RecvRetry,
-    /// Closes connections that are partitioned from their slot leader or from the majority.
+    /// Closes connections after this node has been without their slot's leader, or without a quorum, for too long.
     Partition,
     /// Deadlines of presence resyncs.
     SlotPresence,
@@ -222,9 +232,9 @@ pub enum Timer {
     AntiEntropy,
     /// Deadlines of reads that wait for head rows from other nodes.
     Heads,
-    /// Retries outbox entries.
+    /// Retries the updates in the slots' outboxes.
     Outbox,
-    /// Retries a failed step in the deletion of replaced lists, such as member lists.
+    /// Retries a failed step in the deletion of obsolete member, allow or deny lists.
     Sweep,
     /// Retries a failed read of the system accounts.
     SystemAccounts,
@@ -232,23 +242,25 @@ pub enum Timer {
     Cluster,
     /// Wakes the state machines that wait for a lease.
     Leases,
-    /// Completes API calls that changed cached data and wait until the leases on that data have expired.
+    /// Resumes API calls that have changed data that other shards cache. Such a call waits until the caches are
+    /// invalidated or their leases have expired.
     LeaseGrants,
-    /// Evicts the buffered text of streamed messages that have become idle.
+    /// Discards the buffered text of streamed messages that have not been updated recently.
     Streams,
-    /// Wakes channels that have hook tasks to record.
+    /// Wakes channels that must commit hook tasks (pending hook events) to their slot.
     HookTasks,
-    /// Resends pushes that a slot did not accept.
+    /// Resends pushes that the slot of the recipients did not accept.
     PendingPushes,
-    /// The next round of checks that delivered pushes can be acknowledged to their channels (see `pusher/cluster.rs`).
+    /// Starts the next periodic check of which delivered pushes can be acknowledged to their channels (see
+    /// `pusher/cluster.rs`).
     PushAccept,
     /// The next deadline of the hook feeds.
     Feeds,
-    /// Timeouts of interceptor calls.
+    /// Timeouts of calls to *interceptors*, the hooks that check a message before it is accepted.
     Interceptors,
-    /// Loads the next queued dirty channels into memory.
+    /// Loads the next group of queued dirty channels into memory. See [`LoadWaiter::SlotDirty`].
     Dirty,
-    /// Notifies the next page of channels that a peer node is reachable again.
+    /// Tells the next group of channels that a peer node is reachable again.
     PeerUp,
     /// Advances slot leadership transfers.
     Transfers,

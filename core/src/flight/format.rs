@@ -30,7 +30,7 @@ const FORMAT: u8 = 17;
 struct StoredHeader {
     config: ShardConfig,
     boot: BootInfo,
-    /// The part of the [`Seed`] that is not secret.
+    /// The part of the [`Seed`] that is not secret. It seeds timer jitter and hash functions.
     jitter: [u8; 32],
     started_at: Now,
     /// The serialized [`Secrets`] followed by their CRC-32, encrypted with the [`RecorderKey`].
@@ -60,8 +60,8 @@ pub enum RecordedInput<I = Input> {
     },
 }
 
-/// A [`RecordingItem`] as stored in the file. `mono` and `wall` are the differences from the previous input's monotonic
-/// and wall clock times.
+/// A [`RecordingItem`] as stored in the file. Times are stored as deltas: `mono` is the monotonic time since the
+/// previous input, and `wall` is the change of the wall clock since that input.
 #[derive(Serialize, Deserialize)]
 enum StoredItem<I> {
     Drained { hash: u64 },

@@ -93,7 +93,7 @@ pub enum ReplayError {
     MissingShardMsg {
         /// The receiving shard.
         shard: ShardId,
-        /// The number of items read from the receiving shard's recording so far.
+        /// The number of items that had been read from the receiving shard's recording when the replay stopped.
         item_index: u64,
         /// The sending shard.
         from: ShardId,

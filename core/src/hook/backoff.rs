@@ -1,7 +1,8 @@
-//! Adapts the batch size, concurrency and backoff of hook calls to the results of recent calls to the hook receiver.
+//! Adapts the batch size, concurrency and backoff of a feed's calls to the results of its recent calls. A *feed*
+//! delivers one kind of hook event to one hook receiver, such as a webhook.
 //!
 //! A call carries a batch of *items* (hook events). A *probe* is a call that retries a single item which has already
-//! failed in a call of its own. All other calls are *regular* calls.
+//! failed as the only item of a call. All other calls are *regular* calls.
 
 use crate::config::FeedConfig;
 use crate::limits;
@@ -43,12 +44,13 @@ pub(super) fn exponential_delay(base: Duration, doublings: u8, config: &FeedConf
 pub(super) struct CallThrottle {
     /// Backoff for regular calls.
     pub call_backoff: ExponentialBackoff,
-    /// Backoff for probes. It is separate so that an item that the receiver cannot process does not delay other items.
+    /// Backoff for probes. It is separate from `call_backoff`, so an item that the receiver cannot process does not
+    /// delay other items.
     pub probe_backoff: ExponentialBackoff,
     /// Maximum number of items in the next call, or `None` to use the configured batch size.
     reduced_batch_size: Option<usize>,
-    /// Whether to send the newest items first. Set after a single-item call has failed, because the items queued
-    /// directly behind that item are likely to fail too.
+    /// Whether to send the newest items first. Set after a regular call with a single item has failed, because the
+    /// items queued directly behind that item are likely to fail too.
     pub newest_first: bool,
     /// The last time at which the receiver accepted a call from any shard of this process.
     pub accepted_at: Instant,
@@ -65,8 +67,8 @@ impl CallThrottle {
         if self.call_backoff.is_failing() { 1 } else { config.concurrency.max(1) as usize }
     }
 
-    /// Sets the batch size to half of `item_count`. Called after a call with that many items has failed, if one of the
-    /// items may have caused the failure.
+    /// Sets the batch size to half of `item_count`, the number of items in a failed regular call. Called only if one of
+    /// the items may have caused the failure. If the call had a single item, also sets `newest_first`.
     pub fn halve_batch_size(&mut self, item_count: usize) {
         self.reduced_batch_size = Some(item_count / 2);
         self.newest_first |= item_count == 1;
@@ -80,8 +82,8 @@ impl CallThrottle {
         self.on_receiver_healthy(now);
     }
 
-    /// Records that the receiver accepted a call at `at`. Resets each backoff, unless its last failure is later than
-    /// `at`.
+    /// Records that the receiver accepted a call at time `at`. Resets each of the two backoffs, unless that backoff has
+    /// recorded a failure after `at`.
     pub fn on_receiver_healthy(&mut self, at: Instant) {
         self.accepted_at = self.accepted_at.max(at);
         for backoff in [&mut self.call_backoff, &mut self.probe_backoff] {

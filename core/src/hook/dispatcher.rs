@@ -1,8 +1,11 @@
-//! The dispatcher for one feed on one shard. It finds the feed's hook tasks, reads their *items* (hook events), and
-//! batches the items into calls to the hook receiver. [`super::outcome`] handles the results of the calls.
+//! The dispatcher for one feed on one shard. A *feed* delivers one kind of hook event to one hook receiver, such as a
+//! webhook. A single event is an *item*, and a *hook task* records a range of pending items.
 //!
-//! An item that fails in a call of its own is a *poison candidate*. It is retried alone, in calls named *probes*. All
-//! other calls are *regular* calls.
+//! The dispatcher finds the feed's hook tasks, reads their items, and batches the items into calls to the receiver.
+//! [`super::outcome`] handles the results of the calls.
+//!
+//! An item that fails as the only item of a call is a *poison candidate*. It is retried alone, in calls named *probes*.
+//! All other calls are *regular* calls.
 
 use super::backoff::CallThrottle;
 use super::scan::TableScanner;
@@ -64,22 +67,22 @@ pub(super) struct HookDispatcher {
     pub calls: BTreeMap<HookId, NotifyCall>,
     /// The error of the last call, or empty if the call succeeded.
     pub error: Text,
-    /// Creation time of the dispatcher. For up to `HOOK_STARTUP_GRACE` after it, no stored item is abandoned because of
-    /// its age.
+    /// Creation time of the dispatcher. For up to `HOOK_STARTUP_GRACE` after this time, no item of a stored task is
+    /// abandoned because of its age. The receiver may still be starting too.
     pub started_at: Instant,
     /// Earliest time for the next `ReceiverHealthy` notification to the other shards.
     pub next_health_report_at: Instant,
     reads: BTreeMap<u64, PendingRead>,
     last_read_id: u64,
-    /// Whether the newest task in the read queues has been read since the last regular call. See
-    /// [`CallThrottle::newest_first`].
+    /// Whether a read of the newest task in the read queues has been started since the last regular call. Used only
+    /// while [`CallThrottle::newest_first`] is set.
     has_read_newest: bool,
-    /// The time until which the next call may wait for more items. Set after a large call on a `Stored` feed, so that
-    /// the few remaining messages do not need a call of their own.
+    /// The time until which the next call may wait for more items. Set after a large call on a `FeedKind::Stored` feed,
+    /// so that the few messages that did not fit into that call can share a call with later messages.
     fill_deadline: Instant,
     /// Loads the hook tasks that are on disk but not in memory.
     task_scan: TableScanner,
-    /// Finds connections that an earlier slot leader reported as online and that have closed since.
+    /// For a status feed, finds connections that an earlier slot leader reported as online and that have closed since.
     reported_conns_scan: TableScanner,
 }
 
@@ -111,10 +114,11 @@ impl HookDispatcher {
         }
     }
 
-    /// Reconciles a status feed with the rebuilt presence registry of `slot`.
+    /// Reconciles a status feed, which reports logins and disconnects, with the open connections of the users in
+    /// `slot`. Called once this shard, as the slot's new leader, has rebuilt its registry of those connections.
     ///
-    /// First, the open connections are recorded under the new epoch. Then a scan finds the connections that are still
-    /// recorded under an older epoch, and reports them as closed.
+    /// First, the open connections are recorded under the new leader's epoch. Then a scan finds the connections that
+    /// are still recorded under an older epoch, and reports them as closed.
     pub fn on_presence_rebuilt(&mut self, ctx: &Ctx, updates: &mut TaskUpdates, users: &Users, slot: SlotId) {
         if self.config.feed.kind == FeedKind::Status {
             for uid in users.uids().filter(|uid| ctx.leader_for_key(uid).slot == slot) {
@@ -141,8 +145,8 @@ impl HookDispatcher {
     /// deleted.
     pub fn on_task_changed(&mut self, ctx: &Ctx, slot: SlotId, key: Bytes, task: Option<HookTask>) {
         self.task_scan.on_changed(&key);
-        // Above half of the memory limit, a new task is left on disk for the scan to find. Otherwise new tasks would
-        // starve the older tasks that wait on disk.
+        // Once the tasks in memory use half of the memory limit, a new task is left on disk for the scan to find.
+        // Otherwise new tasks would starve the older tasks that wait on disk.
         if task.is_some()
             && 2 * self.tasks.memory_usage() >= ctx.config.page_sizes.hook_tasks as usize
             && !self.tasks.contains(&key)
@@ -152,7 +156,8 @@ impl HookDispatcher {
         self.tasks.sync_row(ctx, slot, key, task);
     }
 
-    /// Handles a page of a table scan. `results` is `None` if the read failed.
+    /// Handles a page from the scan of the hook task table or of the table of reported connections. `results` is `None`
+    /// if the read failed.
     pub fn on_rows(
         &mut self,
         ctx: &mut Ctx,
@@ -176,8 +181,8 @@ impl HookDispatcher {
         }
     }
 
-    /// Returns whether the feed still starts calls during shutdown. Only a status feed with a healthy receiver does so,
-    /// because it must report the connections that the shutdown closes.
+    /// Returns whether the feed still starts calls during shutdown. Only a status feed does so, because it must report
+    /// the connections that the shutdown closes. It stops if its last call has failed.
     fn should_run_during_shutdown(&self) -> bool {
         self.enabled && self.config.feed.kind == FeedKind::Status && self.error.is_empty()
     }
@@ -188,7 +193,8 @@ impl HookDispatcher {
         self.calls.is_empty()
     }
 
-    /// Handles timeouts, starts the scans, reads and calls that are due, and returns the time of the next run.
+    /// Handles timeouts, and starts the scans, reads and calls that can start now. Returns the time at which `run` must
+    /// be called again, or `NEVER`.
     pub fn run(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates, shutting_down: bool) -> Instant {
         let (now, feed) = (ctx.now.mono, self.config.feed);
         while let Some(id) = self.calls.keys().next().copied().filter(|_| self.call_deadline() <= now) {
@@ -227,8 +233,9 @@ impl HookDispatcher {
 
     /// Returns whether the feed must wait for the current list of system accounts.
     ///
-    /// A feed for bots must omit messages from system accounts, so it needs that list. The list may still be missing,
-    /// because the redelivery of messages after a restart can create tasks before the list arrives.
+    /// A feed for bots (see [`FeedConfig::bots`]) must omit messages from system accounts, so it needs that list. The
+    /// list may still be missing: after a restart, redelivered messages can create tasks before the list arrives. A
+    /// cached list also cannot be used while its lease is not valid.
     fn needs_system_accounts(&self, ctx: &mut Ctx) -> bool {
         let is_needed = self.config.bots.is_some() && !self.tasks.by_id.is_empty();
         let is_needed = ctx.mutate(Mutant::BotsNotifiedBeforeSystemUids, is_needed, false);
@@ -282,6 +289,8 @@ impl HookDispatcher {
             if now < self.throttle.call_backoff.retry_at {
                 return self.throttle.call_backoff.retry_at;
             }
+            // To send the newest items first, they must be in memory. Read the newest queued task, once per regular
+            // call.
             if self.throttle.newest_first
                 && !core::mem::replace(&mut self.has_read_newest, true)
                 && let Some(task_id) =
@@ -302,7 +311,7 @@ impl HookDispatcher {
         }
     }
 
-    /// Reads items into memory for the next calls.
+    /// Reads items into memory for the next calls. Aims for twice as many items as all concurrent calls can carry.
     fn read_ahead(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates) {
         let target_items = 2 * self.config.batch_size.max(1) as usize * self.config.concurrency.max(1) as usize;
         // Slow reads are not counted, so that an unresponsive channel does not block reads of other channels.
@@ -371,8 +380,8 @@ impl HookDispatcher {
         self.tasks.delay(task_id, ctx.now.mono + limits::READ_RETRY_INTERVAL);
     }
 
-    /// Keeps the items that were read for a task in memory, and requeues the task. The read covered the positions up to
-    /// `read_to`.
+    /// Keeps the items that were read for a task in memory, and requeues the task. Each item comes with its position in
+    /// the task, such as a message seq. The read covered the positions up to `read_to`.
     fn on_items(
         &mut self,
         ctx: &Ctx,
@@ -441,8 +450,8 @@ impl HookDispatcher {
                 self.tasks.by_id.get_mut(task_id).expect("task must exist: its items were just added to the call");
             // A task must be in at most one call, because two concurrent calls could arrive in any order.
             debug_assert!(!state.in_call && *count > 0, "task is already in a call, or has no items in this call");
-            // A task's dead letter must be recorded first. Otherwise the next leader could deliver the abandoned items
-            // after the items of this call.
+            // If items of this task were abandoned, the slot must have applied their dead letter by now. Otherwise the
+            // next leader could deliver the abandoned items after the items of this call.
             debug_assert!(!state.is_awaiting_dead_letter(), "call started before the task's dead letter was recorded");
             state.in_call = true;
             if ctx.has_mutant(Mutant::HookCursorAdvancedBeforeResult) {

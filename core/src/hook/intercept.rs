@@ -1,5 +1,8 @@
 //! Calls interceptors: external services that decide whether a message may be sent (semantics 9.2.3) or whether a login
 //! token is valid. The SEND or login waits for this decision, the *verdict*.
+//!
+//! A message passes through the *chain* of all interceptors for its channel type, one after another. If an interceptor
+//! gives no verdict, the message is rejected, unless that interceptor is configured to *fail open*.
 
 use crate::api::hooks::{HookCall, HookPayload, HookResult, InterceptorState, TokenCheck};
 use crate::ctx::{Ctx, Timer};
@@ -19,7 +22,8 @@ use core::time::Duration;
 use smallvec::SmallVec;
 use wukong_proto::{ReasonCode, Text};
 
-/// Returns whether any interceptor must check this message.
+/// Returns whether any interceptor must check this message. Messages from the system device (the default for the HTTP
+/// API) and from system accounts are never checked.
 pub fn is_intercepted(ctx: &Ctx, event: &SendEvent) -> bool {
     let has_interceptor =
         ctx.config.hooks.interceptors.iter().any(|interceptor| interceptor.channel_types.contains(event.channel_type));
@@ -77,12 +81,13 @@ struct CircuitBreaker {
     state: InterceptorState,
     /// Number of slow failures since the last verdict.
     failures: u8,
-    /// Set if all counted failures were for messages from this sender. An open breaker then applies only to this
-    /// sender.
+    /// The sender's uid if all failures in `failures` were for messages from one sender. An open breaker then applies
+    /// only to that sender.
     only_sender: Option<Text>,
     /// Time of the last verdict.
     responded_at: Instant,
-    /// While the breaker is open, the time at which the next call is allowed as a probe.
+    /// While the breaker is open, the time at which one call is allowed as a *probe*, to test whether the interceptor
+    /// has recovered.
     probe_at: Instant,
 }
 
@@ -99,8 +104,10 @@ impl CircuitBreaker {
         Self { state, failures: 0, only_sender: None, responded_at: Instant(0), probe_at: Instant(0) }
     }
 
-    /// Returns whether a call may start. It may not if the breaker is open for `sender` and no probe is due, or if no
-    /// time is left (`timeout` is zero). A skipped call is counted as unanswered.
+    /// Returns whether a call may start. The call is skipped and counted as unanswered in two cases:
+    ///
+    /// - The breaker is open for `sender`, and `probe_at` has not been reached. `sender` is `None` for a token check.
+    /// - No time is left, that is, `timeout` is zero.
     fn try_admit(&mut self, ctx: &Ctx, timeout: Duration, sender: Option<&Text>) -> bool {
         let is_open = self.state.breaker_open && (self.only_sender.is_none() || self.only_sender.as_ref() == sender);
         let is_probe_due = ctx.now.mono >= self.probe_at;
@@ -187,6 +194,7 @@ impl Interceptors {
         let is_full = |message_count: usize, bytes: usize| {
             message_count >= limits::INTERCEPT_QUEUE_MAX || bytes >= limits::INTERCEPT_QUEUE_BYTES_MAX
         };
+        // One sender may use only `1 / INTERCEPT_SENDER_DIVISOR` of the shard's limits.
         let is_over_quota = |sender: &SenderQueue| {
             is_full(
                 limits::INTERCEPT_SENDER_DIVISOR * (sender.in_flight + sender.waiting.len()),
@@ -233,7 +241,8 @@ impl Interceptors {
         }
     }
 
-    /// Ends an interception and responds to the channel, with the final payload or the reason for the rejection.
+    /// Ends an interception and responds to the message's channel. `payload` is the final payload, or the reason for
+    /// the rejection.
     fn finish(&mut self, ctx: &mut Ctx, interception: &Interception, payload: Result<Bytes, ReasonCode>) {
         let sender =
             self.senders.get_mut(&interception.job.message.from_uid).expect("sender queue must exist while in flight");
@@ -263,7 +272,8 @@ impl Interceptors {
         self.finish(ctx, &interception, Ok(interception.job.message.payload.clone()));
     }
 
-    /// Starts a token check, or responds with `Unavailable` if the circuit breaker is open.
+    /// Starts a token check. Responds with `Unavailable` instead if the circuit breaker is open or no token check is
+    /// configured.
     pub fn on_token(&mut self, ctx: &mut Ctx, reply_to: Address<u64>, check: Box<TokenCheck>) {
         let (to, timeout) = (Receiver::TOKEN_CHECK, ctx.config.hooks.token_check.unwrap_or_default());
         if self.breaker(to).try_admit(ctx, timeout, None) {
@@ -328,12 +338,13 @@ impl Interceptors {
     fn on_verdict(&mut self, ctx: &mut Ctx, mut interception: Interception, result: Option<&HookResult>) {
         match result {
             Some(HookResult::Denied(reason)) => {
-                // A denial must not reach the client with a code that looks like success.
+                // The interceptor may deny with code 0 (unknown) or 1 (success). Replace these codes, so that the
+                // client sees a clear denial.
                 let reason = if reason.0 <= ReasonCode::SUCCESS.0 { ReasonCode::NOT_ALLOW_SEND } else { *reason };
                 return self.finish(ctx, &interception, Err(reason));
             }
-            // The replacement payload is too large, so reject the message. If this counted as a failed call, a
-            // fail-open interceptor would let the original payload pass.
+            // The replacement payload is too large, so reject the message. This must not be treated as a failed call,
+            // because the original payload would then pass if the interceptor fails open.
             Some(HookResult::Allowed(Some(payload))) if payload.len() > limits::PAYLOAD_MAX => {
                 return self.finish(ctx, &interception, Err(ReasonCode::SYSTEM_ERROR));
             }

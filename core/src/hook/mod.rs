@@ -2,13 +2,15 @@
 //!
 //! A *feed* delivers one kind of event to one hook receiver, such as a webhook. A single event is an *item*.
 //!
-//! Pending items are recorded in *hook tasks*. A hook task is a row in a slot that names a range of positions, such as
-//! seqs of a channel log. Hook tasks are proposed for channel messages, for ended streams and for online status
-//! changes.
+//! Pending items are recorded in *hook tasks*. A hook task is a row in a slot. It holds a range of positions, such as
+//! seqs of a channel log. Hook tasks are created for channel messages, for the end of streamed messages and for online
+//! status changes. The items for messages that are not stored are an exception: these *transient* items exist only in
+//! memory.
 //!
-//! Each feed has a `HookDispatcher`. It learns of a task when the slot applies the task, or from disk when this shard
-//! becomes the slot's leader. A dispatcher thus sees only committed tasks, so the next leader can continue every one of
-//! them. A task is retained until the receiver accepts its items or they become a dead letter.
+//! Each feed has a `HookDispatcher`. The dispatcher learns of a task when the slot applies the task, or from disk when
+//! this shard becomes the slot's leader. It thus sees only committed tasks, so the next leader can continue every one
+//! of them. A task is normally retained until the receiver accepts its items or they become a dead letter. A status
+//! task that grows too large drops its oldest items.
 
 mod backoff;
 mod dispatcher;
@@ -63,8 +65,8 @@ impl Feeds {
 
     /// Applies a new hook configuration, which is already set in `ctx`.
     pub fn on_config(&mut self, ctx: &mut Ctx, users: &Users) {
-        // The dispatcher of a removed feed is disabled but retained. It knows which items the receiver has accepted,
-        // even if the task rows do not reflect that yet.
+        // The dispatcher of a removed feed is disabled but retained, in case the feed is added again. The dispatcher
+        // knows which items the receiver has accepted, even if the task rows do not reflect that yet.
         self.dispatchers.values_mut().for_each(|dispatcher| dispatcher.enabled = false);
         for config in &ctx.config.hooks.feeds {
             let dispatcher = self.dispatchers.entry(config.feed).or_insert_with(|| {
@@ -89,7 +91,8 @@ impl Feeds {
         self.schedule(ctx);
     }
 
-    /// Reconciles the status feeds after the presence registry of a slot that this shard leads has been rebuilt.
+    /// Reconciles the online status feeds with the open connections of the users in `slot`. Called once this shard, as
+    /// the slot's new leader, has rebuilt its registry of those connections.
     pub fn on_presence_rebuilt(&mut self, ctx: &mut Ctx, users: &Users, slot: SlotId) {
         self.dispatchers
             .values_mut()
@@ -114,7 +117,8 @@ impl Feeds {
         }
     }
 
-    /// Handles the deletion of messages in `channel`. Calls that start from now on do not contain the deleted messages.
+    /// Handles the deletion of messages in `channel`. Items that were already read from its log are read again, so that
+    /// later calls do not contain the deleted messages.
     pub fn on_deletions(&mut self, channel: &ChannelKey) {
         self.dispatchers.values_mut().for_each(|dispatcher| dispatcher.tasks.mark_stale(channel));
     }

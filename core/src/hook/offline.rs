@@ -1,8 +1,10 @@
-//! Finds the offline recipients of a message and reports them to the offline feeds (semantics 5.10).
+//! Finds the offline recipients of a message and reports them to the *offline feeds*, which deliver hook events such as
+//! `msg.offline` to hook receivers (semantics 5.10).
 //!
-//! Each user authority reports its offline recipients to the channel when it accepts a push. The channel merges these
-//! reports, so that a hook receiver gets one event per message instead of one per user authority. Only a list of more
-//! than `OFFLINE_RECIPIENTS_MAX` recipients is split into several events.
+//! A channel sends its messages in *pushes* to the *user authorities*, the shards that lead the recipients' slots. Each
+//! user authority reports its offline recipients to the channel when it accepts a push. The channel merges these
+//! reports, so that a hook receiver gets one event per message instead of one per user authority. A list of more than
+//! `OFFLINE_RECIPIENTS_MAX` recipients is split into several events.
 
 use crate::api::hooks::HookItem;
 use crate::config::FeedConfig;
@@ -24,7 +26,7 @@ use wukong_proto::Text;
 
 /// Returns whether the feed `config` reports the message `record`.
 fn is_reportable(ctx: &Ctx, config: &FeedConfig, record: &Record) -> bool {
-    // Bots do not get messages from plugins or system accounts, because automatic replies could loop forever.
+    // A feed for bots omits messages from plugins and system accounts, because automatic replies could loop forever.
     let is_automated = || record.extras.as_ref().is_some_and(|e| e.by_plugin) || ctx.is_system_uid(&record.from_uid);
     config.accepts_record(record) && !(config.bots.is_some() && is_automated())
 }
@@ -85,10 +87,12 @@ pub(super) fn build_item(
     should_report.then(|| HookItem::Offline { channel: channel.clone(), record: record.clone(), to: recipients })
 }
 
-/// Reports the offline recipients of a push that all user authorities have accepted.
+/// Reports the offline recipients of a push that all user authorities have accepted. `generation` is the channel's
+/// generation.
 ///
-/// Transient messages, which are not stored and have seq 0, go to the feeds immediately. For the stored messages,
-/// returns the hook task changes that the caller must propose.
+/// The events for transient messages, which are not stored and have seq 0, go to the feeds immediately. The events for
+/// stored messages are first recorded as hook tasks. Returns the changes that create those tasks, which the caller must
+/// propose to the channel's slot.
 pub fn report(ctx: &mut Ctx, offline: &OfflineRecipients, generation: u64) -> Vec<HookChange> {
     let OfflineRecipients { deliveries, recipients } = offline;
     report_transient(ctx, deliveries, recipients);

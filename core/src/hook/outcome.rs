@@ -1,8 +1,12 @@
-//! Handles the results of calls to hook receivers. A call carries a batch of *items* (hook events).
+//! Handles the results of calls to hook receivers. A call carries a batch of *items* (hook events), which come from one
+//! or more hook tasks.
 //!
-//! Accepted items are marked as delivered. After a failure, the batch size is halved until an item fails in a call of
-//! its own. That item becomes a *poison candidate* and is retried alone, in *probes*. It becomes a dead letter if it
-//! continues to fail while the receiver accepts other items, or if it exceeds the max retry age.
+//! Accepted items are marked as delivered. If the receiver is unavailable, the items are retried after a backoff. After
+//! any other failure, the batch size is also halved, until an item fails as the only item of a call. That item becomes
+//! a *poison candidate* and is retried alone, in calls named *probes*.
+//!
+//! An item is *abandoned* if it continues to fail while the receiver accepts other items, or if it fails after it has
+//! reached the max retry age. An abandoned item becomes a dead letter, unless it is *transient* (held only in memory).
 
 use super::backoff::{ExponentialBackoff, exponential_delay};
 use super::dispatcher::{HookDispatcher, NotifyCall};
@@ -61,8 +65,8 @@ impl HookDispatcher {
         }
         let (at, me) = (ctx.now.mono, ctx.me());
         self.throttle.on_accepted(&self.config, at);
-        // Report the success to the other shards. A shard whose only item is a poison candidate cannot otherwise know
-        // that the receiver is healthy.
+        // Report the success to the other shards of this node. Otherwise a shard whose only item is a poison candidate
+        // could not tell a bad item from an unhealthy receiver.
         if at >= self.next_health_report_at {
             self.next_health_report_at = at + limits::HOOK_HEALTHY_REPORT_INTERVAL;
             for shard in ctx.local_shards().filter(|shard| *shard != me) {
@@ -95,7 +99,7 @@ impl HookDispatcher {
             self.retry_or_abandon(ctx, updates, *task_id);
         }
         let backoff = if call.is_probe { &mut self.throttle.probe_backoff } else { &mut self.throttle.call_backoff };
-        // This failure created a dead letter, and more items may be past the max retry age. Each of them needs a failed
+        // If this failure created a dead letter, more items may be past the max retry age. Each of them needs a failed
         // call before it is abandoned, so reset the backoff to make those calls quickly.
         if self.tasks.counts.dead_lettered > dead_lettered_before {
             *backoff = ExponentialBackoff::default();

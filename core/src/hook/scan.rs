@@ -1,5 +1,5 @@
-//! Loads a hook feed's rows from one table, page by page. A slot is scanned if some of its rows may not be in memory.
-//! Slots are scanned round-robin.
+//! Loads a hook feed's rows, such as its hook tasks, from one table, page by page. A slot is scanned if some of its
+//! rows may not be in memory. Slots take turns, one page at a time.
 
 use crate::ctx::{Ctx, LoadWaiter};
 use crate::ids::{Feed, SlotId};
@@ -65,7 +65,8 @@ impl TableScanner {
         self.queue.is_empty() && !self.loading
     }
 
-    /// Starts loading the next page. Returns the time at which to try again if it is too early, and `NEVER` otherwise.
+    /// Starts loading the next page, if a scan is queued and no load is in flight. Returns `not_before` if the load
+    /// must wait until that time, and `NEVER` otherwise.
     pub fn load_next_page(&mut self, ctx: &mut Ctx, feed: Feed, table: u8) -> Instant {
         let Some(scan) = self.queue.front().filter(|_| !self.loading) else { return Instant::NEVER };
         if ctx.now.mono < self.not_before {

@@ -1,4 +1,5 @@
-//! The in-memory state of one feed's hook tasks.
+//! The in-memory state of one feed's hook tasks. A *feed* delivers one kind of event to one hook receiver, such as a
+//! webhook.
 //!
 //! A task is a range of *positions*, such as the seqs of a channel. Each position yields at most one *item* (hook
 //! event) for the hook receiver. A *stored* task is a row in a slot, and a *transient* task exists only in memory. An
@@ -12,6 +13,8 @@
 //!                   poison candidates ◄───── delayed ◄────┼── failed alone
 //!                                                         └─► abandoned: idle until the dead letter is recorded
 //! ```
+//!
+//! A task whose read fails is also delayed, and is then read again.
 
 use super::offline;
 use super::task_updates::TaskUpdates;
@@ -78,21 +81,22 @@ pub(super) enum TaskSource {
 #[derive(Clone, Debug)]
 pub(super) struct TaskState {
     pub source: TaskSource,
-    /// The last position that needs no further delivery. It is ahead of the row's `delivered_to` until the slot has
-    /// applied the corresponding update.
+    /// The last position that needs no further delivery. This value is ahead of the row's `delivered_to` until the slot
+    /// has applied the corresponding update.
     pub delivered_to: u64,
-    /// The last abandoned position. No later item is delivered until the task's row has advanced to this position.
-    /// Otherwise the next leader would find the abandoned items still pending and deliver them out of order.
+    /// The last position whose item was abandoned, that is, given up and moved to a dead letter. No later item is
+    /// delivered until the row's `delivered_to` has reached this position. Otherwise the next leader would find the
+    /// abandoned items still pending and deliver them out of order.
     pub dead_lettered_to: u64,
     /// The undelivered items up to `read_to`, each with its position.
     pub items: VecDeque<(u64, HookItem)>,
     /// The last position that has been read.
     pub read_to: u64,
-    /// `Some` if the first item is a poison candidate, which means that it failed in a call of its own. The value
-    /// counts the failures that happened after the receiver had accepted other items.
+    /// `Some` if the first item is a poison candidate. The value counts the item's failures. A failure counts only if
+    /// the receiver has accepted another call since the item's previous failure.
     pub poison_failures: Option<u8>,
-    /// The position that `poison_failures` refers to. It can differ from the first item's position: a full status task
-    /// drops its oldest items for newer ones, even during a call.
+    /// The position that `poison_failures` refers to. It can differ from the first item's position. When a task for
+    /// online status changes is full, it drops its oldest items to add newer ones, even during a call.
     poison_position: u64,
     /// Time of the last single-item failure, or of the task's creation. The next failure is blamed on the item only if
     /// the receiver has accepted another call after this time.
@@ -126,8 +130,8 @@ impl TaskState {
         self.items.front().map_or(self.read_to, |(position, _)| position - 1)
     }
 
-    /// Records that the first item failed in a call of its own. `is_counted` is `true` if the receiver had accepted
-    /// other items since the previous failure.
+    /// Records that the first item failed as the only item of a call. `is_counted` is `true` if the failure counts
+    /// toward `poison_failures`, because the receiver has accepted another call since the previous failure.
     pub fn record_poison_failure(&mut self, is_counted: bool) {
         debug_assert!(!self.items.is_empty(), "items must stay in memory during their call");
         let position = self.items.front().map_or(0, |(position, _)| *position);
@@ -183,19 +187,19 @@ pub(super) struct TaskTable {
     pub by_id: BTreeMap<u64, Box<TaskState>>,
     by_key: BTreeMap<Bytes, u64>,
     last_id: u64,
-    /// Memory used by task rows, as `[regular tasks, tasks with a poison candidate]`. A row counts as one unit, plus
-    /// one per `HOOK_TASK_UNIT_BYTES`.
+    /// Memory used by task rows, as `[tasks without a poison candidate, tasks with one]`. A row counts as one unit,
+    /// plus one unit for every `HOOK_TASK_UNIT_BYTES` of its size.
     memory_units: [usize; 2],
     /// Stored tasks that need their next items read.
     pub read_queue: VecDeque<u64>,
-    /// Transient tasks that need their item read. They have their own queue so that urgent items, such as the signal
-    /// for an incoming voice call, do not wait behind a backlog.
+    /// Transient tasks whose item has not been copied to `TaskState::items` yet. They have their own queue so that
+    /// urgent items, such as the signal for an incoming voice call, do not wait behind a backlog.
     pub transient_read_queue: VecDeque<u64>,
     last_read_was_transient: bool,
     pub ready: ReadyQueue,
     /// Tasks that wait for a retry, as (retry time, task ID).
     delayed: BTreeSet<(Instant, u64)>,
-    /// Tasks whose first item is due for a probe.
+    /// Tasks whose first item is a poison candidate that is ready for its next probe.
     pub poison_candidates: VecDeque<u64>,
     /// Transient tasks, as (expiry time, task ID).
     transient_expiries: BTreeSet<(Instant, u64)>,
@@ -209,15 +213,15 @@ impl TaskTable {
         self.by_key.contains_key(key)
     }
 
-    /// Returns the memory usage in the units of `memory_units`. The first `HOOK_TASKS_MAX` units of tasks with a poison
-    /// candidate are not counted, so that these tasks do not prevent other tasks from being loaded.
+    /// Returns the memory usage in the units of `memory_units`. Tasks with a poison candidate count only as far as they
+    /// together exceed `HOOK_TASKS_MAX` units, so that they do not prevent other tasks from being loaded.
     pub const fn memory_usage(&self) -> usize {
         self.memory_units[0] + self.memory_units[1].saturating_sub(limits::HOOK_TASKS_MAX)
     }
 
-    /// Returns whether delaying the next call could make its batch larger. This requires that the ready items form only
-    /// a small batch, and that no ready task has unread items. A ready task reads more items only after the call, so
-    /// waiting would just delay them.
+    /// Returns whether it is useful to delay the next call in order to fill its batch. This requires that fewer than
+    /// `HOOK_BATCH` items are ready, and that no ready task has unread items. A ready task reads more items only after
+    /// its call, so waiting would just delay those items.
     pub fn can_wait_for_more(&self) -> bool {
         let mut ready = self.ready.queue.iter().filter_map(|(task_id, ..)| self.by_id.get(task_id));
         self.ready.items < limits::HOOK_BATCH as usize && ready.all(|state| state.read_to >= state.pending_to())
@@ -265,8 +269,8 @@ impl TaskTable {
             }
             (Some(task_id), Some(task)) => {
                 let Some(state) = self.by_id.get_mut(&task_id) else { return };
-                // The row is ahead of memory if a full status task has dropped undelivered items for newer ones. Those
-                // items are lost.
+                // The row is ahead of memory if a full task for online status changes has dropped undelivered items to
+                // add newer ones. The dropped items are lost.
                 self.counts.lost += task.delivered_to.saturating_sub(state.delivered_to);
                 state.delivered_to = state.delivered_to.max(task.delivered_to);
                 state.source = TaskSource::Stored { slot, key, task };
@@ -309,7 +313,8 @@ impl TaskTable {
         task_ids.into_iter().for_each(|task_id| self.remove(task_id));
     }
 
-    /// Marks the tasks of a channel as stale after some of its messages were deleted.
+    /// Marks the tasks of a channel as stale after some of its messages were deleted. The items of a stale task are
+    /// read again before its next call.
     pub fn mark_stale(&mut self, key: &ChannelKey) {
         for state in self.by_id.values_mut() {
             if let TaskSource::Stored { task: HookTask { subject: TaskSubject::Log { channel, .. }, .. }, .. } =
@@ -364,7 +369,8 @@ impl TaskTable {
         }
     }
 
-    /// Requeues the delayed tasks that are due and drops expired transient tasks. Returns the next such deadline.
+    /// Requeues the delayed tasks whose retry time has come, and drops expired transient tasks. Returns the next retry
+    /// or expiry time, or `NEVER`.
     pub fn process_deadlines(&mut self, now: Instant) -> Instant {
         while let Some((_, task_id)) = self.delayed.first().copied().filter(|(at, _)| *at <= now) {
             self.delayed.pop_first();
@@ -383,8 +389,8 @@ impl TaskTable {
                 self.remove(task_id);
             }
         }
-        // Remove the IDs of dropped tasks. While the receiver is unavailable, nothing else pops this queue, so it would
-        // keep growing.
+        // Remove the IDs of dropped tasks. While the receiver is unavailable, nothing else removes entries from this
+        // queue, so it would keep growing.
         while self.transient_read_queue.pop_front_if(|task_id| !self.by_id.contains_key(task_id)).is_some() {}
         next_deadline
     }

@@ -1,4 +1,5 @@
-//! Buffers changes of hook tasks for a short time, then proposes them in order to the slots that this shard leads.
+//! Buffers changes of hook tasks for a short time, then proposes them in order to the slots that this shard leads. A
+//! *hook task* is a row in a slot that records pending events for a hook receiver, such as a webhook.
 
 use crate::ctx::Ctx;
 use crate::ids::{ConnRef, Epoch, Receiver, SlotId};
@@ -57,8 +58,8 @@ impl TaskUpdates {
 
     /// Buffers a [`HookChange::Status`]. Does nothing unless this shard leads the user's slot.
     ///
-    /// `update` is `((connection, device flag), is_online)`. With `None`, the change only reports the user's
-    /// connections from earlier epochs as closed.
+    /// `update` is `((connection, device flag), is_online)`. If it is `None`, the change only reports as closed those
+    /// connections of the user that were recorded under an earlier leader epoch.
     pub fn add_status(&mut self, ctx: &Ctx, receiver: Receiver, uid: Text, update: Option<((ConnRef, u8), bool)>) {
         let slot = ctx.leader_for_key(&uid).slot;
         if let Some(epoch) = self.leader_epochs.get(&slot).copied() {

@@ -1,4 +1,5 @@
-//! Handles pushes in a cluster, on the shard that leads the recipients' slots (semantics 5.9).
+//! Handles pushes in a cluster, on the shard that leads the recipients' slots (semantics 5.9). A *push* is a batch of a
+//! channel's messages together with their recipients. A *delivery* is one message for one connection.
 //!
 //! Deliveries are sent immediately to the *owners*: the shards that hold the recipients' connections. The push is
 //! acknowledged to the channel later, when two conditions hold:
@@ -11,7 +12,10 @@
 //! Both conditions are checked in periodic rounds, so their cost does not grow with the number of messages.
 //!
 //! A slot is *synced* when its registry of connections is complete. A new leader first rebuilds the registry in a
-//! presence resync. While a slot is not synced, its pushes are *parked*.
+//! presence resync. While a slot is not synced, its pushes are *parked*: they wait in a queue.
+//!
+//! A shard spends one *credit* to send a push to this shard. Returning the credit late applies backpressure to the
+//! sender.
 
 use super::owner_queue::{OwnerBatch, OwnerQueue, RecipientConns};
 use super::relay::Relay;
@@ -56,8 +60,8 @@ struct UnackedPush {
 struct ParkedPush {
     from: ShardAddr,
     push: SlotPush,
-    /// `true` if this part holds the credit of the original push. The credit is returned once the part is delivered or
-    /// rejected.
+    /// `true` if this part holds the credit of the original push. The credit is returned once the part has been sent to
+    /// the owners on this node, or rejected.
     holds_credit: bool,
 }
 
@@ -125,10 +129,12 @@ pub fn is_outdated(ctx: &Ctx, delivery: &Delivery, slot: SlotId, epoch: Epoch) -
     epoch < ctx.routes.get(slot).epoch && delivery.record.seq > 0
 }
 
-/// Runs on the owner. Responds to a delivery barrier, which confirms that all deliveries up to `push_seq` have arrived.
+/// Runs on the owner. Responds to a delivery barrier. The response confirms that all deliveries up to `push_seq` have
+/// arrived.
 ///
-/// The response includes the latest epoch of each slot that the owner knows. Epochs only increase. So if the reported
-/// epoch is not higher than the epoch of a delivery, the owner has not dropped that delivery as outdated.
+/// The response also lists, for each slot, the latest epoch that the owner knows. The owner drops a delivery as
+/// outdated only if it knows a higher epoch than the delivery's, and epochs only increase. So if the listed epoch is
+/// not higher, the owner has not dropped the delivery as outdated.
 pub fn on_delivery_barrier(ctx: &mut Ctx, from: ShardAddr, push_seq: u64) {
     let epochs = ctx.routes.iter().map(|(_, route)| route.epoch).collect();
     ctx.notify(from, Notification::DeliveryBarrierAck { push_seq, epochs });
@@ -187,8 +193,8 @@ impl ClusterPusher {
         let (source, epoch) = push.source;
         self.observe_epoch(source, epoch);
         if !self.is_current_epoch(ctx, source, epoch) {
-            // The push comes from a previous leader of the channel. The new leader may already have delivered these
-            // messages.
+            // The push does not come from the current leader of the channel's slot. The current leader may already have
+            // delivered these messages.
             push.recipients.iter_mut().for_each(|entry| entry.redelivered = true);
         }
         self.refuse_moved(ctx, slots, from, &mut push);
@@ -202,8 +208,8 @@ impl ClusterPusher {
             let queue = self.parked.entry(entry.slot).or_default();
             let push = SlotPush { recipients: alloc::vec![entry], deliveries: push.deliveries.clone(), ..push };
             self.parked_bytes += push_size(&push);
-            // Below the byte limit, a parked push returns its credit immediately. All slots of this shard share the
-            // credit, so a resyncing slot would otherwise block the synced slots.
+            // Up to the byte limit, a parked part does not hold the push's credit. The sender uses the same credit for
+            // all slots of this shard, so a resyncing slot would otherwise block the synced slots.
             let holds_credit = self.parked_bytes > limits::RESYNC_PUSH_BYTES_MAX && core::mem::take(&mut holds_credit);
             queue.push_back(ParkedPush { from, push, holds_credit });
         }
@@ -219,7 +225,10 @@ impl ClusterPusher {
     }
 
     /// Queues a push for delivery. If `holds_credit` is `true`, the push's credit is returned to `from` once the push
-    /// has been sent to all local owners.
+    /// has been sent to all owners on this node.
+    ///
+    /// Recipients that may already have the messages get a separate push, whose stored messages are marked as
+    /// redelivered. If this results in two pushes, only the second one holds the credit.
     fn deliver(&mut self, ctx: &mut Ctx, users: &Users, from: ShardAddr, mut push: SlotPush, holds_credit: bool) {
         let recipients: Vec<SlotRecipients> = push.recipients.extract_if(.., |entry| entry.redelivered).collect();
         let mut local_owners = 0;
@@ -270,6 +279,7 @@ impl ClusterPusher {
         let mut owners = SmallVec::new();
         for (owner, conns) in by_owner {
             let batch = OwnerBatch { push_seq, conns, deliveries: push.deliveries.clone() };
+            // Skip an owner whose link is down. Its connections miss this push; see `try_ack`.
             if ctx.is_reachable(owner) {
                 self.owners.entry(owner).or_default().push(ctx, owner, batch);
                 owners.push(owner);
@@ -306,7 +316,7 @@ impl ClusterPusher {
         handled
     }
 
-    /// Reschedules the queue for `owner` after delivery credit has been returned.
+    /// Reschedules the queue for `owner` after that owner has returned credit, which allows more deliveries to it.
     pub fn on_credit(&mut self, ctx: &mut Ctx, owner: ShardAddr) {
         if let Some(queue) = self.owners.get_mut(&owner) {
             queue.schedule(ctx, owner);
@@ -342,22 +352,23 @@ impl ClusterPusher {
         self.arm_timer(ctx);
     }
 
-    /// Handles the result of a leadership confirmation. `still_leader` is `true` if this shard led `slot` after push
-    /// `push_seq` arrived. Otherwise the next round tries again.
+    /// Handles the result of a leadership confirmation. `still_leader` is `true` if a quorum confirmed that this shard
+    /// led `slot` after push `push_seq` arrived. If it is `false` and this shard still leads the slot, the next round
+    /// tries again.
     pub fn on_confirmed(&mut self, slot: SlotId, push_seq: u64, still_leader: bool) {
         let state = &mut self.by_slot[usize::from(slot.0)];
         state.confirming = false;
         if still_leader {
             state.confirmed_push_seq = push_seq;
         }
-        self.check_acks_eagerly();
+        self.request_ack_check();
     }
 
-    /// Requests an immediate ack check, unless there are many unacknowledged pushes.
+    /// Requests an ack check in the next `flush`, unless there are many unacknowledged pushes.
     ///
     /// Unacknowledged pushes accumulate when one owner stalls. Scanning them after every response from the other owners
     /// would be expensive, so in that case the check runs only once per round.
-    const fn check_acks_eagerly(&mut self) {
+    const fn request_ack_check(&mut self) {
         self.needs_ack_check |= self.unacked.len() <= limits::PUSH_ACCEPT_EAGER_MAX;
     }
 
@@ -370,11 +381,11 @@ impl ClusterPusher {
         if let Some(queue) = self.owners.get_mut(&owner) {
             queue.on_barrier_ack(push_seq);
         }
-        self.check_acks_eagerly();
+        self.request_ack_check();
     }
 
-    /// Drops the queues for the owners in a disconnected process, and stops waiting for those owners. Their connections
-    /// have been removed from the registry.
+    /// Drops the queues for the owners in a disconnected process, and stops waiting for those owners. The connections
+    /// of those owners have already been removed from the registry.
     pub fn on_link_down(&mut self, process: ShardAddr) {
         self.relay.on_link_down(process);
         self.owners.retain(|owner, _| !owner.is_same_process(process));
@@ -419,8 +430,9 @@ impl ClusterPusher {
             push.owners.iter().all(|owner| self.owners.get(owner).is_some_and(|q| q.is_acked(push.push_seq)));
         let confirmed =
             push.slots.iter().all(|(slot, _)| self.by_slot[usize::from(slot.0)].confirmed_push_seq >= push.push_seq);
-        // If the link to an owner has failed, the owner's connections may have missed this push. The slot is not synced
-        // until its presence watermarks have recorded that, so the ack must wait too.
+        // If the link to an owner has failed, the owner's connections may have missed this push. The slot then stops
+        // being synced until it has committed new presence watermarks, which record the connections that may have
+        // missed a push. The ack must wait for that commit.
         if owners_acked && confirmed && push.slots.iter().all(|(slot, _)| users.is_synced(*slot)) {
             let accepted = push.slots.drain(..).map(|(slot, _)| slot).collect();
             send_push_ack(ctx, push.from, push.id, accepted, PushOutcome::Accepted, core::mem::take(&mut push.offline));

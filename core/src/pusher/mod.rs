@@ -1,11 +1,15 @@
-//! Fan-out of pushed messages from the user authority to the shards that own the recipients' connections.
+//! Fan-out of pushes to the shards that hold the recipients' connections. A *push* is a batch of a channel's messages
+//! together with their recipients. This code runs on the *user authority*, the shard that leads the recipients' slots.
 //!
-//! Each user maps to one FIFO push queue, so each connection receives a channel's messages in push order.
-//! Retransmissions are not ordered (semantics 2.4.2).
+//! [`Pusher`] is for a standalone node, and [`cluster`] is for a cluster. `Pusher` acknowledges a push immediately.
+//! This is safe because a crash that loses the queues also closes the connections, and clients sync after they
+//! reconnect.
 //!
-//! [`Pusher`] is for a standalone node. It acknowledges a push immediately. This is safe because a crash that loses the
-//! queues also closes the connections, and clients sync after they reconnect. [`cluster`] implements the clustered
-//! case.
+//! `Pusher` maps each user to one of several FIFO push queues, so each connection receives a channel's messages in push
+//! order. Retransmissions are not ordered (semantics 2.4.2).
+//!
+//! Sending a push or a delivery to a shard costs one *credit*, which that shard returns later. A sender without credit
+//! must wait, which provides backpressure.
 
 pub mod cluster;
 mod owner_queue;
@@ -31,7 +35,8 @@ struct QueuedPush {
     uid_index: u32,
     /// Number of entries of `push.deliveries` that have been sent to the recipient.
     delivered: u32,
-    /// `true` for the last item queued for a push. Completing that item returns the push's credit.
+    /// `true` for the last item queued for a push. When that item is completed, the push's credit is returned to the
+    /// shard that sent the push.
     holds_credit: bool,
 }
 
@@ -120,8 +125,8 @@ impl Pusher {
         index
     }
 
-    /// Makes deliveries from push queue `index`, at most `page_sizes.drain` of them. Returns the number of deliveries
-    /// made.
+    /// Sends at most `page_sizes.drain` deliveries from push queue `index`, and returns their number. A delivery is one
+    /// message for one recipient.
     pub fn run(&mut self, ctx: &mut Ctx, users: &Users, index: u32) -> usize {
         let queue = &mut self.queues[index as usize];
         let mut handled = 0;
@@ -148,8 +153,8 @@ impl Pusher {
     }
 }
 
-/// Charges the fan-out of `deliveries` to the rate limits of their senders. `online` is the number of online
-/// recipients. Messages sent through the HTTP API are exempt.
+/// Charges the fan-out of `deliveries` to the rate limits of their senders, by notifying each sender's user authority.
+/// `online` is the number of online recipients. Messages sent through the HTTP API are exempt.
 fn report_fan_out(ctx: &mut Ctx, deliveries: &Deliveries, online: u32) {
     let sender_of =
         |d: &Delivery| d.origin.filter(|conn| conn.id.call().is_none()).map(|conn| (conn, d.record.from_uid.clone()));

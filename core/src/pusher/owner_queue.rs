@@ -1,7 +1,9 @@
 //! The queue of deliveries for one *owner* in a cluster. An owner is a shard that holds recipients' connections. Each
 //! owner has its own queue, so a stalled owner does not block the others.
 //!
-//! A *delivery barrier* is a message that asks the owner to confirm that it has received all earlier deliveries.
+//! A *push* is a batch of a channel's messages together with their recipients. A *delivery* is one message for one
+//! connection. Sending a delivery costs one *credit*, which the owner returns later. A *delivery barrier* is a message
+//! that asks the owner to confirm that it has received all earlier deliveries.
 
 use crate::ctx::{Ctx, RunKey};
 use crate::error::CloseReason;
@@ -88,8 +90,8 @@ pub(super) struct OwnerQueue {
     barrier_seq: u64,
     /// Sequence number up to which the owner has confirmed the deliveries.
     acked_seq: u64,
-    /// Connections that were kicked because the queue was full, each with the epoch of its user's slot. They may still
-    /// be in the slot's registry, so later batches can contain them.
+    /// Connections that were kicked (closed by the server) because the queue was full, each with the epoch of its
+    /// user's slot. They may still be in the slot's registry of connections, so later batches can contain them.
     kicked: BTreeSet<(ConnId, Epoch)>,
     reserve: OverflowReserve,
 }
@@ -106,9 +108,10 @@ impl OwnerQueue {
 
     /// Appends a batch and schedules the queue.
     ///
-    /// If the queue for a remote owner is full, the batch's messages are dropped. If a dropped message is a stored
-    /// message, the recipient connections are kicked, so that their clients reconnect and sync. An empty batch replaces
-    /// the dropped batch. The delivery barrier for its sequence number then confirms that the kicks have arrived.
+    /// If the queue for a remote owner is full and the batch cannot use the reserve, the batch's messages are dropped.
+    /// If any of them is a stored message, the recipient connections are kicked, so that their clients reconnect and
+    /// sync. An empty batch with the same sequence number replaces the dropped batch. The owner's response to the
+    /// delivery barrier for that number then confirms that the kicks have arrived.
     pub fn push(&mut self, ctx: &mut Ctx, owner: ShardAddr, mut batch: OwnerBatch) {
         if !ctx.is_local(owner) && !self.try_admit(&batch) {
             let has_stored = batch.deliveries.iter().any(|d| d.record.seq > 0);
@@ -147,9 +150,10 @@ impl OwnerQueue {
         let mut handled = 0;
         while let Some(batch) = self.batches.front() {
             let (message_count, conn_count) = (batch.deliveries.len(), batch.conns.len());
-            // A link sends a repeated message only once, but only if the repetitions are in the same link batch. So
-            // send a large push message by message instead of connection by connection. Otherwise each message would
-            // cross the link once per connection.
+            // The link to a remote shard groups shard messages into link batches, and encodes a repeated chat message
+            // only once per link batch. A large push spans several link batches. So send its first message to all
+            // connections, then its second message, and so on. Otherwise each message would cross the link once per
+            // connection.
             let by_message = !ctx.is_local(owner) && batch.message_bytes() > limits::PUSH_BY_RECIPIENT_BYTES_MAX;
             while self.delivered < message_count * conn_count {
                 if handled >= ctx.config.page_sizes.drain as usize {

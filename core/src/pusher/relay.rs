@@ -1,7 +1,8 @@
-//! Relays pushes from other nodes to the local shards that lead the recipients' slots.
+//! Relays pushes from other nodes to the local shards that lead the recipients' slots. A *push* is a batch of a
+//! channel's messages together with their recipients.
 //!
 //! A push from another node arrives at one shard, which splits it among the local shards by slot. The acks return
-//! through that same shard, because it is known to have a link to the sender.
+//! through that same shard, because that shard is known to have a link to the sender.
 
 use crate::ctx::{Ctx, RunKey};
 use crate::ids::{ShardAddr, shard_of};
@@ -9,8 +10,9 @@ use crate::shard_msg::{SlotPush, SlotRecipients, Work, WorkClass};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 
-/// A queue of pushes from other nodes that wait for credit from a local shard. Each queued push holds one credit of the
-/// remote shard that sent it.
+/// A queue of pushes from other nodes that wait for *credit*, the permission to send a push to a local shard. The
+/// remote sender also spent a credit on each push. That credit is returned only when the push leaves the queue, which
+/// passes the backpressure on to the sender.
 #[derive(Clone, Debug, Default)]
 pub struct Relay {
     queue: VecDeque<(ShardAddr, SlotPush)>,

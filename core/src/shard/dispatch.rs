@@ -1,5 +1,8 @@
 //! Routes each received shard message to the part of the shard that handles it, such as its connections, users,
 //! channels or slots.
+//!
+//! A [`Work`] message carries a login or a chat message to its next processing stage. Sending one consumes a *credit*,
+//! which the target shard gives back after it has processed the work. This provides backpressure between shards.
 
 use super::Shard;
 use crate::call::Ack;
@@ -41,6 +44,7 @@ impl Shard {
                 Work::SlotPush(push) if ctx.is_local(from) => {
                     self.cluster_pusher.on_push(ctx, slots, users, from, *push)
                 }
+                // The push comes from another node.
                 Work::SlotPush(push) => self.cluster_pusher.relay.on_push(ctx, from, *push),
                 Work::Deliver { conn, delivery, slot, epoch } => {
                     ctx.finish_work(from, WorkClass::Deliver);
@@ -67,7 +71,8 @@ impl Shard {
                 Notification::TransferReadiness { links } => self.on_transfer_readiness(from.node(), links),
                 Notification::PresenceResync(resync) => users.on_presence_resync(ctx, from, resync),
                 Notification::Registered { slot, epoch, missed } => conns.on_registered(ctx, slot, epoch, missed),
-                // Ignore a kick from a previous slot leader if the current leader has accepted the login since.
+                // Ignore a kick from a previous slot leader if the current leader has already accepted the connection's
+                // login.
                 Notification::Kick { conn, .. } if conns.is_stale_kick(ctx, from, conn) => {}
                 Notification::Kick { conn, disconnect, after, reason } => {
                     conns.on_kick(ctx, conn, disconnect, after, reason)
@@ -123,8 +128,9 @@ impl Shard {
                 self.with_calls(|calls, env| calls.start(env, reply_to, *request))
             }
             ShardRequest::Propose { reply_to, slot, command } => {
-                // Accept the registration of a message's audience even if the write queue is full. The message is
-                // already stored, and without this row its events would reach users outside its audience.
+                // `Register` stores a message's *audience*, the users who may see the message. Accept this command even
+                // if the write queue is full. The message itself is already stored, and without the audience row, later
+                // updates of the message (its events) would reach other users too.
                 let is_required = matches!(*command, Command::Events(EventCommand::Register { .. }));
                 if (ctx.is_write_queue_full() && !is_required)
                     || !slots.propose(ctx, slot, *command, SlotWaiter::RemoteCall(reply_to))
@@ -139,8 +145,10 @@ impl Shard {
         }
     }
 
-    /// Resumes the pushes and deliveries that were deferred for lack of credit. `Ctx::on_credit` does not resume those
-    /// for a remote shard, because its wait list is only for credit from local shards.
+    /// Resumes the pushes and deliveries that waited for credit from the shard `from`.
+    ///
+    /// The channels and the pusher keep their own wait lists for this, because the wait list in `Ctx` supports only
+    /// credit from local shards.
     fn on_credit(&mut self, from: ShardAddr, class: WorkClass) {
         match class {
             WorkClass::Push => self.channels.on_push_credit(&mut self.ctx, from),
@@ -219,7 +227,7 @@ impl Shard {
     }
 }
 
-/// Records a user's membership row in the user's slot, at the request of a channel (semantics 6.2.8).
+/// Records in the user's slot that the user `uid` is in `channel`, at the request of that channel (semantics 6.2.8).
 fn ensure_membership(ctx: &mut Ctx, slots: &mut Slots, reply_to: Address<ChannelRef>, uid: Text, channel: ChannelKey) {
     let slot = slot_of(&uid, ctx.config.slots);
     let now_ms = ctx.now.wall.0;
@@ -228,8 +236,9 @@ fn ensure_membership(ctx: &mut Ctx, slots: &mut Slots, reply_to: Address<Channel
         // The ID has no command suffix, so this is an ordinary channel.
         Command::UpsertMembership { uid: uid.clone(), channel, version: 1, join_seq: 1, now_ms }
     } else {
-        // For a command channel, create the user's command cursor at seq 0, which means that no command is acknowledged
-        // yet. Do not create a membership row, because commands do not create a conversation.
+        // This is a command channel: it holds *commands*, which are messages with `sync_once`. Create the user's
+        // command cursor at seq 0, which means that no command is acknowledged yet. Do not create a membership row,
+        // because commands do not create a conversation.
         let channel = ChannelKey { id: Text::from(base_id), kind: channel.kind };
         let acked_seq = 0;
         let acked_seq = ctx.mutate(Mutant::FirstCommandSkipped, acked_seq, 1);

@@ -12,7 +12,7 @@ pub type InFlightCounts = Vec<(&'static str, usize)>;
 impl ShardView<'_> {
     /// Returns all nonzero counters of in-flight and queued work. The result is empty for an idle shard.
     ///
-    /// This scans all state, so do not call it on every turn.
+    /// This scans all state, so do not call it in every iteration of the event loop.
     #[must_use]
     pub fn in_flight(&self) -> InFlightCounts {
         let shard = self.shard;

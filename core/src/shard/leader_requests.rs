@@ -1,8 +1,9 @@
 //! Sends and serves *leader requests*: requests that only the current leader of a slot may serve (cluster-and-raft
 //! 4.24).
 //!
-//! In a cluster, an API call is forwarded to the leader of its slot as a leader request, and passes the same checks as
-//! any other. A request that reads slot state first waits until a quorum has confirmed the leadership.
+//! In a cluster, an API call that belongs to a slot is forwarded to that slot's leader as a leader request. The leader
+//! checks it like any other leader request. A request that reads slot state first waits until a quorum has confirmed
+//! the leadership.
 //!
 //! The leader identifies each inbound request by a local `number`, which increases in arrival order.
 
@@ -58,6 +59,8 @@ impl Shard {
 
     /// Starts the waiting requests that can now proceed, in arrival order.
     pub(super) fn start_waiting_requests(&mut self) {
+        // A request that must keep waiting is put back into `recheck`. Advancing `next_number` prevents an endless loop
+        // over that request.
         let mut next_number = 0;
         while let Some(number) = self.ctx.inbound_requests.recheck.range(next_number..).next().copied() {
             self.ctx.inbound_requests.recheck.remove(&number);
@@ -87,14 +90,16 @@ impl Shard {
             let moved = route.epoch > leader_request.epoch && route.leader != ShardAddr::NONE;
             return Some(if moved { RejectReason::Moved(route) } else { RejectReason::NoLeader });
         }
+        // This shard starts no API calls during shutdown. `NoLeader` tells the requester to wait for the next leader.
         if self.shutdown_deadline.is_some() && leader_request.request.is_call() {
             return Some(RejectReason::NoLeader);
         }
         (leader_request.deadline <= self.ctx.now.mono).then_some(RejectReason::Busy)
     }
 
-    /// Returns whether the request must wait although this shard leads its slot. An API call waits for the end of
-    /// startup, and an online status query waits for the slot's presence resync.
+    /// Returns whether the request must wait although this shard leads its slot. An API call waits until the shard has
+    /// finished its startup. An online status query waits for the slot's *presence resync*, in which the leader
+    /// collects the connections of the slot's users from all shards.
     fn must_wait(&self, leader_request: &LeaderRequest) -> bool {
         match &leader_request.request {
             ShardRequest::Call { .. } => !self.ready,

@@ -1,15 +1,17 @@
-//! Grants leases, which let other shards use slot data that they have cached for a limited time.
+//! Grants leases. A lease allows another shard, for a limited time, to use the data that it has cached from this
+//! shard's slots.
 //!
-//! An API call that changes such data sends an invalidation to the shards. This module resumes the call once every
-//! shard has acknowledged the invalidation or its lease has expired.
+//! An API call that changes such data sends an invalidation to the shards. This module resumes the call once each shard
+//! has either acknowledged the invalidation or lost its lease through expiry.
 
 use super::Shard;
 use crate::ids::{Address, ShardAddr, SlotId};
 
 impl Shard {
     pub(super) fn on_lease_request(&mut self, reply_to: Address<u64>) {
-        // The requester assumes that the lease covers every slot that this shard has announced as its own. So first
-        // announce the resignation from every slot that this shard no longer leads, including slots that have stopped.
+        // The requester assumes that the lease covers every slot for which this shard has announced itself as leader.
+        // So before granting the lease, announce the resignation from each slot that this shard no longer leads. This
+        // includes slots that have stopped after an error.
         self.handle_slot_events();
         for slot in (0..self.ctx.config.slots).map(SlotId) {
             if self.ctx.routes.get(slot).leader == self.ctx.me() && !self.slots.leads(slot) {

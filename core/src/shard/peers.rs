@@ -1,4 +1,7 @@
 //! Handles cluster events: links going up and down, frames from peers, and changes of slot leadership.
+//!
+//! A *peer* is the server process on another node, and a *link* is the connection to a peer. A link carries both Raft
+//! traffic and shard messages.
 
 use super::Shard;
 use crate::anti_entropy::AntiEntropyEnv;
@@ -35,8 +38,8 @@ impl Shard {
         self.handle_slot_events();
     }
 
-    /// Handles a replica that is available again, after a reconnect or a snapshot installation. Active channels contact
-    /// the replica if it is behind, and anti-entropy soon checks the other channels.
+    /// Handles a replica that is available again, after a reconnect or a snapshot installation. The channels in memory
+    /// that this shard leads contact the replica if it is behind. Anti-entropy soon checks the other channels.
     pub(super) fn on_replica_up(&mut self, replica: Replica) {
         self.channels.on_peer_up(&mut self.ctx, &mut self.slots, replica);
         self.anti_entropy.on_peer_up(&mut self.ctx);
@@ -53,6 +56,8 @@ impl Shard {
             self.on_link_down(process);
         }
         let Self { ctx, channels, slots, .. } = self;
+        // Start elections only if the link was lost. After a deliberate reset, the peer is still alive and will
+        // reconnect.
         if end == LinkEnd::Lost {
             if let Some(store) = peer_store {
                 slots.on_peer_down(ctx, Replica { node, store });
@@ -117,8 +122,8 @@ impl Shard {
         }
     }
 
-    /// Handles a new link to `peer`. Until [`Self::on_link_down`] is called, shard messages reach the peer exactly once
-    /// and in order.
+    /// Handles a new link to `peer`. Until [`Self::on_link_down`] is called, the link delivers shard messages to the
+    /// peer in order, without gaps or duplicates.
     fn on_link_up(&mut self, peer: PeerProcess) {
         self.ctx.open_credit_windows(peer.addrs());
         self.conns.resync_presence(&mut self.ctx);
@@ -167,12 +172,13 @@ impl Shard {
         self.conns.resync_presence(&mut self.ctx);
     }
 
-    /// Handles the outcome of a proposal of presence watermarks, which record which connections may have missed a push
-    /// or a kick.
+    /// Handles the outcome of a proposal of presence watermarks. These watermarks identify the connections that may
+    /// have missed a push or a kick.
     ///
-    /// This is the only place where a slot becomes *synced*, which means that pushes can rely on its registry of
-    /// connections. A slot becomes synced after its initial presence resync. It must become synced again after each
-    /// loss of a link to a node that has connections of the slot's users.
+    /// In a cluster, this is the only place where a slot becomes *synced*. A slot is synced when pushes can rely on its
+    /// *registry*, the leader's list of the connections of the slot's users. A new leader syncs the slot after it has
+    /// collected those connections from all shards (the presence resync). The leader must sync the slot again whenever
+    /// it loses the link to a node that holds such connections.
     pub(super) fn on_presence_watermarks(&mut self, slot: SlotId, epoch: Epoch, outcome: Outcome) {
         let Self { ctx, users, feeds, .. } = self;
         let is_first_sync = !users.is_rebuilt(slot);
@@ -181,8 +187,8 @@ impl Shard {
         }
     }
 
-    /// Notifies all reachable shards that this shard has started or stopped leading `slot`, and updates its own routes
-    /// immediately.
+    /// Notifies all reachable shards that this shard has started or stopped leading `slot`. Updates this shard's own
+    /// routing table immediately.
     pub(super) fn announce_leadership(&mut self, slot: SlotId) {
         if self.ctx.config.is_standalone() {
             return;

@@ -1,5 +1,6 @@
-//! Graceful shutdown. The shard transfers its slots, closes its client connections, and writes the distribution
-//! progress of its channels to disk, so that the next process has nothing to redeliver.
+//! Graceful shutdown. The shard transfers the leadership of its slots, closes its client connections, and writes the
+//! distribution progress of its channels to disk. That progress is the seq up to which a channel has pushed its
+//! messages to their recipients. Once it is stored, the next process has nothing to redeliver.
 //!
 //! These steps must finish within the *grace period*, `SHUTDOWN_GRACE`.
 
@@ -13,8 +14,9 @@ use crate::time::Instant;
 
 /// Progress of writing the state of all channels to disk during shutdown.
 ///
-/// A *pass* visits all channels, one batch at a time. Passes repeat while any channel is still distributing messages.
-/// State that is not written by the end of the grace period is recovered as after a crash.
+/// A *pass* visits all channels, one batch at a time. Passes repeat while any channel has unfinished work, such as
+/// messages to distribute. If some state is not written by the end of the grace period, the next process recovers it in
+/// the same way as after a crash.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ShutdownFlush {
     /// Index of the channel at which the current pass continues.
@@ -33,8 +35,8 @@ pub(super) struct ShutdownFlush {
 }
 
 impl Shard {
-    /// Starts a graceful shutdown and stops accepting API calls. In a cluster, clients are served until the slots have
-    /// been transferred.
+    /// Starts a graceful shutdown and stops accepting API calls. In a cluster, clients are served until the slot
+    /// transfers have ended or timed out.
     pub(super) fn start_shutdown(&mut self) {
         if self.shutdown_deadline.is_some() {
             return;
@@ -53,7 +55,7 @@ impl Shard {
     }
 
     /// Stops accepting work from clients and closes their connections. A connection with pending SENDACKs stays open
-    /// until they are sent or the grace period ends (decisions D7).
+    /// until those acks are sent or the grace period ends (decisions D7).
     pub(super) fn close_clients(&mut self) {
         self.outbox.start_shutdown();
         self.conns.shut_down(&mut self.ctx, false);
@@ -67,8 +69,8 @@ impl Shard {
         self.shutdown_flush.done && self.shutdown_flush.appended_at_start == self.ctx.counters.appended_entries
     }
 
-    /// Returns whether all writes started within the grace period have completed. Shutdown does not wait for later
-    /// writes, because a backlog could keep writing for a long time.
+    /// Returns whether all writes that started within the grace period have completed. Shutdown does not wait for later
+    /// writes, because background work could keep starting new writes for a long time.
     pub(super) fn has_finished_writes(&self) -> bool {
         self.ctx.is_store_idle()
             || self.shutdown_flush.first_op_after_grace.is_some_and(|op| self.ctx.has_written_before(op))
@@ -94,8 +96,8 @@ impl Shard {
                 self.ctx.persist(PersistWaiter::SyncOnly, PersistClass::Sync);
             }
             self.shutdown_flush.next_channel = next_channel.unwrap_or(0);
-            // A load in flight counts as unfinished work, because it may be recovering a channel that a crash left
-            // dirty.
+            // A load (disk read) in flight counts as unfinished work, because it may be recovering a channel whose work
+            // was interrupted by a crash.
             self.shutdown_flush.has_pending |= has_pending || self.ctx.is_loading();
             if next_channel.is_none() && self.shutdown_flush.has_pending {
                 let at = deadline.min(now + limits::SHUTDOWN_FLUSH_INTERVAL);

@@ -1,9 +1,11 @@
 //! Transfers slot leadership to another node: at shutdown, for rebalancing, or at an operator's request
-//! (cluster-and-raft 4.23).
+//! (cluster-and-raft 4.23). *Rebalancing* returns each slot to its preferred node, which is the node that leads the
+//! slot in a healthy cluster.
 //!
 //! Work that is in flight during a leader change has an unknown outcome, so the slot is first *drained*: it finishes
-//! its work in flight and starts no new work. Requests that arrive during the drain are deferred. They go to the next
-//! leader, or are served here if the transfer fails.
+//! its work in flight and starts no new work. The drain has one phase for each kind of work, and each phase has a
+//! timeout. Requests that arrive too late for their phase are deferred. They go to the next leader, or are served here
+//! if the transfer fails.
 
 use super::Shard;
 use crate::api::{ApiRequest, ApiResponse};
@@ -24,8 +26,8 @@ const TARGET_NOT_READY: Refusal =
 const TRANSFER_TIMED_OUT: Refusal =
     Refusal::invalid("the leadership transfer timed out: check which node leads the slot, then retry");
 
-/// The phases of a transfer, in order. The order matters: an API call may need SENDs to finish, and both API calls and
-/// SENDs may need other leader requests.
+/// The phases of a transfer, in order. The order matters, because each kind of work can depend on the later kinds. An
+/// API call may wait for SENDs, and both API calls and SENDs may wait for other leader requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum TransferPhase {
     /// Waiting for started API calls to finish.
@@ -63,11 +65,13 @@ struct Transfer {
 #[derive(Clone, Debug)]
 pub(super) struct Transfers {
     active: BTreeMap<SlotId, Transfer>,
-    /// The linked nodes that are not shutting down, each with the number of nodes to which it has a link.
+    /// The nodes that have a link to this node and are not shutting down. Each value is the number of links that the
+    /// node has.
     available_nodes: BTreeMap<NodeId, usize>,
-    /// The time at which each slot returns to its preferred node, if that node stays caught up until then.
+    /// For each slot that waits to be rebalanced, the earliest time of its transfer. The wait starts again if the
+    /// preferred node falls behind.
     rebalance_at: BTreeMap<SlotId, Instant>,
-    /// Targets of failed transfers, with the time until which they are not chosen again for that slot.
+    /// The targets of failed transfers. Each value is the time until which that node is not chosen again for that slot.
     backoff: BTreeMap<(SlotId, NodeId), Instant>,
     /// Slots that an operator moved to this node. Rebalancing skips them.
     pinned: BTreeSet<SlotId>,
@@ -135,8 +139,8 @@ impl Shard {
         }
     }
 
-    /// Records whether `node` accepts slot transfers. `links` is its number of links, or `None` if it is shutting down
-    /// or its link went down.
+    /// Records whether `node` accepts slot transfers. `links` is the number of links that `node` has, or `None` if
+    /// `node` is shutting down or the link to it went down.
     pub(super) fn on_transfer_readiness(&mut self, node: NodeId, links: Option<u16>) {
         match links {
             Some(links) => self.transfers.available_nodes.insert(node, links.into()),
@@ -166,8 +170,9 @@ impl Shard {
     /// Handles `leader_request` if it is an operator's request to transfer the slot to another voter. Returns `false`
     /// for any other request, which the caller must serve normally.
     ///
-    /// After the transfer, the request is redirected to the new leader like any other request. The new leader finds
-    /// that it is the target itself and *pins* the slot, so that rebalancing does not move the slot back.
+    /// After the transfer, the operator's request is redirected to the new leader, so this function runs there too. The
+    /// new leader sees that the request names its own node, and *pins* the slot, so that rebalancing does not move the
+    /// slot back.
     pub(super) fn handle_transfer_request(&mut self, number: u64, leader_request: &LeaderRequest) -> bool {
         let ShardRequest::Call { reply_to, request } = &leader_request.request else { return false };
         let ApiRequest::TransferSlot { to, .. } = **request else { return false };
@@ -223,8 +228,8 @@ impl Shard {
         self.start_waiting_requests();
     }
 
-    /// Starts transfers for `led_slots`, and closes the client connections once no transfer is left or the deadline has
-    /// passed.
+    /// Starts transfers for `led_slots`. Closes the client connections once no transfer is left or the deadline for
+    /// transfers has passed.
     fn transfer_for_shutdown(&mut self, led_slots: &[SlotId]) {
         let Some(deadline) = self.transfers.shutdown_deadline else { return };
         for slot in led_slots.iter().copied() {
@@ -243,7 +248,8 @@ impl Shard {
         }
     }
 
-    /// Transfers slots back to their preferred nodes when that is due. Returns `true` if any slot is still to be moved.
+    /// Transfers slots back to their preferred nodes once their waiting time (`rebalance_at`) has passed. Returns
+    /// `true` if any slot is still to be moved.
     fn rebalance(&mut self, led_slots: &[SlotId]) -> bool {
         let (now, links, mut has_pending) = (self.ctx.now.mono, self.link_count(), false);
         let previous = core::mem::take(&mut self.transfers.rebalance_at);
@@ -283,8 +289,9 @@ impl Shard {
             || transfer.phase == TransferPhase::Election
             || self.slots.leader_epoch(slot) != Some(transfer.epoch)
         {
-            // Keep the transfer active until the next leader has announced itself. This delays a shutdown, because the
-            // next leader may still need this node to vote and to store entries.
+            // Keep the transfer active until the next leader has announced itself, the deadline has passed or the
+            // target is unavailable. An active transfer delays a shutdown. That is intended, because the next leader
+            // may still need this node to vote and to store entries.
             if target_unavailable
                 || transfer.deadline <= now
                 || (route.epoch > transfer.epoch && route.leader != ShardAddr::NONE)
@@ -309,7 +316,7 @@ impl Shard {
                 && transfer.phase == TransferPhase::DrainCalls
                 && self.shutdown_deadline.is_none()
             {
-                // Cancel the transfer. Rebalancing does not justify leaving an API call with an unknown outcome.
+                // Cancel the transfer. Rebalancing is not urgent enough to leave an API call with an unknown outcome.
                 return self.finish_transfer(slot, transfer);
             }
             self.ctx.counters.slot_drains_timed_out += u64::from(!drained);
@@ -349,6 +356,7 @@ impl Shard {
             TransferCause::Operator(number, call) if self.slots.leads(slot) => {
                 self.refuse_transfer(number, call, TRANSFER_TIMED_OUT)
             }
+            // The slot is no longer led here. `NoLeader` makes the requester send the request again to the next leader.
             TransferCause::Operator(number, _) => self.ctx.finish_request(number, Err(RejectReason::NoLeader)),
             TransferCause::Shutdown | TransferCause::Balance => {}
         }

@@ -27,8 +27,8 @@ impl<'a> ShardView<'a> {
 
     /// Returns whether a graceful shutdown has finished, which requires all of the following:
     ///
-    /// - Either the grace period has expired, or all work is done: all SENDs and API calls have a response, no hook
-    ///   call is in flight, and the distribution progress is written.
+    /// - Either the shutdown's grace period has expired, or all work is done. All work is done when all SENDs and API
+    ///   calls have a response, no hook call is in flight, and the state of all channels is written.
     /// - All connections are closed, or their close timeout has expired.
     /// - All writes started within the grace period have completed, and all outputs have been polled.
     #[must_use]
@@ -49,8 +49,9 @@ impl<'a> ShardView<'a> {
             && shard.ctx.pending_outputs() == 0
     }
 
-    /// Returns whether shutdown has written the distribution progress of all channels to disk, so that the next process
-    /// has nothing to redeliver. Returns `false` after a failed write, even though no write is pending any more.
+    /// Returns whether shutdown has stored, for every channel, the seq up to which messages were pushed to their
+    /// recipients. If so, the next process has nothing to redeliver. Returns `false` after a failed write, even though
+    /// no write is pending any more.
     #[must_use]
     pub fn is_flushed(&self) -> bool {
         self.shard.is_flushed() && self.shard.ctx.is_store_idle() && !self.shard.ctx.halted
@@ -63,14 +64,15 @@ impl<'a> ShardView<'a> {
         self.shard.ctx.halted
     }
 
-    /// Returns whether this node conflicts with the stored cluster state. If so, the process must exit, and
-    /// [`Self::cluster`] gives the reason.
+    /// Returns whether this node's configuration conflicts with the stored cluster state. If so, the process must exit,
+    /// and [`Self::cluster`] gives the reason.
     #[must_use]
     pub fn has_cluster_mismatch(&self) -> bool {
         self.shard.cluster.as_ref().is_some_and(|cluster| cluster.join_error().is_some())
     }
 
-    /// Returns the status of the cluster slot, or `None` if this shard does not host it.
+    /// Returns the status of the cluster slot, which replicates the cluster's identity and settings. Returns `None` if
+    /// this shard does not host that slot.
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterReport> {
         Some(self.shard.cluster.as_ref()?.report(&self.shard.ctx, &self.shard.slots))
@@ -115,7 +117,7 @@ impl<'a> ShardView<'a> {
     }
 
     /// Returns the number of connections that are lagging or are catching up on missed messages. This scans all
-    /// connections, so do not call it on every turn.
+    /// connections, so do not call it in every iteration of the event loop.
     #[must_use]
     pub fn catching_up(&self) -> usize {
         self.shard.conns.catching_up_count()
@@ -133,14 +135,15 @@ impl<'a> ShardView<'a> {
         self.shard.conns.stats(id)
     }
 
-    /// Returns the number of users with at least one authenticated connection, among the users for which this shard is
-    /// the authority.
+    /// Returns the number of users with at least one authenticated connection. Counts only the users whose slot this
+    /// shard leads.
     #[must_use]
     pub fn users_online(&self) -> usize {
         self.shard.users.online_count()
     }
 
-    /// Returns all connections in this shard's presence registries.
+    /// Returns all connections that are registered for the users whose slot this shard leads. The sockets may be on any
+    /// shard.
     pub fn registered_conns(&self) -> impl Iterator<Item = ConnRef> {
         let users = &self.shard.users;
         users.uids().flat_map(|uid| users.registered_conns(uid)).map(|entry| entry.conn)
@@ -152,14 +155,15 @@ impl<'a> ShardView<'a> {
         self.shard.channels.len()
     }
 
-    /// Returns the size in bytes of streamed message text that exists only in memory. The text is evicted when its
-    /// stream stays idle.
+    /// Returns the size in bytes of streamed message text that exists only in memory. The text of a stream is dropped
+    /// from memory if the stream stays idle.
     #[must_use]
     pub fn stream_bytes(&self) -> usize {
         self.shard.channels.stream_bytes()
     }
 
     /// Returns (committed seq, distributed seq) of a channel, or `None` unless the channel is in memory and serving.
+    /// The distributed seq is the seq up to which messages were pushed to their recipients.
     #[must_use]
     pub fn channel_seqs(&self, key: &ChannelKey) -> Option<(u64, u64)> {
         self.shard.channels.watermarks(key)

@@ -1,4 +1,5 @@
 //! Recovers a slot from disk at startup: its Raft hard state, its log bounds and the entries that are not applied yet.
+//! The log also contains *epoch markers*, which record where each epoch (Raft term) starts.
 //!
 //! This module also scans a slot for *dirty channels*, which may have unfinished work after a crash. The slot's leader
 //! runs this scan each time it starts serving.
@@ -68,15 +69,16 @@ impl Slot {
         let applied: AppliedIndex = decode_or_default(results.next())?;
         let staged: SnapshotRow = decode_or_default(results.next())?;
         if applied.index < hint.base.index {
-            // The process stopped during a snapshot restore: the log already starts at the snapshot's base (its last
-            // entry), but the snapshot's rows are not all copied to the slot's tables.
+            // The process stopped during a snapshot restore. The log already starts at the snapshot's base (the last
+            // entry that the snapshot includes), but not all of the snapshot's rows are copied to the slot's tables
+            // yet.
             if staged.base != hint.base {
                 return Err(CorruptRow);
             }
             self.schedule_restore(staged.base.index);
             return Ok(());
         }
-        let mut next_page = || results.next().and_then(|next_page| next_page.into_page().ok()).ok_or(CorruptRow);
+        let mut next_page = || results.next().and_then(|result| result.into_page().ok()).ok_or(CorruptRow);
         let last = next_page()?.0.first().map_or(Some(0), |(k, _)| parse_key_index(k)).ok_or(CorruptRow)?;
         // All epoch markers must fit in one page. Without the newest ones, the replica would not know the epochs of the
         // entries that it acknowledged.
@@ -101,6 +103,7 @@ impl Slot {
             voted_for,
             log,
             hw,
+            // Only channels distribute messages, so a slot does not use this watermark.
             distributed: 0,
             tail: Vec::new(),
             configs: alloc::vec![(0, membership)],
@@ -109,6 +112,7 @@ impl Slot {
         };
         let config = GroupConfig { seed: ctx.jitter(), ..ctx.group_config(Mode::Elected) };
         let mut group = RaftGroup::new(config, stored, ctx.now.mono);
+        // The preferred leader campaigns early, so that it normally wins the first election.
         if ctx.config.preferred_leader(self.id) == Some(ctx.replica()) {
             group.schedule_campaign(ctx.now.mono + limits::PREFERRED_ELECTION_DELAY);
         }
@@ -156,12 +160,12 @@ impl Slot {
             }
             self.enqueue(ctx, index, command, SlotWaiter::NoWaiter);
         }
-        // A page that queues nothing although entries remain means that the stored log has a gap or a wrong entry,
-        // unless the log was truncated during the load.
+        // If the log has more entries but this page queued none, the stored log has a gap or a wrong entry. The
+        // exception is a log that was truncated during the load.
         if self.last_queued_index() > before || end <= before || self.truncated { Ok(()) } else { Err(CorruptRow) }
     }
 
-    /// Loads a page of the slot's dirty channels, which may have undistributed messages.
+    /// Loads a page of the slot's dirty channels, which may have messages that were not pushed to their recipients yet.
     pub(super) fn start_dirty_scan(&self, ctx: &mut Ctx, after: Option<Bytes>) {
         let page = dirty_page_query(ctx, self.id, after.as_ref());
         ctx.load(LoadWaiter::SlotDirty(self.id.0, after), [page]);
@@ -253,8 +257,8 @@ impl Slots {
         }
     }
 
-    /// Handles a loaded page of dirty channel rows and returns the channels to activate. Also loads the next page, if
-    /// there is one.
+    /// Handles a loaded page of dirty channel rows and returns their channels, which the caller must load into memory.
+    /// Also loads the next page, if there is one.
     pub fn on_dirty_page(
         &mut self,
         ctx: &mut Ctx,
@@ -269,7 +273,7 @@ impl Slots {
             return Vec::new();
         };
         let Ok((rows, more)) = QueryResult::page(Some(results)) else {
-            // Without this table, the leader cannot find the channels that have undistributed messages. Stop the slot
+            // Without this table, the leader cannot find the channels whose messages were not pushed yet. Stop the slot
             // instead of silently leaving those messages undelivered.
             if let Some(slot) = self.slots.get_mut(&id) {
                 slot.phase = SlotPhase::Stopped;

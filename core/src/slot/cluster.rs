@@ -33,7 +33,8 @@ pub struct ClusterSlot {
     /// The cluster state stored in this node's replica of the slot, or `None` if none has been loaded.
     stored: Option<ClusterState>,
     /// The result of [`ClusterState::check`], or `None` before the first load completes. `Ok(true)` means that the node
-    /// may serve, and `Ok(false)` that it must wait until its own state is stored.
+    /// may serve. `Ok(false)` means that it must wait, because no state is stored yet or the stored settings are older
+    /// than its own.
     check_result: Option<Result<bool, ClusterJoinError>>,
     /// Whether a load of the stored state is in flight.
     reading: bool,
@@ -59,7 +60,7 @@ impl ClusterSlot {
         Some(slot)
     }
 
-    /// Returns the id of the cluster slot, which no key hashes to.
+    /// Returns the id of the cluster slot. No user or channel hashes to this slot.
     #[must_use]
     pub const fn id(&self) -> SlotId {
         self.id
@@ -67,8 +68,9 @@ impl ClusterSlot {
 
     /// Proposes this node's cluster state.
     ///
-    /// The state is proposed even if it is unchanged, so that the log grows and is eventually compacted. Otherwise the
-    /// log would accumulate one epoch marker per election without limit.
+    /// The state is proposed even if it is unchanged. Each election adds an epoch marker to the log, and only
+    /// compaction removes those markers. Compaction is triggered by the number of entries, so without new entries the
+    /// markers would accumulate without limit.
     pub fn on_leadership_won(&self, ctx: &mut Ctx, slots: &mut Slots) {
         let mut local = Box::new(self.local.clone());
         if ctx.has_mutant(Mutant::NewLeaderOverwritesSettings) && self.stored.is_some() {
@@ -116,8 +118,9 @@ impl ClusterSlot {
 
     /// Returns `true` if this node may serve requests.
     ///
-    /// The node may also serve if its replica of the cluster slot is corrupt. This is safe because a node connects only
-    /// to nodes that have the same settings.
+    /// The node may also serve if its replica of the cluster slot is corrupt, although its configuration then cannot be
+    /// validated against the stored state. This is safe because a node connects only to nodes that have the same
+    /// settings.
     #[must_use]
     pub fn is_admitted(&self, slots: &Slots) -> bool {
         matches!(self.check_result, Some(Ok(is_match)) if is_match || slots.has_stopped(self.id))

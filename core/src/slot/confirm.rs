@@ -2,7 +2,8 @@
 //!
 //! A partitioned leader does not notice immediately that it was replaced, so its tables may be stale. A reader
 //! therefore waits until a quorum acknowledges a heartbeat that was sent after the read arrived. One such heartbeat is
-//! a *confirmation round*. All reads that arrive during one turn of the shard's event loop share one round.
+//! a *confirmation round*. All reads of a slot that arrive during one *turn* (one iteration of the shard's event loop)
+//! share one round.
 
 use super::group::WaiterOutcomes;
 use super::slots::{Slot, SlotPhase, SlotWaiter, Slots};

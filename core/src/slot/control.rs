@@ -26,7 +26,7 @@ use core::time::Duration;
 pub enum ControllerAction {
     /// Propose this change of the assignment to the slot's log.
     Propose(AssignCommand),
-    /// Request that a replica reject older epochs and report its durable log position.
+    /// Tell a replica to reject older epochs and to report its durable log position.
     Fence {
         /// The replica to fence.
         to: Replica,
@@ -40,7 +40,7 @@ pub enum ControllerAction {
         /// The assignment as committed in the slot.
         assignment: Arc<Assignment>,
     },
-    /// Request that the channel's leader hand over its leadership.
+    /// Tell the channel's leader to hand over its leadership.
     Handover {
         /// The current leader, which receives the request.
         leader: Replica,
@@ -54,7 +54,7 @@ pub enum ControllerAction {
 pub struct FenceResponse {
     /// The replica that responded.
     pub from: Replica,
-    /// The incarnation of the replica's process.
+    /// The incarnation of the replica's process, which changes with every restart.
     pub incarnation: Incarnation,
     /// The fenced epoch. The replica rejects all older epochs.
     pub epoch: Epoch,
@@ -64,7 +64,7 @@ pub struct FenceResponse {
     pub corrupt: bool,
 }
 
-/// A target state for a channel's group, requested by an operator or by replica placement.
+/// A target state for a channel's Raft group. Only the simulator requests [`Self::Voters`] at present.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DesiredState {
     /// The group has exactly these voters. New voters catch up as learners and then join through a joint configuration.
@@ -77,14 +77,14 @@ pub enum DesiredState {
 }
 
 /// A state machine that drives one channel's Raft group toward its [`DesiredState`] and ensures that the group has a
-/// *ready* leader. A leader is ready once its epoch marker is committed.
+/// *ready* leader. A leader is ready once its epoch marker (the equivalent of Raft's initial no-op entry) is committed.
 ///
 /// The controller performs no I/O. After each input, the caller executes the actions that [`Self::poll`] returns.
 #[derive(Clone, Debug)]
 pub struct Controller {
     /// The channel's latest committed assignment.
     pub assignment: Arc<Assignment>,
-    /// The latest response of each replica in the current epoch's fence round.
+    /// The latest fence response of each replica in the current epoch.
     fence_responses: Vec<FenceResponse>,
     /// The last epoch in which the leader reported that its epoch marker is committed.
     ready_epoch: Epoch,
@@ -92,7 +92,7 @@ pub struct Controller {
     caught_up: Vec<Replica>,
     /// The state to move the group to, or `None` if no change is in progress.
     pub desired: Option<DesiredState>,
-    /// The replica that wins an election if several replicas have equally up-to-date logs. `None` if there is no
+    /// The replica to prefer in an election if several voters have equally up-to-date logs. `None` if there is no
     /// preference.
     pub preferred: Option<Replica>,
     retry_at: Instant,
@@ -369,7 +369,7 @@ impl Controller {
         }
     }
 
-    /// Implements [`RaftMutant::FenceSkipped`]: picks an arbitrary leader without a fence round.
+    /// Implements [`RaftMutant::FenceSkipped`]: picks an arbitrary leader without fencing any replica.
     fn choose_leader_unfenced(&mut self) {
         let a = &self.assignment;
         let n = a.epoch.0 as usize % a.voters.len();

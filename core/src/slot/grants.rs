@@ -2,7 +2,8 @@
 //!
 //! A lease allows a node to use data that it has cached from the leader's slots. An API call that changes such data
 //! must wait before it responds. It waits until all shards of all nodes have invalidated their copies, or until all
-//! leases that were granted before the change have expired.
+//! leases that were granted before the change have expired. For the shards of its own node, the call always waits for
+//! the acknowledgment.
 
 use super::Slots;
 use crate::ctx::{Ctx, Timer};
@@ -65,8 +66,8 @@ impl LeaseGrants {
 
     /// Grants a lease to the requesting shard.
     ///
-    /// If this shard may no longer be the leader, it does not respond, and the requester retries. The uncertainty is
-    /// brief, because a leader soon either confirms its leadership or steps down.
+    /// If this shard may have been replaced as the leader of one of its slots, it does not respond, and the requester
+    /// retries. The uncertainty is brief, because a leader soon either confirms its leadership or steps down.
     pub fn on_lease_request(&mut self, ctx: &mut Ctx, slots: &Slots, reply_to: Address<u64>) {
         if slots.may_be_deposed(ctx) {
             ctx.counters.leases_withheld += 1;
@@ -91,8 +92,8 @@ impl LeaseGrants {
         let now = ctx.now.mono;
         let former_expire_at = slots.former_leases_expire_at(ctx, slot);
         let former_expire_at = ctx.mutate(Mutant::NewLeaderSkipsLeaseWait, former_expire_at, now);
-        // `FormerLeader` is for data that only the slot's leader caches, so the leases that this shard has granted do
-        // not matter.
+        // `FormerLeader` is for data that only the slot's leader caches. Only a former leader can have a stale copy, so
+        // the leases that this shard has granted do not matter.
         let must_wait_for_leases = !matches!(invalidation, Invalidation::FormerLeader);
         if !must_wait_for_leases && former_expire_at <= now {
             return false;
@@ -106,7 +107,8 @@ impl LeaseGrants {
         };
         let others = ctx.config.replicas.iter().map(|replica| replica.node).filter(|node| *node != ctx.config.node);
         // If this shard does not lead the slot, treat all other nodes as not notified. A node stops trusting former
-        // leaders when it learns the new epoch, and only the leader announces that epoch.
+        // leaders only when it learns the new epoch, and only the leader announces that epoch. So an acknowledgment to
+        // this shard does not prove that the node has stopped trusting them.
         let unnotified = others.filter(|node| ctx.linked_process(*node).is_none() || !slots.leads(slot));
         let pending = PendingInvalidation {
             unacked: ctx.all_shards(),
@@ -136,11 +138,11 @@ impl LeaseGrants {
         true
     }
 
-    /// Handles a link that went down: all pending invalidations now wait for the leases to expire, even if all shards
-    /// acknowledge them.
+    /// Handles a link that went down. From now on, all pending invalidations wait for the leases to expire, even if all
+    /// shards acknowledge them.
     ///
-    /// The disconnected peer may restart. Its new process would not have seen the invalidation, and could fetch stale
-    /// data from a former leader.
+    /// The reason is that the disconnected peer may restart. Its new process would not have seen the invalidation, and
+    /// could fetch stale data from a former leader.
     pub fn on_link_down(&mut self) {
         self.invalidations.values_mut().for_each(|pending| pending.unnotified_expire_at = pending.all_expire_at);
     }

@@ -18,13 +18,15 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A queue of results to report. Each item is the waiter of a command or a confirmation, and its outcome.
+/// A queue of results to report. Each item is a waiter and the outcome of the command or leadership confirmation that
+/// it waited for.
 pub(super) type WaiterOutcomes = VecDeque<(SlotWaiter, Outcome)>;
 
 impl Slot {
     /// Returns the time at which the Raft group needs its next tick.
     pub(super) fn deadline(&self) -> Instant {
-        // A stopped slot never ticks its group, so the group's deadline would stay due and keep firing the timer.
+        // A stopped slot never ticks its group, so the group's deadline would stay in the past and keep firing the
+        // timer.
         let running = self.group.as_ref().filter(|_| self.phase != SlotPhase::Stopped);
         running.map_or(Instant::NEVER, |g| g.deadline())
     }
@@ -89,7 +91,7 @@ impl Slot {
         self.proposing = Some((command, waiter));
         let batch = core::iter::once(entry).collect();
         self.step(ctx, outcomes, Input::Propose { ctx: self.last_proposal, batch });
-        // If the group accepted the proposal, `append` has taken `proposing`.
+        // If the group accepted the proposal, `Self::append` has already taken the value out of `self.proposing`.
         self.proposing.take().is_none()
     }
 
@@ -123,7 +125,8 @@ impl Slot {
                 self.stage_chunk(ctx, &snapshot, offset, &bytes, last);
             }
             Output::Restore { snapshot } => self.schedule_restore(snapshot.base.index),
-            // Role changes are handled after the step. Reports and quiescing apply only to channel groups.
+            // `Slots::after_step` handles role changes. Reports and quiescing apply only to the Raft groups of
+            // channels.
             Output::Role { .. } | Output::Report(_) | Output::Quiesced { .. } => {}
         }
     }
@@ -197,7 +200,7 @@ impl Slot {
         ctx.batch().put_with(Family::Raft, &keys::singleton(self.id, keys::table::COMMIT_HINT), |out| hint.encode(out));
     }
 
-    /// Deletes the log entries up to and including `up_to`, and the markers of earlier epochs.
+    /// Deletes the log entries up to and including `up_to`, and the epoch markers of all epochs before `up_to.epoch`.
     pub(super) fn delete_log_up_to(&self, ctx: &mut Ctx, up_to: Position) {
         let (from, to) = (keys::slot_entry(self.id, 0), keys::slot_entry(self.id, up_to.index + 1));
         ctx.batch().delete_range(Family::Raft, &from, &to);

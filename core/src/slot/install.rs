@@ -6,8 +6,8 @@
 //! 2. Once the snapshot is complete, the base is made durable as the new start of the log.
 //! 3. The staged rows replace the rows in the slot's tables. This step is the *restore*.
 //!
-//! A crash before the base is durable leaves the old state intact. After a later crash, the restore starts again at
-//! boot.
+//! A crash before the base is durable leaves the old state intact. If the process crashes after that and before the
+//! restore is complete, the restore starts again at boot.
 
 use super::boot::unless_transient_error;
 use super::group::WaiterOutcomes;
@@ -42,7 +42,7 @@ pub(super) struct SnapshotRestore {
 enum RestorePhase {
     /// The new base of the log is not durable yet.
     PersistingBase,
-    /// Loads, writes or pinned rows still refer to the old state.
+    /// The restore waits until no load, write or pinned row in the row cache refers to the old state.
     WaitingForIdle,
     /// The old state is deleted, and the staged rows are being copied.
     Writing,
@@ -76,6 +76,7 @@ impl Slot {
         ctx.persist(PersistWaiter::SlotChunk(self.id.0, snapshot.id, last), PersistClass::Sync);
     }
 
+    /// Deletes the staged rows and the `SNAPSHOT` row that marks them as complete. Their tables have adjacent ids.
     fn delete_staged(&self, ctx: &mut Ctx) {
         let from = keys::singleton(self.id, keys::table::SNAPSHOT);
         let to = keys::table_end(self.id, keys::table::SNAPSHOT_ROW);
@@ -120,6 +121,7 @@ impl Slot {
             self.overlay.clear();
             let restore = self.restoring.as_mut().expect("restoring was checked above");
             restore.phase = RestorePhase::Writing;
+            // Delete all `meta` rows of the slot, including the applied index.
             let (from, to) = (keys::singleton(self.id, keys::table::APPLIED), keys::applied_rows_range(self.id).1);
             ctx.batch().delete_range(Family::Meta, &from, &to);
             self.load_staged(ctx);

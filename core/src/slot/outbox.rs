@@ -6,7 +6,8 @@
 //!
 //! An outbox entry is written atomically with the list change, and is deleted once every target slot has committed its
 //! part. After a crash the entry is sent again, which is safe because membership updates are versioned and therefore
-//! idempotent. Only the leader of the channel's slot processes the entries.
+//! idempotent. The version is the log index of the list change. Only the leader of the channel's slot processes the
+//! entries.
 
 use super::slots::{SlotWaiter, Slots};
 use crate::ctx::{Ctx, LoadWaiter, Timer};
@@ -67,7 +68,7 @@ pub struct Outbox {
     /// The slot of the most recently started entry, for round-robin scheduling.
     last_slot: SlotId,
     /// The slots whose stored entries are not all loaded, each with the log index at which loading resumes.
-    unread: BTreeMap<SlotId, u64>,
+    load_cursors: BTreeMap<SlotId, u64>,
     timer_at: Instant,
     /// Whether the process is shutting down. During shutdown, completing an entry does not start the next one, so that
     /// the outbox does not keep the disk busy continuously. The remaining entries stay on disk for the next process.
@@ -82,7 +83,7 @@ impl Default for Outbox {
             entries: BTreeMap::new(),
             active: 0,
             last_slot: SlotId(0),
-            unread: BTreeMap::new(),
+            load_cursors: BTreeMap::new(),
             timer_at: Instant::NEVER,
             shutting_down: false,
             finished_calls: Vec::new(),
@@ -144,11 +145,12 @@ impl Outbox {
         ctx.load(LoadWaiter::SlotOutbox(slot.0), [range]);
     }
 
-    /// Loads the next page of stored entries for each slot that has completed all entries of its previous page. Entries
-    /// with higher indexes may still be pending. Skips a slot if its next page starts below the log index `from_min`.
+    /// Loads the next page of stored entries for each slot that has completed all entries before that page. Pending
+    /// entries with higher log indexes do not delay the load. Skips a slot if its next page starts below the log index
+    /// `from_min`.
     fn read_next_pages(&mut self, ctx: &mut Ctx, from_min: u64) {
         let entries = &self.entries;
-        self.unread.retain(|slot, from| {
+        self.load_cursors.retain(|slot, from| {
             let should_read = *from >= from_min && entries.range((*slot, 0)..(*slot, *from)).next().is_none();
             if should_read {
                 Self::read(ctx, *slot, *from);
@@ -165,14 +167,14 @@ impl Outbox {
     /// Adds a loaded page of stored entries. `None` means that the load failed, in which case the timer retries it.
     pub fn on_page(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId, results: Option<Vec<QueryResult>>) {
         let Ok((rows, more)) = QueryResult::page(results) else {
-            self.unread.insert(slot, 0);
+            self.load_cursors.insert(slot, 0);
             return self.start_entries(ctx);
         };
         if more && let Some(last) = rows.last().and_then(|(key, _)| keys::parse_numbered(key)) {
-            mark_unscanned(&mut self.unread, slot, last + 1);
+            mark_unscanned(&mut self.load_cursors, slot, last + 1);
         }
         if ctx.has_mutant(Mutant::OutboxFirstPageOnly) {
-            self.unread.remove(&slot);
+            self.load_cursors.remove(&slot);
         }
         for (key, row) in rows {
             // Skip a corrupt row, so that the other rows of the page are still processed.
@@ -184,7 +186,7 @@ impl Outbox {
 
     /// Drops the in-memory entries of a slot that this shard no longer leads, and releases their waiting calls.
     pub fn on_leadership_lost(&mut self, slot: SlotId) {
-        self.unread.remove(&slot);
+        self.load_cursors.remove(&slot);
         let indexes: Vec<u64> = self.entries.range((slot, 0)..=(slot, u64::MAX)).map(|((_, i), _)| *i).collect();
         for index in indexes {
             self.remove_entry(slot, index);
@@ -198,8 +200,8 @@ impl Outbox {
         }
     }
 
-    /// Returns the oldest unstarted entry of the next slot that has one. Slots take turns, so a busy slot cannot starve
-    /// the others.
+    /// Returns the oldest unstarted entry of the first slot after `last_slot` that has such an entry. Slots take turns,
+    /// so a busy slot cannot starve the others.
     fn next_round_robin(&self) -> Option<(SlotId, u64)> {
         let after_last_slot = (self.last_slot, u64::MAX);
         let mut candidates = self.entries.range(after_last_slot..).chain(self.entries.range(..after_last_slot));
@@ -218,7 +220,7 @@ impl Outbox {
                 send_part(ctx, slot, index, entry, part);
             }
         }
-        if self.timer_at == Instant::NEVER && !(self.entries.is_empty() && self.unread.is_empty()) {
+        if self.timer_at == Instant::NEVER && !(self.entries.is_empty() && self.load_cursors.is_empty()) {
             let at = ctx.now.mono + limits::OUTBOX_RETRY_INTERVAL;
             ctx.arm(Timer::Outbox, &mut self.timer_at, at);
         }
@@ -255,9 +257,9 @@ impl Outbox {
             // If this proposal is lost, the next leader finds the entry and processes it again.
             let command = ListCommand::CompleteOutbox { indexes: alloc::vec![index] };
             if !slots.propose(ctx, slot, Command::Lists(command), SlotWaiter::NoWaiter) {
-                // Do not leave the entry to the next leader, because this shard may remain the leader, for example if a
-                // transfer fails. Mark one part as unsent. The timer resends that part, and the response triggers this
-                // proposal again.
+                // The slot rejected the proposal. Do not leave the entry to the next leader, because this shard may
+                // remain the leader, for example if a leadership transfer fails. Mark one part as unsent. The timer
+                // resends that part, and the response triggers this proposal again.
                 entry.parts.iter_mut().take(1).for_each(|part| part.state = PartState::Unsent);
                 return self.finished_calls.append(&mut entry.waiting_calls);
             }
@@ -273,12 +275,12 @@ impl Outbox {
     }
 }
 
-/// Splits an entry into one part per target slot. If the list belongs to a user instead of a group, creates one part
-/// per listed uid.
+/// Splits an entry into one part per target slot. If the changed list is a user's own allow or deny list, creates one
+/// part per listed uid instead.
 fn split_by_slot(ctx: &Ctx, outbox_entry: &OutboxEntry) -> Vec<OutboxPart> {
     let slot = |uid: &Text| slot_of(uid, ctx.config.slots);
     if outbox_entry.channel.kind == channel_type::PERSON {
-        // Each listed user has a separate person channel with the owner of the list.
+        // Each listed user has a separate person channel (one-to-one chat) with the user who owns the list.
         let person_channel = |uid: &Text| ChannelKey {
             id: channel::compose(uid, &outbox_entry.channel.id),
             kind: outbox_entry.channel.kind,

@@ -1,7 +1,8 @@
 //! The *overlay*, an in-memory cache of a slot's table rows.
 //!
-//! It holds three kinds of rows. *Dirty* rows were written by an applied command but are not durable yet. *Pinned* rows
-//! are needed by a queued command, a read or a load in flight. *Idle* rows are neither, but were used recently.
+//! It holds three kinds of rows. *Dirty* rows were written by an applied command (a slot log entry) but are not durable
+//! yet. *Pinned* rows are needed by a queued command, a read or a load from disk that is in flight. *Idle* rows are
+//! neither dirty nor pinned, but were used recently.
 //!
 //! The result of a command never depends on which rows are cached (decisions A4). Dirty and pinned rows must not be
 //! evicted, because an operation could then get an older version from disk. Keeping idle rows is only an optimization.
@@ -29,7 +30,8 @@ pub struct Overlay {
     idle: VecDeque<Bytes>,
     /// The maximum length of `idle`.
     rows_max: usize,
-    /// Enables a mutant that evicts a pinned row, even though a load in flight may then return an older version of it.
+    /// Enables a mutant (a deliberate bug for tests) that evicts pinned rows. A load in flight may then replace a row
+    /// with an older version.
     evicts_pinned: bool,
 }
 

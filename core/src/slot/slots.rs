@@ -3,8 +3,12 @@
 //!
 //! This file handles proposals, row reads and applying committed entries. `group.rs` drives the Raft group itself.
 //!
-//! Each command declares the rows that it reads. When its entry is appended, those rows are loaded into the slot's row
-//! cache, the [`Overlay`], and pinned there. Applying the entry therefore needs no disk read.
+//! Each log entry holds one *command*, which declares the rows that it reads. When the entry is appended, those rows
+//! are loaded into the slot's row cache, the [`Overlay`], and pinned there. Applying the entry therefore needs no disk
+//! read.
+//!
+//! Besides the slots that users and channels hash to, a shard may host the *cluster slot*, which stores the cluster's
+//! identity and settings.
 
 use super::confirm::Confirmations;
 use super::install::SnapshotRestore;
@@ -33,7 +37,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::Text;
 
-/// Identifies the component that receives the outcome of a slot command or of a leadership confirmation.
+/// Identifies the component that receives the outcome of a slot command or of a *leadership confirmation*. A
+/// confirmation checks with a quorum that this shard still leads the slot, like Raft's ReadIndex.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SlotWaiter {
     /// No component needs the outcome, as with repair and bookkeeping commands.
@@ -50,7 +55,7 @@ pub enum SlotWaiter {
         /// The id that the channel layer assigned to the proposal.
         proposal_id: u64,
     },
-    /// A read of a quiesced channel that waits for a leadership confirmation.
+    /// A read of a quiesced (idle) channel. The read waits for a leadership confirmation.
     Read {
         /// The id that the channel layer assigned to the read.
         read_id: u64,
@@ -59,7 +64,7 @@ pub enum SlotWaiter {
     Channel {
         /// The channel's index in the shard's table of active channels.
         index: u32,
-        /// Distinguishes this activation from others that use the same index.
+        /// Distinguishes this channel from earlier or later channels that were loaded at the same index.
         activation: u64,
     },
     /// Notifies this node that a channel was deleted, so that it removes its local data.
@@ -69,7 +74,7 @@ pub enum SlotWaiter {
         /// The highest generation to remove.
         generation: u64,
     },
-    /// Notifies the components that keep in-memory state about the rows that an entry changed.
+    /// Reports which rows an entry changed, so that other components can update their in-memory state.
     AppliedChange {
         /// The slot that applied the entry.
         slot: SlotId,
@@ -80,7 +85,8 @@ pub enum SlotWaiter {
     },
     /// One part of an outbox entry, which updates membership rows in this slot.
     OutboxPart(Address<OutboxPartId>),
-    /// Channels that wait for their hook tasks to be committed.
+    /// Channels that wait for their hook tasks to be committed. A hook task is a row that records the events that a
+    /// hook receiver must still get.
     HookTasks {
         /// The id that the channel layer assigned to the command.
         number: u64,
@@ -92,9 +98,10 @@ pub enum SlotWaiter {
         /// The sequence number of the last push that the confirmation covers.
         push_seq: u64,
     },
-    /// The hook feeds, which wait for their updates of hook tasks to be committed.
+    /// The hook feeds, which send events to hook receivers. They wait for their updates of hook tasks to be committed.
     TaskUpdates,
-    /// The presence state of a slot, which waits for its new presence watermarks to be committed.
+    /// The presence state of a slot, which waits for its new presence watermarks to be committed. The watermarks
+    /// identify the connections that may have missed a push or a kick.
     PresenceWatermarks {
         /// The slot that stores the watermarks.
         slot: SlotId,
@@ -117,7 +124,8 @@ pub enum SlotWaiter {
         /// Whether this is the last page of the list.
         last: bool,
     },
-    /// The list sweeper, which waits for the membership updates for the users on one page of an obsolete list.
+    /// The list sweeper, which waits for the commit of membership updates. The updates are for the users on one page of
+    /// an obsolete list.
     SweepMemberships {
         /// The slot that stores the list.
         slot: SlotId,
@@ -163,15 +171,16 @@ pub(super) enum SlotPhase {
 pub(super) struct Slot {
     pub id: SlotId,
     /// Whether users and channels hash to this slot. It is `false` only for the cluster slot. [`Slots::leads`] is never
-    /// `true` for such a slot, so user and channel code cannot use it, even if a shard message names its id.
+    /// `true` for the cluster slot, so user and channel code cannot use that slot, even if a shard message names its
+    /// id.
     has_keys: bool,
     pub phase: SlotPhase,
     /// The time at which the slot last started serving.
     pub serving_since: Instant,
     /// Whether the shard's other components were notified, through [`Slots::leadership_won`], that the slot is serving.
     pub announced: bool,
-    /// Whether the slot returns SENDs to the shards that own the senders' connections, because its leadership is being
-    /// transferred.
+    /// Whether the slot's leadership is being transferred and the slot therefore rejects SENDs. Each rejected SEND
+    /// returns to the shard that holds the sender's connection.
     pub redirects_sends: bool,
     /// Whether the process is shutting down, in which case the replica does not campaign.
     pub shutting_down: bool,
@@ -223,7 +232,7 @@ pub(super) enum ReadRetry {
     Boot,
     /// The next page of unapplied entries.
     Entries,
-    /// The page of dirty channels after this key, or the first page if `None`.
+    /// The page of dirty channels (channels that may have unfinished work) after this key, or the first page if `None`.
     Dirty(Option<Bytes>),
     /// Rows that queued commands read.
     Rows(Vec<Bytes>),
@@ -250,7 +259,7 @@ pub struct Slots {
     pub restored_followers: Vec<Replica>,
     /// The number of slots that shard startup still waits for.
     pub(super) booting_count: usize,
-    /// Whether any slot needs to start a confirmation round.
+    /// Whether any slot needs to start a round of leadership confirmation.
     pub(super) confirm_round_due: bool,
 }
 
@@ -494,8 +503,8 @@ impl Slots {
                 self.leadership_won.push(slot.id);
                 slot.announced = true;
             }
-            // A stopped slot also counts as lost leadership, except on a standalone node, where no other replica can
-            // take over.
+            // The slot has stopped serving. A slot in phase `Stopped` also counts as lost leadership, except on a
+            // standalone node, where no other replica can take over.
             transition
                 if slot.announced
                     && slot.phase != SlotPhase::Serving
@@ -563,7 +572,7 @@ impl Slots {
         self.after_step(ctx, id);
     }
 
-    /// Retries failed loads and ticks the slot's Raft group, if either is due.
+    /// Retries failed loads if their retry time has come, and ticks the slot's Raft group if its deadline has passed.
     ///
     /// # Panics
     ///
@@ -639,9 +648,9 @@ impl Slot {
     fn load_rows(&mut self, ctx: &mut Ctx, keys: Vec<Bytes>) {
         let load = self.next_load;
         self.next_load += 1;
-        // The load holds its own pins. Another load may return the same row first, which lets the entry be applied and
-        // overwrite the row. Without the pin, the new value could be evicted, and this load would then cache the old
-        // one.
+        // The load holds its own pins, in addition to those of the queued entry. Another load may return the same row
+        // first, so the entry can be applied and overwrite the row while this load is in flight. Without the extra pin,
+        // the new value could be evicted, and this load would then cache the old value.
         keys.iter().for_each(|key| _ = self.overlay.pin(key));
         let get = |key: &Bytes| Query::Get { family: Family::Meta, key: key.clone() };
         ctx.load(LoadWaiter::SlotRows(self.id.0, load), keys.iter().map(get));
@@ -691,8 +700,8 @@ impl Slot {
             let entry = self.queue.pop_front().expect("the queue has a front entry");
             for (key, value) in puts {
                 if let Some(outgoing) = self.outgoing_snapshot.as_mut() {
-                    // Save the row's old value for the snapshot that is being sent. If a command writes a row without
-                    // reading it, the row's key contains the entry's index, so the row cannot have existed before.
+                    // Save the row's old value for the snapshot that is being sent. A command writes a row without
+                    // reading it only if the row is new (see `Command::apply`), so its old value is `None`.
                     let read_index = entry.keys.iter().position(|k| *k == key);
                     outgoing.save_preimage(&key, read_index.and_then(|at| rows[at].as_ref()));
                 }

@@ -1,8 +1,9 @@
 //! Sends a slot snapshot to a follower that needs log entries that were already compacted (cluster-and-raft 4.15).
 //!
-//! A snapshot consists of the slot's `meta` rows as of one log position, its *base*. The follower requests the rows in
-//! *chunks*, and the leader reads each chunk from disk while the slot keeps applying entries. When an entry changes a
-//! row that may still have to be sent, the leader saves the old value as a *preimage* and sends that instead.
+//! A snapshot consists of the slot's rows in the `meta` column family as of one log position, its *base*. The follower
+//! requests the rows in *chunks*, and the leader reads each chunk from disk while the slot keeps applying entries. When
+//! an entry changes a row that may still have to be sent, the leader saves the old value as a *preimage* and later
+//! sends the preimage instead of the current value.
 
 use super::group::WaiterOutcomes;
 use super::slots::{Slot, Slots};
@@ -66,9 +67,9 @@ pub(super) struct OutgoingSnapshot {
 
 /// The position of a requested offset relative to the current chunk.
 enum SeekResult {
-    /// The offset is the start of the current chunk, which can be read.
+    /// The offset is the start of the current chunk, so the leader can read that chunk.
     Current,
-    /// The follower has already received this chunk, so the request is outdated.
+    /// The follower has already received the chunk at this offset, so the request is outdated.
     Past,
     /// This snapshot cannot serve the offset, so a new snapshot is needed.
     Unknown,
@@ -110,8 +111,8 @@ impl OutgoingSnapshot {
     /// Encodes the current chunk. `page` holds the latest rows from the start of the chunk up to the key `end`
     /// (exclusive). Rows that changed after the base are replaced by their preimages.
     ///
-    /// Returns the chunk, and `true` if it covers all keys up to `end`. It may not cover them all, because rows that
-    /// were deleted after the base are added back and can exceed the chunk's size limits.
+    /// Returns the chunk, and `true` if the chunk covers all keys up to `end`. The chunk can end earlier, because rows
+    /// that were deleted after the base are added back, and the total can then exceed the chunk's size limits.
     fn build_chunk(&mut self, page: Vec<(Bytes, Bytes)>, end: &Bytes, rows_max: usize) -> (Bytes, bool) {
         let mut rows: BTreeMap<Bytes, Bytes> = page.into_iter().collect();
         let mut reverted = 0;
@@ -121,6 +122,7 @@ impl OutgoingSnapshot {
                 None => rows.remove(key),
             };
             reverted += usize::from(old.is_some());
+            // These preimages alone already exceed the row limit, so later keys cannot be part of this chunk.
             if reverted > rows_max {
                 break;
             }
@@ -219,6 +221,8 @@ impl Slot {
         let active = self.outgoing_snapshot.as_mut().filter(|sending| !sending.is_abandoned(ctx.now.mono));
         match *task {
             SnapshotTask::Start(to) => {
+                // If no snapshot can start now, the request is dropped. The follower still needs a snapshot, so it
+                // causes another request later.
                 if active.is_none() && !at_limit {
                     self.start_snapshot(ctx, outcomes, to);
                 }

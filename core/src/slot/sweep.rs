@@ -1,9 +1,10 @@
 //! Deletes obsolete member, allow and deny lists page by page (docs/guide/messenger.md). Each list of a channel has a
 //! generation number, and becomes *obsolete* when a list with a new generation replaces it.
 //!
-//! The rows of an obsolete list are the only record of which users were on it. So before the sweeper deletes a page, it
-//! updates the membership rows of the users on that page. Members who are no longer denied get their conversation back,
-//! and former members lose theirs. After a crash, the page is processed again.
+//! The rows of an obsolete list are the only record of which users were on it. So before the sweeper deletes (*purges*)
+//! a page of a group's member or deny list, it updates the membership rows of the users on that page. A membership row
+//! puts the channel in the user's conversation list. Members who are no longer denied get their conversation back, and
+//! former members lose theirs. After a crash, the page is processed again.
 
 use super::slots::{SlotWaiter, Slots};
 use crate::ctx::{Ctx, LoadWaiter, Timer};
@@ -27,8 +28,8 @@ struct SweepJob {
     slot: SlotId,
     generation: u64,
     obsolete: ObsoleteList,
-    /// The last deleted uid, or empty at the start. The next page starts after this uid. Starting from the beginning
-    /// would scan all deleted rows again, which would get slower with every page.
+    /// The last uid whose deletion was proposed, or empty at the start. The next page starts after this uid. Starting
+    /// from the beginning would scan all deleted rows again, which would get slower with every page.
     after: Text,
 }
 
@@ -58,6 +59,8 @@ impl Job for SweepJob {
         ctx.load(LoadWaiter::ObsoleteListRows(slot.0, *generation), [page_query(ctx, from, to), record]);
     }
 
+    /// Loads a page of the slot's table of obsolete lists, starting at generation `from`. This table is the reclaimer's
+    /// job list.
     fn read_list(ctx: &mut Ctx, slot: SlotId, from: u64) {
         let (from, to) = (keys::obsolete_list(slot, from), keys::table_end(slot, keys::table::OBSOLETE_LIST));
         ctx.load(LoadWaiter::ObsoleteLists(slot.0), [page_query(ctx, from, to)]);
@@ -78,9 +81,9 @@ fn page_query(ctx: &Ctx, from: Bytes, to: Bytes) -> Query {
 pub struct ListSweeper {
     reclaimer: Reclaimer<SweepJob>,
     /// The slots whose obsolete lists are not all loaded, each with the generation at which loading resumes.
-    unread: BTreeMap<SlotId, u64>,
-    /// Whether the membership updates for the current page are committed as an outbox entry, so that the page can be
-    /// purged.
+    load_cursors: BTreeMap<SlotId, u64>,
+    /// Whether the membership updates for the current page are committed, so that the page can be purged. They are
+    /// committed as an outbox entry, which is later sent to the users' slots.
     memberships_updated: bool,
 }
 
@@ -113,11 +116,12 @@ impl ListSweeper {
         SweepJob::read_list(ctx, slot, 0);
     }
 
-    /// Queues a loaded page of obsolete lists. `None` means that the load failed, in which case the timer retries it.
+    /// Queues a job for each obsolete list in a loaded page of the slot's table of obsolete lists. `None` means that
+    /// the load failed, in which case the timer retries it.
     pub fn on_obsolete_lists(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId, results: Option<Vec<QueryResult>>) {
         let (jobs, next) = reclaim::parse_list_page(slot, results).unwrap_or((Vec::new(), Some(0)));
         if let Some(from) = next {
-            reclaim::mark_unscanned(&mut self.unread, slot, from);
+            reclaim::mark_unscanned(&mut self.load_cursors, slot, from);
             self.reclaimer.schedule_retry(ctx);
         }
         for job in jobs {
@@ -127,7 +131,7 @@ impl ListSweeper {
 
     /// Drops the jobs of a slot that this shard no longer leads.
     pub fn on_leadership_lost(&mut self, slot: SlotId) {
-        self.unread.remove(&slot);
+        self.load_cursors.remove(&slot);
         self.memberships_updated = false;
         self.reclaimer.remove_slot_jobs(slot);
     }
@@ -163,8 +167,8 @@ impl ListSweeper {
                 SlotWaiter::SweepPurge { slot, generation, last },
             )
         } else {
-            // If the `ChannelRecord` is corrupt, the default is a safe substitute. The edit reads the same record when
-            // it is applied, which stops the slot before any user gains access.
+            // If the `ChannelRecord` is corrupt, the default is a safe substitute. The edit reads the same record again
+            // when it is applied. The corruption then stops the slot before any user gains access.
             let record = extra_results.into_iter().next().and_then(|result| result.into_row().ok()).flatten();
             let record = record.and_then(|r| ChannelRecord::decode(&r).ok()).unwrap_or_default();
             (
@@ -199,7 +203,7 @@ impl ListSweeper {
 
     /// Loads further obsolete lists, and retries failed loads and proposals.
     pub fn on_timer(&mut self, ctx: &mut Ctx) {
-        for (slot, from) in core::mem::take(&mut self.unread) {
+        for (slot, from) in core::mem::take(&mut self.load_cursors) {
             SweepJob::read_list(ctx, slot, from);
         }
         self.reclaimer.on_timer(ctx);
@@ -210,7 +214,7 @@ impl ListSweeper {
 /// on the new list.
 ///
 /// Former members lose their conversation. Members who are no longer denied get their conversation back with all
-/// messages unread, as after any removal from a deny list.
+/// messages unread. The same happens when a user is removed from a deny list individually.
 fn membership_edit(ctx: &Ctx, record: &ChannelRecord, obsolete: ObsoleteList, uids: Vec<Text>) -> ListEdit {
     let members = record.list(ListKind::Members);
     let has_left = obsolete.list == ListKind::Members;
@@ -218,6 +222,7 @@ fn membership_edit(ctx: &Ctx, record: &ChannelRecord, obsolete: ObsoleteList, ui
         list: obsolete.list,
         op: ListOp::Replaced,
         generation: record.list(obsolete.list).generation,
+        // A staged member list is a replacement that is still being built. Its users must keep their membership rows.
         members_generation: if has_left { members.staged } else { members.generation },
         membership_change: MembershipChange { live: !has_left, unread: !has_left, ..MembershipChange::default() },
         channel: obsolete.channel,

@@ -11,15 +11,17 @@ use alloc::vec::Vec;
 
 /// Returns the order in which the voters campaign when the slot's leader fails.
 ///
-/// Among the slots that have the same preferred leader, the order alternates between ascending and descending node id.
-/// When that leader fails, its slots therefore do not all move to the same node.
+/// Each slot has a *preferred leader*, which leads it in a healthy cluster. Among the slots that have the same
+/// preferred leader, the order alternates between ascending and descending node id. When that leader fails, its slots
+/// therefore do not all move to the same node.
 fn campaign_order(ctx: &Ctx, id: SlotId) -> CampaignOrder {
     let nth = usize::from(id.0) / ctx.config.replicas.len().max(1);
     if nth.is_multiple_of(2) { CampaignOrder::Ascending } else { CampaignOrder::Descending }
 }
 
 impl Slots {
-    /// Notifies all slots that the link to `peer` is down. The slots that `peer` led hold an election immediately.
+    /// Notifies all slots that the link to `peer` is down. The slots that `peer` led hold an election without waiting
+    /// for the election timeout.
     pub fn on_peer_down(&mut self, ctx: &mut Ctx, peer: Replica) {
         for id in self.slots.keys().copied().collect::<Vec<_>>() {
             let order = campaign_order(ctx, SlotId(id));
@@ -60,15 +62,15 @@ impl Slots {
         self.slots.get(&id.0).is_some_and(|slot| !slot.queue.is_empty())
     }
 
-    /// Returns `true` if the slot is rejecting SENDs as moved, because its leadership is being transferred. See
+    /// Returns `true` if the slot rejects SENDs because its leadership is being transferred. See
     /// [`Self::start_redirecting_sends`].
     #[must_use]
     pub fn is_redirecting_sends(&self, id: SlotId) -> bool {
         self.slots.get(&id.0).is_some_and(|slot| slot.redirects_sends)
     }
 
-    /// Makes the slot return each SEND to the shard that owns the sender's connection, which resends it later. This
-    /// lasts until [`Self::finish_transfer`] is called.
+    /// Makes the slot return each SEND to the shard that holds the sender's connection. That shard resends the SEND
+    /// later. The slot keeps returning SENDs until [`Self::finish_transfer`] is called.
     pub fn start_redirecting_sends(&mut self, id: SlotId) {
         if let Some(slot) = self.slots.get_mut(&id.0) {
             slot.redirects_sends = true;

@@ -2,8 +2,8 @@
 //!
 //! The *owner*, the shard that holds the client's socket, forwards each CONNECT to the user authority. The decision
 //! depends on two stored rows. The *device row* holds the token and the device level (0 is slave, 1 is master) for one
-//! device type of the user. The *user record* is a [`ChannelRecord`] that holds the user's ban flags. If a token check
-//! hook is configured, the backend checks the token instead, and the device row is not used.
+//! *device flag* (device type) of the user. The *user record* is a [`ChannelRecord`] that holds the user's ban flags.
+//! If a token check hook is configured, the backend checks the token instead, and the device row is not used.
 //!
 //! A *visitor* is a user whose uid has the visitor suffix (semantics 1.11). A visitor needs no token until one is
 //! registered.
@@ -48,8 +48,8 @@ pub(super) struct PendingLogin {
     /// The user's new flags, if the user record changed after the login started. They override the flags in the loaded
     /// record.
     pub updated_flags: Option<ChannelFlags>,
-    /// `true` if the result must be discarded, for example because the connection closed, its link failed, or this
-    /// shard lost the slot's leadership.
+    /// `true` if the result must be discarded, for example because the connection closed, the link to its owner failed,
+    /// or this shard lost the slot's leadership.
     abandoned: bool,
 }
 
@@ -62,8 +62,9 @@ impl Users {
             return self.log_in(ctx, slots, event);
         }
         let (slot, conn) = (ctx.leader_for_key(&event.uid).slot, event.conn);
-        // An owner forwards logins only after it has completed its presence resync with the current leader. So this
-        // CONNECT was sent in an earlier epoch, and can be dropped. The owner learns of the new leader and resends it.
+        // An owner forwards logins only after its presence resync, in which it sends its open connections to the slot's
+        // leader. If the owner has not resynced with this leader, the CONNECT was sent in an earlier epoch. Dropping it
+        // is safe, because the owner resends it after learning of the new leader.
         if !self.is_owner_synced(slot, conn.shard) {
             return;
         }
@@ -93,6 +94,8 @@ impl Users {
         }
     }
 
+    /// Checks a CONNECT. The manager uid is checked against the configured manager token. All other users are checked
+    /// against their stored rows or by the backend.
     fn log_in(&mut self, ctx: &mut Ctx, slots: &mut Slots, event: Box<ConnectEvent>) {
         if event.uid == ctx.config.manager_uid {
             let token = ctx.config.manager_token.as_ref();
@@ -125,7 +128,7 @@ impl Users {
     }
 
     /// Starts loading the rows that decide a login: the user record and, if `device` is given, the device row with that
-    /// key. For a visitor, it also checks whether the user has any device row.
+    /// key. For a visitor, the load then also includes a query for whether the user has any device row.
     ///
     /// If the backend checks tokens, this function only requests that check. [`Self::on_token_checked`] then loads the
     /// user record.
@@ -233,11 +236,11 @@ impl Users {
         self.logins.values_mut().for_each(|login| login.abandoned |= predicate(&login.event));
     }
 
-    /// Fails the logins of `uid` that are in flight and use one of the device `flags`. Call this after those devices
-    /// were signed out or got a new token. Does nothing unless the backend checks tokens.
+    /// Fails the logins of `uid` that are in flight and use one of the device `flags`. Does nothing unless the backend
+    /// checks tokens.
     ///
-    /// The backend may have accepted a token just before that change. The clients reconnect, so their tokens are
-    /// checked again.
+    /// Call this after those devices were signed out or got a new token, because the backend may have accepted the old
+    /// token just before that change. The rejected clients reconnect, and the backend then checks their tokens again.
     pub(super) fn cancel_token_checks(&mut self, ctx: &mut Ctx, uid: &Text, flags: &[u8]) {
         let Some(index) = self.by_uid.get(uid).filter(|_| ctx.config.hooks.token_check.is_some()) else { return };
         for login_id in self.login_ids_of_user(*index).collect::<Vec<_>>() {
@@ -282,16 +285,16 @@ fn decide_login(
         if ctx.has_mutant(Mutant::UnreadableLoginRowLeak) && unreadable {
             return Err(ConnectVerdict::Unavailable);
         }
-        // Call this even if the load failed, because it also unpins the row.
+        // Call `finish_read` even if the load failed, because it also unpins the row.
         let row = slots.finish_read(slot, &keys::device(slot, &event.uid, event.device_flag), loaded);
         if unreadable {
             return Err(ConnectVerdict::Unavailable);
         }
-        // This query is made only for visitors. A visitor may log in without a token only if the visitor has no device
-        // row at all.
-        let has_any_token = results.next().and_then(|page| page.into_page().ok()).map(|(rows, _)| !rows.is_empty());
-        let has_any_token = ctx.mutate(Mutant::VisitorTokenOptional, has_any_token, has_any_token.map(|_| false));
-        level = match (check_device_token(row.as_ref(), event), has_any_token) {
+        // The last query is made only for visitors. A visitor may log in without a token only if the visitor has no
+        // device row at all.
+        let has_any_device = results.next().and_then(|page| page.into_page().ok()).map(|(rows, _)| !rows.is_empty());
+        let has_any_device = ctx.mutate(Mutant::VisitorTokenOptional, has_any_device, has_any_device.map(|_| false));
+        level = match (check_device_token(row.as_ref(), event), has_any_device) {
             (Some(result), _) => result.map_err(ConnectVerdict::Refused)?,
             (None, Some(false)) => 0,
             (None, Some(true)) => return Err(ConnectVerdict::Refused(missing_token_error(event))),

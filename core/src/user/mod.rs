@@ -48,12 +48,14 @@ pub struct Users {
     logins: BTreeMap<u64, PendingLogin>,
     /// An index of `logins`, as `(user index, connection, login ID)`.
     logins_by_user: BTreeSet<(u32, ConnRef, u64)>,
-    /// Logins that are waiting for a quorum to confirm the slot's leadership, with their login IDs.
+    /// Logins that are waiting for a quorum to confirm that this shard still leads the user's slot, with their login
+    /// IDs.
     awaiting_quorum: BTreeMap<ConnRef, (u64, Box<ConnectEvent>)>,
     /// The presence state of each slot that this shard leads. Empty on a standalone node, whose registry is always
     /// complete.
     presence_by_slot: BTreeMap<SlotId, SlotPresence>,
     standalone: bool,
+    /// The time for which `Timer::SlotPresence` is armed.
     timer_at: Instant,
     next_login_id: u64,
     online_count: usize,
@@ -61,8 +63,8 @@ pub struct Users {
 }
 
 impl Users {
-    /// Creates an empty registry. `standalone` is `true` if the node is not part of a cluster, in which case presence
-    /// resyncs are not needed.
+    /// Creates an empty registry. `standalone` is `true` if the node is not part of a cluster. Such a node never has to
+    /// rebuild the registry after a leader change.
     pub fn new(limits: UserLimits, standalone: bool, hash_seed: u64) -> Self {
         Self {
             by_uid: Map::with_hasher(hasher(hash_seed)),
@@ -97,7 +99,8 @@ impl Users {
         index
     }
 
-    /// Removes a user who has no connections and no logins in flight. The rate limiter state is cached separately.
+    /// Removes the user if the user has no connections and no logins in flight. The user's rate limiter moves to
+    /// `limiter_cache`.
     fn remove_if_unused(&mut self, index: u32) {
         let user = &self.slab[index as usize];
         if user.conns.is_empty() && self.login_ids_of_user(index).next().is_none() {

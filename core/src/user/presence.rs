@@ -16,11 +16,12 @@ pub struct PresenceEntry {
     pub device_id: Text,
     /// Device level: 0 is slave, 1 is master.
     pub level: u8,
-    /// `true` if the connection was kicked, and its owner is on another node and has not confirmed the kick yet.
+    /// `true` if the connection was kicked, and its owner (the shard that holds the socket) is on another node and has
+    /// not confirmed the kick yet.
     ///
     /// The connection is no longer reported as online, but pushes still go to its owner and wait for the owner's
-    /// acknowledgment. This is needed because the kick can be lost if this leader fails, in which case the connection
-    /// stays open.
+    /// acknowledgment. The reason is that the kick can be lost if this slot leader fails. The connection then stays
+    /// open, and must not have missed any message.
     pub kicked: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Per-user rate limits on messages, payload bytes and new chats. Each limit is a token bucket with a rate and a burst
-//! size. To *charge* a user is to take tokens from that user's buckets.
+//! Per-user rate limits on messages, payload bytes and new chats (channels that the user's messages create). Each limit
+//! is a token bucket with a rate and a burst size. To *charge* a user is to take tokens from that user's buckets.
 //!
 //! Exceeding a limit does not reject any message. Instead, the sending connection is told to pause decoding, so further
 //! frames wait in its socket (see `conn/rate_limit.rs`).
@@ -14,7 +14,8 @@ use crate::map::{BTreeMap, BTreeSet};
 use crate::time::Instant;
 use wukong_proto::Text;
 
-/// Retains the rate limiters of offline users until they have refilled, so that reconnecting does not reset the limits.
+/// Retains the rate limiter of each offline user until its buckets have refilled, so that reconnecting does not reset
+/// the limits.
 #[derive(Clone, Debug)]
 pub(super) struct RateLimiterCache {
     pub quota: Quota,
@@ -35,8 +36,9 @@ impl RateLimiterCache {
         }
     }
 
-    /// Stores the limiter of a user who is being removed from memory, unless it has refilled. First evicts expired
-    /// entries and, if the cache is full, the entry that expires soonest.
+    /// Stores the limiter of a user who is being removed from memory, unless the limiter has refilled. Before that,
+    /// evicts the limiters that have refilled. If the cache is still full, also evicts the limiter that will refill
+    /// soonest.
     pub fn store(&mut self, uid: &Text, limiter: RateLimiter) {
         while let Some((at, _)) = self.by_expiry.first()
             && (*at <= self.last_charge_at || self.by_uid.len() >= limits::RATE_LIMIT_OFFLINE_USERS_MAX)

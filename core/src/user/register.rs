@@ -1,7 +1,8 @@
 //! Operations on the presence registry, the in-memory list of each user's connections: registering connections, kicking
 //! them (semantics 3.4), and delivering messages to them.
 //!
-//! The *owner* of a connection is the shard that holds its socket.
+//! The *owner* of a connection is the shard that holds its socket. To *kick* a connection is to tell its owner to close
+//! it. An owner on another node confirms the kick by reporting that the connection has closed.
 
 use super::presence::PresenceEntry;
 use super::{User, Users, send_verdict};
@@ -45,7 +46,8 @@ impl User {
 }
 
 impl Users {
-    /// Completes a successful login: registers the connection and sends the verdict to its owner.
+    /// Completes a successful login: registers the connection and sends the verdict to its owner. `send_ban` tells
+    /// whether the user is banned from sending, and is `None` if the user's flags were not loaded.
     pub(super) fn register(
         &mut self,
         ctx: &mut Ctx,
@@ -74,11 +76,10 @@ impl Users {
         self.online_count += usize::from(user.conns.is_empty());
         kick_replaced(ctx, user, &new_entry);
         if user.online_conns().count() >= limits::CONNS_PER_UID {
-            kick_oldest_slave(ctx, user);
+            kick_for_conn_limit(ctx, user);
         }
         if !ctx.is_local(new_entry.conn.shard) {
-            // Copy the device ID, so that it does not keep the whole buffer that was received from the other node
-            // alive.
+            // Copy the device ID. Otherwise it would keep alive the whole buffer that was received from the other node.
             new_entry.device_id = new_entry.device_id.detached();
         }
         user.conns.push(new_entry);
@@ -180,8 +181,8 @@ impl Users {
             if !is_origin {
                 ctx.send_work(
                     p.conn.shard,
-                    // The slot and the epoch only detect deliveries from a former leader, which a standalone node does
-                    // not have.
+                    // The owner uses the slot and the epoch only to detect deliveries from a former leader. A
+                    // standalone node has no former leader, so both are 0.
                     Work::Deliver { conn: p.conn, delivery: delivery.clone(), slot: SlotId(0), epoch: Epoch(0) },
                 );
             }
@@ -200,7 +201,8 @@ fn report_status(ctx: &mut Ctx, uid: &Text, conn: ConnRef, device_flag: u8, onli
 /// Sends a kick to the connection's owner, unless one was sent before. `disconnect` is the text of the DISCONNECT
 /// frame, or `None` to close the connection without that frame.
 ///
-/// Returns `true` if the entry must stay in the registry until the owner confirms (see [`PresenceEntry::kicked`]).
+/// Returns `true` if the entry must stay in the registry until the owner confirms the kick (see
+/// [`PresenceEntry::kicked`]). A local owner need not confirm, because messages to a local shard are never lost.
 fn send_kick(
     ctx: &mut Ctx,
     uid: &Text,
@@ -234,7 +236,7 @@ fn kick_replaced(ctx: &mut Ctx, user: &mut User, new_entry: &PresenceEntry) {
 }
 
 /// Kicks the user's oldest connection with the device level slave, or the oldest master if there is no slave.
-fn kick_oldest_slave(ctx: &mut Ctx, user: &mut User) {
+fn kick_for_conn_limit(ctx: &mut Ctx, user: &mut User) {
     let oldest = user.online_conns().min_by_key(|p| p.level).map(|p| p.conn);
     user.conns.retain(|p| Some(p.conn) != oldest || send_kick(ctx, &user.uid, p, None, ctx.config.timeouts.kick_close));
 }

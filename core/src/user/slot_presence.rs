@@ -1,15 +1,15 @@
 //! The slot leader's side of presence in a cluster (semantics 3.8). The other side is the *owner*, the shard that holds
-//! a connection's socket. It is implemented in `conn/presence.rs`.
+//! a connection's socket. The owner's side is implemented in `conn/presence.rs`.
 //!
 //! A slot's *registry* lists the connections of the slot's users, and exists only in the leader's memory. A new leader
-//! rebuilds it by a *presence resync*, in which every owner sends its connections. A standalone node does not need
-//! this.
+//! rebuilds the registry by a *presence resync*, in which every owner sends a list of its connections. A standalone
+//! node needs no resync.
 //!
 //! An owner that loses its link to the leader cannot tell whether the leader has failed or is continuing without that
-//! owner. A leader therefore commits [`PresenceWatermarks`] to the slot before it continues without an owner. The
-//! watermarks record which logins happened before that moment. When the owner resyncs later, with the same leader or a
-//! new one, the watermarks show which of its connections may have missed a push or a kick. Those connections are
-//! closed.
+//! owner. A leader therefore commits [`PresenceWatermarks`] to the slot before it continues without an owner. Logins
+//! are numbered, and the owner's watermark becomes the number of the next login. When the owner resyncs later, with the
+//! same leader or a new one, its connections that logged in before the watermark are closed. They may have missed a
+//! push or a kick.
 //!
 //! A slot is *synced* when its registry is rebuilt and no watermark update is pending.
 
@@ -29,7 +29,8 @@ use crate::time::Instant;
 use alloc::vec::Vec;
 use wukong_proto::Text;
 
-/// A resync from one owner that has not been acknowledged yet.
+/// A resync from one owner that this leader has not acknowledged yet. The owner sends its connections in one or more
+/// pages.
 #[derive(Clone, Debug, Default)]
 struct PendingResync {
     conns: BTreeMap<ConnId, ResyncEntry>,
@@ -71,7 +72,8 @@ impl SlotPresence {
         usize::from(!self.is_synced()) + self.resyncs.len() + self.deferred_kicks.len() + self.waiting_calls.len()
     }
 
-    /// Proposes a watermark update if one is due. Returns the time at which to call this again.
+    /// Proposes a watermark update if `propose_at` has been reached. A new leader first waits until all owners have
+    /// resynced or `resync_deadline` has passed. Returns the time at which to call this function again.
     fn propose_watermarks_if_due(&mut self, ctx: &mut Ctx, slots: &mut Slots, slot: SlotId) -> Instant {
         let now = ctx.now.mono;
         if let Some(deadline) = self.resync_deadline {
@@ -136,6 +138,7 @@ impl Users {
     /// Starts rebuilding the registry of a slot that this shard now leads. Owners send their resyncs as soon as they
     /// learn of the new leader.
     pub fn on_leadership_won(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId) {
+        // Skip the cluster slot, whose id is not below `config.slots`. It has no users.
         if let Some(epoch) = slots.leader_epoch(slot).filter(|_| !self.standalone && slot.0 < ctx.config.slots) {
             let resync_deadline = Some(ctx.now.mono + limits::PRESENCE_RESYNC_TIMEOUT);
             self.presence_by_slot.insert(
@@ -167,8 +170,9 @@ impl Users {
         }
     }
 
-    /// Removes the connections of a disconnected process from the registry. Each slot that loses a connection becomes
-    /// unsynced until new watermarks are committed.
+    /// Handles the loss of the link to the process that contains the shard `process`. Removes the connections of that
+    /// process from the registry. Each slot that loses a connection becomes unsynced until new watermarks are
+    /// committed.
     pub fn on_link_down(&mut self, ctx: &mut Ctx, process: ShardAddr) {
         let now = ctx.now.mono;
         self.abandon_logins_if(|event| event.conn.shard.is_same_process(process));
@@ -176,7 +180,8 @@ impl Users {
             let has_pending_resync =
                 |owner: &ShardAddr| owner.is_same_process(process) && presence.resyncs.contains_key(owner);
             // The loop below does not see the connections in a pending resync, because they are not registered yet. If
-            // their owner is live, the current watermarks still treat them as valid, so an update is needed.
+            // their owner is in `live_owners`, the current watermarks still treat these connections as valid, so the
+            // watermarks must be updated.
             if presence.live_owners.iter().any(has_pending_resync) {
                 presence.propose_at = Some(now);
             }
@@ -298,10 +303,10 @@ impl Users {
 
     /// Kicks connections of `uid` on behalf of an API call.
     ///
-    /// The call receives an outcome, as it would for a proposed command:
+    /// The call receives an outcome, as it would for a command that it proposed to the slot log:
     ///
-    /// - `Done` once no resync can restore the kicked connections, because their owners have confirmed the kick or the
-    ///   watermarks exclude those owners.
+    /// - `Done` once no resync can restore the kicked connections. That is the case when their owners have confirmed
+    ///   the kick, or when the committed watermarks have invalidated the connections.
     /// - `Unknown` if this shard does not lead the slot, or loses the leadership first.
     pub fn kick_for_call(&mut self, ctx: &mut Ctx, slots: &mut Slots, call: u64, uid: Text, kick: Kick) {
         self.cancel_token_checks(ctx, &uid, kick.flags.as_deref().unwrap_or_default());

@@ -17,8 +17,8 @@ pub enum Family {
     Index = 2,
     /// Epoch markers, which record where each epoch starts in a channel log.
     EpochMarkers = 3,
-    /// State that belongs to this replica only: slot logs, Raft hard state, the head rows and dirty rows of channels,
-    /// and the node's own rows.
+    /// State that belongs to this replica only: slot logs, Raft hard state, the summary (head row) and dirty marker of
+    /// each channel log, and the node's own rows.
     Raft = 4,
     /// Unused. Outbox entries are stored in [`Family::Meta`], so that snapshots include them.
     Outbox = 5,

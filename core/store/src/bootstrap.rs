@@ -121,8 +121,8 @@ pub struct NodeInfo {
     /// The nodes that the bootstrap node has discovered, including itself, in ascending order of node id. Empty on
     /// other nodes and once the cluster identity exists.
     pub discovered: Vec<Member>,
-    /// Whether the sender's shards are running and the sender is connected to a majority of the nodes. If so, a
-    /// restarting member whose settings differ from the sender's must exit.
+    /// Whether the sender's shards are running and the sender is connected to a majority of the nodes. If this is
+    /// `true`, a member that restarts with settings that differ from the sender's must exit.
     pub running: bool,
 }
 
@@ -210,8 +210,9 @@ pub enum ClusterJoinError {
         /// The value on the other node.
         remote: String,
     },
-    /// A shared setting differs from the value in the cluster slot, although the settings revisions are equal. The
-    /// cluster slot is the Raft group that stores the [`ClusterState`](crate::cluster::ClusterState).
+    /// A shared setting differs from the value in the cluster slot, although the settings revisions
+    /// (`--settings-revision`) are equal. The cluster slot is the Raft group that stores the
+    /// [`ClusterState`](crate::cluster::ClusterState).
     StoredSettingMismatch {
         /// The config key of the setting.
         key: String,
@@ -318,6 +319,8 @@ struct JoiningNode {
     last_seen: Instant,
 }
 
+/// The state machine that runs the bootstrap protocol on one node.
+///
 /// The caller repeatedly sends [`Self::info`] to the other nodes and passes each received [`NodeInfo`] to
 /// [`Self::on_node_info`], until [`Self::identity`] returns the cluster identity.
 #[derive(Clone, Debug)]
@@ -326,7 +329,7 @@ pub struct Bootstrap {
     /// The cluster id to use if this node is the bootstrap node.
     cluster: u128,
     joining_nodes: BTreeMap<NodeId, JoiningNode>,
-    /// The mutant that a test has enabled, if any.
+    /// The mutant (a deliberate bug) that a test has enabled, if any.
     #[cfg(feature = "mutants")]
     pub mutant: Option<Mutant>,
 }
@@ -410,7 +413,8 @@ impl Bootstrap {
                 self.info.check_settings(other)?;
                 Some(other.state.clone())
             }
-            // If both are bootstrap nodes, the one with the higher id calls `try_promise`, gets an error and exits.
+            // If both nodes are bootstrap nodes, the one with the higher node id calls `try_promise`, gets an error and
+            // exits.
             _ if other.is_bootstrap_node()
                 && !(self.info.is_bootstrap_node() && self.info.member.node < other.member.node) =>
             {
@@ -425,8 +429,11 @@ impl Bootstrap {
         Ok(Some(&self.info.state))
     }
 
-    /// A node promises only after the bootstrap node has discovered all nodes. Until then, no store is bound, so the
-    /// operator can start again with any node as the bootstrap node.
+    /// Returns the `Promised` state if this node makes its join promise to `bootstrap_node` now, or `None` if the state
+    /// stays unchanged.
+    ///
+    /// A node promises only after the bootstrap node has discovered all nodes. Until then, no store has promised, so
+    /// the operator can start again with any node as the bootstrap node.
     fn try_promise(&self, bootstrap_node: &NodeInfo) -> Result<Option<BootstrapState>, ClusterJoinError> {
         let promise = bootstrap_node.is_complete().then_some(BootstrapState::Promised(bootstrap_node.member.store));
         match self.info.state {
@@ -434,14 +441,15 @@ impl Bootstrap {
             BootstrapState::Promised(store) if store == bootstrap_node.member.store => {
                 self.info.check_can_join(bootstrap_node).map(|()| None)
             }
-            // This node has promised to join another bootstrap node. `bootstrap_node` reports that conflict.
+            // This node has promised to join another bootstrap node. `bootstrap_node` reports that conflict when it
+            // receives this node's info.
             _ => Ok(None),
         }
     }
 
     /// Records `other` on the bootstrap node. Returns the `Bootstrapped` state once all planned nodes have promised.
     fn add_joining_node(&mut self, now: Instant, other: &NodeInfo) -> Result<Option<BootstrapState>, ClusterJoinError> {
-        // The other node runs the same check and reports the error itself.
+        // Ignore a node that may not join. That node runs the same check and reports the error itself.
         if other.check_can_join(&self.info).is_err() {
             return Ok(None);
         }

@@ -1,13 +1,15 @@
 //! Rows for message events (semantics 7).
 //!
-//! An event updates a message after it was sent, for example by streaming text into it. The client or backend that
-//! sends the events is the *producer*. The events of a message are grouped into *lanes* by their `event_key`. A *delta*
-//! event appends to the content of a lane, and a *snapshot* event replaces the content. The seq of an event counts the
-//! events of its message and is unrelated to message seqs.
+//! An event updates a message after the message was sent, for example by streaming text into it. The client or backend
+//! that sends the events is the *producer*. The events of a message are grouped into *lanes* by their `event_key`. A
+//! *delta* event appends to the content of a lane, and a *snapshot* event replaces the content. Deltas are not stored
+//! as separate events. Each stored event gets a seq, which counts the stored events of its message and is unrelated to
+//! message seqs.
 //!
 //! [`MessageEvents`] stores the state of each lane, and [`StreamSession`] stores the sender of the message. Both rows
-//! are keyed by `client_msg_no`, the id that the sender gave the message. That id is not always unique, so the rows
-//! also protect a message with an *audience* (a restricted set of viewers) from being confused with another message.
+//! are keyed by `client_msg_no`, the id that the sender gave the message. Two messages can have the same
+//! `client_msg_no`. If one of them has an *audience* (a restricted set of viewers), its events must not reach the
+//! viewers of the other. Both rows have fields that prevent this.
 
 use super::lists::{get_uids, put_uids};
 use super::rows::{CorruptRow, RowFormat, RowReader, put_bytes32, put_text, put_u64};
@@ -63,8 +65,8 @@ pub struct Lane {
     pub key: Text,
     /// Whether the lane is open, or how it ended.
     pub status: LaneStatus,
-    /// Whether deltas were accepted after `snapshot` was written. Their accumulated content exists only in the memory
-    /// of the slot leader.
+    /// Whether deltas were accepted after `snapshot` was written. The content of those deltas exists only in the
+    /// slot leader's memory.
     pub has_unsaved_deltas: bool,
     /// The seq of the last stored event, or 0 if the lane has received only deltas.
     pub seq: u64,
@@ -193,8 +195,9 @@ impl RowFormat for MessageEvents {
 
 /// The sender and the id of a message that can receive events.
 ///
-/// The row's key contains the channel id as the sender wrote it. For a person channel, that id is only the recipient's
-/// uid. The key does not depend on the sender, so an event request that omits `from_uid` can still find the row.
+/// The row's key contains the channel id as the sender wrote it. For a person channel (a chat between two users), that
+/// id is the recipient's uid, and does not include the sender's uid. An event request that omits `from_uid` can
+/// therefore still find the row.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamSession {
     /// The uid of the sender of the message.
@@ -209,8 +212,8 @@ pub struct StreamSession {
 
 /// The fields that an event must specify to identify its message.
 ///
-/// They are needed when a later, *conflicting* message has the same `client_msg_no` but may have different viewers. The
-/// discriminants are stored on disk and must not change.
+/// These fields are needed when there is a *conflicting* message: a later message that has the same `client_msg_no` but
+/// may have different viewers. The discriminants are stored on disk and must not change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum RequiredMatch {

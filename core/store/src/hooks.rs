@@ -25,8 +25,9 @@ pub struct HookTask {
     pub delivered_to: u64,
     /// The position of the last pending item. Always greater than `delivered_to`.
     pub pending_to: u64,
-    /// The time when the task was enqueued, in steady clock milliseconds. For the max retry age, the age of an item is
-    /// measured from this time, or from the time of its message if that is later.
+    /// The time when the task was enqueued, in milliseconds of the steady clock, which never goes backward. Retries of
+    /// an item stop when the item reaches the max retry age. Its age is measured from this time, or from the time of
+    /// its message if that is later.
     pub since_ms: u64,
     /// The items that the positions refer to.
     pub subject: TaskSubject,
@@ -39,7 +40,8 @@ pub enum TaskSubject {
     Log {
         /// The channel that owns the log.
         channel: ChannelKey,
-        /// The generation of the log. 0 means the channel's current generation.
+        /// The generation of the log, which distinguishes a recreated channel from its predecessor. 0 means the
+        /// channel's current generation.
         generation: u64,
         /// The recipients who were offline for these messages. Used only by `Offline` feeds.
         offline: Vec<OfflineRecipient>,
@@ -61,7 +63,7 @@ pub struct OfflineRecipient {
     /// The uid of the recipient.
     pub uid: Text,
     /// The device flags of the user's connections, sorted and without duplicates. An offline user can have connections,
-    /// because some feeds count only master devices as online.
+    /// because some feeds count a user as online only if a connection has the device level master.
     pub devices: Vec<u8>,
 }
 
@@ -72,7 +74,7 @@ pub struct StatusLine {
     pub conn: ConnRef,
     /// The device flag of the connection: 0 for app, 1 for web, 2 for PC.
     pub device_flag: u8,
-    /// `true` if the connection logged in, `false` if it closed.
+    /// `true` if the connection logged in, `false` if it closed or was kicked.
     pub online: bool,
     /// The number of the user's connections with `device_flag` after the change.
     pub device_online_count: u8,
@@ -83,7 +85,8 @@ pub struct StatusLine {
 /// A message lane that has ended, as reported to `Stream` feeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndedStream {
-    /// The channel of the message, with its stored id. For a person channel, this differs from the id that clients use.
+    /// The channel of the message, with its stored id. For a person channel (a chat between two users), the stored id
+    /// differs from the id that clients use.
     pub channel: ChannelKey,
     /// The uid of the sender of the message.
     pub from_uid: Text,
@@ -133,7 +136,10 @@ impl DeadLetterCause {
     }
 }
 
-/// After a crash, a channel may distribute some messages again. The cursor prevents them from being enqueued twice.
+/// The highest seq of a channel log that was enqueued for a feed.
+///
+/// After a crash, a channel may process some committed messages again. The cursor prevents these messages from being
+/// enqueued twice.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FeedCursor {
     /// The generation of the log that `seq` refers to.
@@ -142,7 +148,8 @@ pub struct FeedCursor {
     pub seq: u64,
 }
 
-/// The connections of a user that a feed considers online: their online event was enqueued, but no offline event.
+/// The connections of a user that a feed considers online: an online event was enqueued for each of them, but no
+/// offline event yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReportedConns {
     /// The epoch of the slot leader that tracked these connections. The leader of a later epoch reports them as

@@ -4,9 +4,12 @@
 //! Most keys start with the three bytes `u16 slot | u8 table`. Integers are big-endian, so byte order equals numeric
 //! order. Ranges are returned as `(from, to)`, where `to` is exclusive.
 //!
-//! Names such as `meta`, `raft` and `index` refer to [column families](crate::Family). The keys of a channel's log and
-//! index rows contain a *channel number* ([`ChannelNo`]), which each replica allocates locally, instead of the channel
-//! id.
+//! Names such as `meta`, `raft` and `index` refer to [column families](crate::Family). The keys of a channel's log rows
+//! and index rows do not contain the channel id. Instead, they contain a *channel number* ([`ChannelNo`]), which each
+//! replica allocates locally.
+//!
+//! A *command* is an entry in a slot's Raft log. A *command message* is unrelated: it is a message with the `sync_once`
+//! flag, meant for the client application. A *feed* is one kind of event for one hook receiver.
 
 pub mod hook;
 
@@ -42,14 +45,14 @@ pub mod table {
     pub const ALLOWED: u8 = 0x25;
     /// `meta`: pending updates of membership rows in the users' slots.
     pub const OUTBOX: u8 = 0x26;
-    /// `meta`: the system accounts. Only slot 0 has this table.
+    /// `meta`: the system accounts, which are users who may send to every channel. Only slot 0 has this table.
     pub const SYSTEM: u8 = 0x27;
     /// `meta`: replaced member, deny and allow lists whose entries are being deleted.
     pub const OBSOLETE_LIST: u8 = 0x28;
-    /// `meta`: the state of the lanes of each message that has events.
+    /// `meta`: the state of the lanes (streams of updates) of each message that has events.
     pub const EVENTS: u8 = 0x29;
-    /// `meta`: the sender of each message that can receive events. The row is in the slot of the channel id as the
-    /// sender wrote it.
+    /// `meta`: the sender of each message that can receive events. The row's slot is computed from the channel id as
+    /// the sender wrote it, which can differ from the stored channel id.
     pub const STREAM: u8 = 0x2a;
     /// `meta`: the deleted messages of each channel log.
     pub const DELETIONS: u8 = 0x2b;
@@ -59,7 +62,7 @@ pub mod table {
     pub const MEMBERSHIP: u8 = 0x30;
     /// `meta`: the seq up to which each user has acknowledged the command messages of each channel.
     pub const COMMAND_CURSOR: u8 = 0x31;
-    /// `meta`: the command messages that the last sync returned to each user.
+    /// `meta`: for each user, the command messages that the user's last sync request returned.
     pub const UNACKED_COMMANDS: u8 = 0x32;
     /// `meta`: the presence watermarks of the slot.
     pub const PRESENCE_WATERMARKS: u8 = 0x33;
@@ -83,7 +86,7 @@ pub mod table {
     pub const COMMIT_HINT: u8 = 0x04;
     /// `raft`: the counter from which this replica allocates channel numbers.
     pub const NEXT_CHANNEL_NO: u8 = 0x05;
-    /// `raft`: the marker that all rows of a received snapshot are staged in [`SNAPSHOT_ROW`].
+    /// `raft`: a marker that is written when all rows of a received snapshot have been staged in [`SNAPSHOT_ROW`].
     pub const SNAPSHOT: u8 = 0x06;
     /// `raft`: the rows of a staged snapshot. Each key is a `meta` key with this byte inserted after the slot id.
     pub const SNAPSHOT_ROW: u8 = 0x07;
@@ -95,9 +98,11 @@ pub mod table {
     pub const OBSOLETE_LOG: u8 = 0x12;
     /// `raft`: for each channel log, the deleted messages whose rows this replica has already removed.
     pub const PRUNED: u8 = 0x13;
-    /// `raft`, node slot: for each shard, the end of the block of message ids that it has reserved.
+    /// `raft`, in [`NODE_SLOT`](super::NODE_SLOT): for each shard, the end of the block of message ids that it has
+    /// reserved.
     pub const ID_BLOCK: u8 = 0x20;
-    /// `raft`, node slot: the parameters of the steady clock, which never goes backward, even across restarts.
+    /// `raft`, in [`NODE_SLOT`](super::NODE_SLOT): the parameters of the steady clock, which never goes backward, even
+    /// across restarts.
     pub const STEADY_TIME: u8 = 0x21;
     /// `index`: maps a channel, a `client_msg_no` and a sender to a message.
     pub const DEDUP: u8 = 0x01;
@@ -105,7 +110,7 @@ pub mod table {
     pub const MESSAGE_ID: u8 = 0x02;
     /// `index`: the seq of each sender's last message in each channel.
     pub const SENDER: u8 = 0x03;
-    /// `index`: the viewers of each message that has an audience.
+    /// `index`: the viewers of each message that has an audience (a restricted set of viewers).
     pub const AUDIENCE: u8 = 0x04;
 }
 
@@ -198,7 +203,7 @@ pub fn devices_range(slot: SlotId, uid: &str) -> (Bytes, Bytes) {
     (device(slot, uid, 0), to.freeze())
 }
 
-/// Returns the `meta` key of a channel's assignment.
+/// Returns the `meta` key of a channel's assignment, the row that names its leader and replicas.
 #[must_use]
 pub fn assignment(slot: SlotId, key: &ChannelKey) -> Bytes {
     channel(slot, table::ASSIGNMENT, key)
@@ -248,8 +253,8 @@ pub fn index_range(slot: SlotId, table: u8, channel: ChannelNo) -> (Bytes, Bytes
     (bound(channel.0), to)
 }
 
-/// Returns the channel in a key that consists of a slot, a table and a channel, such as a [`dirty`] or [`head`] key.
-/// Returns `None` if the key is malformed.
+/// Returns the channel in a key that consists of a slot id, a table id and a channel, such as a [`dirty`] or [`head`]
+/// key. Returns `None` if the key is malformed.
 #[must_use]
 pub fn parse_channel(key: &Bytes) -> Option<ChannelKey> {
     let n = usize::from(u16::from_be_bytes([*key.get(3)?, *key.get(4)?]));
@@ -424,8 +429,8 @@ pub fn membership(slot: SlotId, uid: &str, key: &ChannelKey) -> Bytes {
     user_channel_key(slot, table::MEMBERSHIP, uid, key)
 }
 
-/// Returns the key of a user's command cursor in a channel. `key` is the base channel, without the suffix of its
-/// command channel.
+/// Returns the key of the row that holds the seq up to which `uid` has acknowledged the command messages of a channel.
+/// `key` is the channel itself, without the suffix `____cmd` that identifies its log of command messages.
 #[must_use]
 pub fn command_cursor(slot: SlotId, uid: &str, key: &ChannelKey) -> Bytes {
     user_channel_key(slot, table::COMMAND_CURSOR, uid, key)
@@ -450,7 +455,7 @@ pub fn user_rows_range(slot: SlotId, table: u8, uid: &str) -> (Bytes, Bytes) {
     (from.freeze(), to.freeze())
 }
 
-/// Returns the smallest key in `table` that sorts after the row with the same user and channel as `key`.
+/// Returns the smallest key in `table` that sorts after the row for the user and channel in `key`.
 ///
 /// `key` may come from [`table::MEMBERSHIP`] or [`table::COMMAND_CURSOR`], and `table` may be either of them, because
 /// both tables have the same key layout.
@@ -503,7 +508,7 @@ pub fn id_block(shard: ShardId) -> Bytes {
 
 /// Returns the key of a message in a channel log.
 ///
-/// The key is an array because one is built for every message, and an array needs no heap allocation.
+/// The result is an array, which needs no heap allocation. This matters because a key is built for every message.
 #[must_use]
 pub fn log(slot: SlotId, channel: ChannelNo, seq: u64) -> [u8; 18] {
     let mut k = [0; 18];

@@ -1,11 +1,11 @@
 //! Rows for channel records, channel lists and command cursors.
 //!
 //! A channel's slot stores the [`ChannelRecord`] and the channel's member, deny and allow lists. A user's slot stores
-//! one *membership row* for each of the user's channels. When a list changes, the channel's slot stores the required
-//! updates of membership rows in an *outbox* until the users' slots have applied them (semantics 6.2.8, 8.3).
+//! one *membership row* for each of the user's channels. A change of a list can require updates of membership rows. The
+//! channel's slot keeps these updates in an *outbox* until the users' slots have applied them (semantics 6.2.8, 8.3).
 //!
 //! A user's slot also stores how far the user has acknowledged the *command messages* of each channel. These are
-//! messages for the client application. They are unrelated to the commands in a slot log.
+//! messages for the client application. They are unrelated to *commands*, which are the entries of a slot log.
 //!
 //! The key of each list entry contains the *generation* of its list. A single write of the channel record can therefore
 //! clear or replace a list, by switching to another generation. The entries of older generations are obsolete and are
@@ -19,7 +19,8 @@ use wukong_proto::Text;
 
 /// One of the three user lists of a channel.
 ///
-/// For the person channel type, the channel id is a uid, and the lists belong to that user (http-api 6).
+/// If the channel type is *person* (chats between two users), the channel id is a uid, and the lists belong to that
+/// user (http-api 6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ListKind {
     /// The member list (upstream: subscribers).
@@ -50,10 +51,10 @@ pub struct ChannelFlags {
     /// Upstream's marker for large groups. It is stored and returned, but has no effect. Whether a list is read in
     /// pages depends only on its length.
     pub large: bool,
-    /// All sends to the channel are rejected, if the channel type enforces flags. In a user record: the user may not
+    /// All sends to the channel are rejected. Some channel types ignore this flag. In a user record: the user may not
     /// connect.
     pub ban: bool,
-    /// The channel is disbanded.
+    /// The channel is disbanded, so all sends to it are rejected. Some channel types do not enforce this.
     pub disband: bool,
     /// Only system accounts may send to the channel. In a user record: the user may not send.
     pub send_ban: bool,
@@ -95,7 +96,7 @@ pub(crate) fn get_flags(r: &mut RowReader) -> Result<ChannelFlags, CorruptRow> {
 /// The metadata of one list in a [`ChannelRecord`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListHead {
-    /// The slot log index of the command that started the current list, or 0 if the list was never started.
+    /// The slot log index of the command that created the current list, or 0 if no list has been created yet.
     pub generation: u64,
     /// The number of entries in the current list.
     pub count: u64,
@@ -193,8 +194,8 @@ impl RowFormat for ListEntryRow {
 
 /// Pending updates of membership rows, caused by a change of a channel's lists (semantics 6.2.8).
 ///
-/// The entry is stored until the slots of all affected users have committed the updates. Its key contains the slot log
-/// index of the command that changed the list. That index becomes the version of the membership rows.
+/// The entry is stored until the slots of all affected users have committed the updates. The entry's key contains the
+/// slot log index of the command that changed the list. That index becomes the version of the membership rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutboxEntry {
     /// The channel whose list changed.
@@ -215,8 +216,8 @@ pub struct MembershipChange {
     /// The last seq in the log of the channel's command messages. A new member does not receive the command messages up
     /// to this seq.
     pub last_command_seq: u64,
-    /// If `true`, a membership that starts or restarts ignores `last_seq`, so all messages are unread. For example,
-    /// this is set after a change of an allow list or a deny list (semantics 6.2.4).
+    /// If `true`, a membership that starts or restarts ignores `last_seq`, and its read position starts at 0. For
+    /// example, this flag is set after a change of an allow list or a deny list (semantics 6.2.4).
     pub unread: bool,
     /// `true` if the users were not on the member list before this change. Messages up to `last_seq` then count as
     /// read, even if the user's membership row was already `live`.
@@ -288,8 +289,8 @@ impl RowFormat for ObsoleteList {
 
 /// A user's position in the command messages (`sync_once`) of a channel (semantics 6.5).
 ///
-/// The row is keyed like a membership row: by the uid and the base channel, which is the channel without the command
-/// suffix.
+/// The row is keyed like a membership row: by the uid and the channel. The channel id in the key does not have the
+/// suffix `____cmd`, which identifies the channel's log of command messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CommandCursor {
     /// The command messages up to this seq were acknowledged or are not meant for the user.
@@ -308,7 +309,7 @@ impl RowFormat for CommandCursor {
     }
 }
 
-/// The command messages that the last sync returned to a user (semantics 6.5.2).
+/// The command messages that a user's last sync request returned (semantics 6.5.2).
 ///
 /// The row is stored until the user acknowledges the messages or syncs again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

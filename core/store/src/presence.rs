@@ -1,11 +1,11 @@
 //! The presence watermarks of a slot (semantics 3.8.6).
 //!
 //! Each slot leader keeps an in-memory registry of the connections of the slot's users. The *owner* of a connection is
-//! the shard that holds its socket. If the leader cannot reach an owner, it continues without that owner's connections,
-//! and they may miss pushes or kicks.
+//! the shard that holds its socket. If the leader cannot reach an owner, the leader drops that owner's connections from
+//! the registry and continues. These connections may then miss pushes (messages) or kicks (requests to disconnect).
 //!
-//! The watermarks record when this last happened to each owner. They are replicated, so any later leader can tell
-//! whether a connection has been registered without interruption since its login.
+//! For each owner, a *watermark* records when its connections were last dropped. The watermarks are replicated, so any
+//! later leader can tell whether a connection has been registered without interruption since its login.
 
 use super::hooks::{get_vec, put_vec};
 use super::rows::{CorruptRow, RowFormat, RowReader, put_u64};
@@ -33,8 +33,8 @@ impl LoginSeq {
     }
 }
 
-/// One watermark for each owner shard: the [`LoginSeq`] at which a slot leader last continued without that owner's
-/// connections.
+/// One watermark for each owner shard. A watermark is the [`LoginSeq`] that the next login would have received when a
+/// slot leader last dropped that owner's connections.
 ///
 /// A connection that logged in before its owner's watermark may have missed a push or a kick.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

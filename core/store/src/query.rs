@@ -50,11 +50,11 @@ pub struct Load {
 impl Load {
     /// Returns `true` if the load does not need to see writes that are still in flight.
     ///
-    /// This is the case for a load that consists only of point reads in [`Family::Index`]. Such a load need not wait,
-    /// because the core keeps the index keys of uncommitted entries in memory.
+    /// This is the case for a load that consists only of point reads in [`Family::Index`]. Such a load need not wait
+    /// for those writes, because the core keeps the index keys of uncommitted log entries in memory.
     ///
-    /// An entry can also be committed before it is durable on this node. To see such an entry, the core adds a query
-    /// for another column family to the load, so that this method returns `false`.
+    /// However, a quorum can commit a log entry before the entry is durable on this node. If a load must see the index
+    /// rows of such an entry, the core adds a query for another column family, so that this method returns `false`.
     #[must_use]
     pub fn needs_only_durable(&self) -> bool {
         self.queries.iter().all(|q| matches!(q, Query::Get { family: Family::Index, .. }))

@@ -9,9 +9,10 @@
 //! [text16 stream_no] | [u64 sent_hash] | [u16 count, text16 uid ...] | payload | u32 crc32
 //! ```
 //!
-//! `text16` is a `u16` length followed by UTF-8 text. Bits 0 to 5 of `field_mask` indicate that `expire`, `topic`,
-//! `stream_no`, `drift_ms`, `sent_hash` and the audience are present. Bit 6 marks a message that a plugin sent, and bit
-//! 7 marks an imported message.
+//! `text16` is a `u16` length followed by UTF-8 text. The list of uids is the *audience*: the users, besides the
+//! sender, who may see a restricted message. Bits 0 to 5 of `field_mask` indicate that `expire`, `topic`, `stream_no`,
+//! `drift_ms`, `sent_hash` and the audience are present. Bit 6 marks a message that a plugin sent, and bit 7 marks an
+//! imported message.
 
 use super::rows::{self, CorruptRow};
 use alloc::boxed::Box;
@@ -58,13 +59,14 @@ pub struct Extras {
     pub by_plugin: bool,
     /// Whether the message was imported from another server. See [`Record::is_imported`].
     pub imported: bool,
-    /// The original fields of an imported message. When the message is appended to the log, they are moved into the
-    /// [`Record`], and this field becomes `None`.
+    /// The fields that an imported message had on its source server. When the message is appended to the log, its
+    /// original id and timestamp are copied into the [`Record`], and `original` becomes `None`.
     pub original: Option<Box<ImportSource>>,
 }
 
 impl Extras {
-    /// Converts the fields into the value for [`Record::extras`]. Returns `None` if no stored field is set.
+    /// Converts the fields into the value for [`Record::extras`]. Returns `None` if no field is set. `original` does
+    /// not count, because it is never stored.
     #[must_use]
     pub fn into_non_empty(self) -> Option<Arc<Self>> {
         (self.field_mask() != 0).then(|| Arc::new(self))
@@ -119,8 +121,8 @@ pub struct Record {
     pub message_id: i64,
     /// The time when the message was proposed, in Unix milliseconds. Clients see it in seconds.
     pub timestamp_ms: u64,
-    /// The steady clock time of the proposal minus `timestamp_ms`, in milliseconds. 0 unless the wall clock was
-    /// adjusted. See [`Self::steady_ms`].
+    /// The steady clock time of the proposal minus `timestamp_ms`, in milliseconds. The steady clock follows the wall
+    /// clock but never goes backward, so this is 0 unless the wall clock was adjusted. See [`Self::steady_ms`].
     pub drift_ms: i64,
     /// The flag bits from the header of the SEND frame.
     pub flags: Flags,
@@ -221,9 +223,9 @@ impl Record {
     /// Returns a key that orders messages of different channels by arrival: the time in milliseconds, then the message
     /// id.
     ///
-    /// The time is the later of [`Self::steady_ms`] and the time embedded in the message id. The time in the id is
-    /// later only for messages from older server versions, which did not store `drift_ms`. If the wall clock was set
-    /// back, only the id of such a message has the correct time.
+    /// The time is the later of [`Self::steady_ms`] and the time embedded in the message id. The time in the id matters
+    /// for messages from older server versions, which did not store `drift_ms`. If such a message was sent after the
+    /// wall clock was set back, its `timestamp_ms` is too early, and only its id has the steady clock time.
     #[must_use]
     pub fn order_key(&self) -> (u64, i64) {
         // The bits above the lowest 22 hold the milliseconds since `ID_EPOCH_MS` (semantics 4.9.1).
@@ -388,6 +390,7 @@ mod tests {
             Record { expire: 0, drift_ms: 0, topic: Text::default(), stream_no: Text::default(), ..sample() }
                 .encode(&mut row);
             row.truncate(row.len() - 4);
+            // Byte 3 is `field_mask`, and the first optional field starts at byte 32.
             row[3] = field_mask;
             row.splice(32..32, field_bytes.iter().copied());
             rows::append_checksum(&mut row, 0);

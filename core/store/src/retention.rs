@@ -103,8 +103,8 @@ impl SeqSet {
         if let (false, gap) = self.run_at(from) { gap.end } else { from }
     }
 
-    /// Returns the highest cutoff for which `cutoff + 1..=last` contains `count` seqs that are not in the set. Returns
-    /// 0 if there are fewer than `count` such seqs.
+    /// Returns the highest cutoff for which the range `cutoff + 1..=last` has exactly `count` seqs outside the set.
+    /// Returns 0 if `1..=last` has fewer than `count` seqs outside the set.
     ///
     /// If the set holds the deleted seqs of a log that ends at `last`, then deleting everything up to the cutoff keeps
     /// the newest `count` messages.

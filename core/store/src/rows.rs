@@ -248,8 +248,8 @@ pub(crate) fn put_u64(v: u64, out: &mut Vec<u8>) {
 }
 
 row! {
-    /// The marker that all rows of a slot snapshot have been received. The rows themselves are in a staging table until
-    /// they replace the slot's state.
+    /// A marker that is written when all rows of a slot snapshot have been received. The received rows stay in a
+    /// staging table until they replace the slot's state.
     SnapshotRow {
         /// The position of the last log entry that the snapshot covers.
         base: Position = |r| Ok(Position { epoch: Epoch(r.u64()?), index: r.u64()? }),
@@ -309,7 +309,7 @@ row! {
     /// The parameters of a process's steady clock, which never goes backward. They are stored so that all shards of the
     /// process use the same clock.
     SteadyTimeRow {
-        /// The incarnation of the process that the clock belongs to.
+        /// The incarnation (restart count) of the process that the clock belongs to.
         incarnation: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
         /// The start time of the clock and its offset from the wall clock.
         steady: SteadyClock = |r| Ok(SteadyClock { start_wall_ms: r.u64()?, ahead_ms: r.u64()? }),
@@ -334,7 +334,7 @@ pub struct ChannelHead {
     pub end: Position,
     /// The high watermark (commit index) when the row was written.
     pub hw: u64,
-    /// All messages up to this seq were accepted for delivery by the slots of all recipients.
+    /// The delivery watermark: the slots of all recipients have accepted all messages up to this seq for delivery.
     pub distributed: u64,
     /// No message above this seq has an audience (a restricted set of viewers). This holds even while the channel is
     /// dirty.
@@ -399,7 +399,8 @@ row! {
 row! {
     /// The internal replicated flags of a channel, stored in the channel's slot.
     ChannelMeta {
-        /// Whether the [`Membership`] rows of both participants of a person channel have been written.
+        /// For a person channel (a chat between two users): whether the [`Membership`] rows of both users have been
+        /// written.
         directory_ready: bool = |r| r.flag(), |v, o| o.push(u8::from(*v));
     }
 }
@@ -407,7 +408,8 @@ row! {
 row! {
     /// A user's membership and read position in a channel, stored in the user's slot (semantics 6.2.7).
     Membership {
-        /// `false` if the membership has ended. The row is kept, so that a delayed older change cannot restore it.
+        /// `false` if the membership has ended. The row is kept, so that a delayed older change cannot restore the
+        /// membership.
         live: bool = |r| r.flag(), |v, o| o.push(u8::from(*v));
         /// The first seq that belongs to the user's conversation. Currently always 1.
         join_seq: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
@@ -466,6 +468,7 @@ impl RowFormat for Assignment {
         put_u64(self.retention_floor, out);
         out.push(u8::from(self.deleted));
         put_u64(self.last_seq, out);
+        // The field is omitted when it is `false`. See `RowReader::optional`.
         out.extend(self.has_deletions.then_some(1));
     }
 

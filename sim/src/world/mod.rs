@@ -26,10 +26,12 @@ pub mod recovery;
 pub mod replicas;
 pub mod retention;
 pub mod runtime_adapter;
+mod shard_config;
 mod shard_msgs;
 pub mod storage;
 pub mod tap;
 pub mod tap_recv;
+mod turns;
 
 use crate::hash::TraceHash;
 use crate::heap::EventHeap;

@@ -1,13 +1,10 @@
-//! Simulates the server process of a node: starts its shards, runs their turns, executes their outputs, and handles
-//! crashes and restarts.
-//!
-//! A *turn* is one iteration of a shard's event loop. If `World::runtime` is `Some`, the production runtime runs the
-//! turns instead of this module.
+//! Simulates the server process of a node: starts its shards, and handles crashes and restarts. `turns.rs` runs the
+//! shards' turns (the iterations of their event loops).
 
 use super::cluster::node_index;
 use super::deferred_inputs::DeferredInputs;
 use super::ground_truth::LogLocationCache;
-use super::net::{global_process_id, global_shard_id};
+use super::net::global_process_id;
 use super::runtime_adapter::RuntimeCommand;
 use super::storage::Storage;
 use super::{Event, Phase, World};
@@ -16,32 +13,19 @@ use crate::state_machine::SimStateMachine;
 use core::time::Duration;
 use std::collections::VecDeque;
 use wukong_check::clock::Clock;
-use wukong_check::history::{ConnIx, Event as HistoryEvent, History};
-use wukong_check::scenario::Size;
+use wukong_check::history::{Event as HistoryEvent, History};
 use wukong_check::scenario::fault::{CrashSurvival, Trigger};
 use wukong_core::counters::Counters;
-use wukong_core::ids::{ConnId, Incarnation, ShardId, SlotId, shard_of};
+use wukong_core::ids::{ConnId, Incarnation, SlotId, shard_of};
 use wukong_core::link::shard_msg::ShardLinkFault;
 use wukong_core::observation::Observation;
 use wukong_core::raft::group::Alarm;
-use wukong_core::rng::Seed;
-use wukong_core::shard_msg::ShardMsg;
-use wukong_core::time::Instant;
-use wukong_core::{BootInfo, Completion, Effect, Input, Output, ShardConfig};
-use wukong_proto::Text;
+use wukong_core::{BootInfo, Effect, Input, Output};
 
 /// The ID of every simulated cluster.
 pub const CLUSTER_ID: u128 = 42;
 /// Interval between anti-entropy rounds, which compare quiesced channels across replicas.
 pub const ANTI_ENTROPY_INTERVAL: Duration = Duration::from_secs(8);
-/// Delay before an anti-entropy round after a leader change or a peer's reconnection.
-const ANTI_ENTROPY_DELAY: Duration = Duration::from_secs(2);
-/// A duration longer than any run, used to disable a timer.
-const NEVER: Duration = Duration::from_secs(1_000_000);
-
-/// Extra space in a connection's output buffer, in bytes, for the responses to all requests that the client sends in
-/// one turn.
-const TURN_RESPONSE_BYTES: usize = 24 * 1024;
 
 /// A shard's state machine with its input queues and scheduling state.
 pub struct SimShard<M> {
@@ -70,10 +54,10 @@ pub struct SimShard<M> {
     /// and an incarnation.
     pub linked_peers: Vec<(usize, u64)>,
     /// Number of loads that the shard has started and whose completion it has not handled yet.
-    loads_in_flight: u32,
+    pub(super) loads_in_flight: u32,
     /// Start of the current period in which every turn has ended with the maximum number of loads in flight
     /// (`PageSizes::loads`), in nanoseconds. `None` if the last turn ended below the maximum.
-    throttled_since: Option<u64>,
+    pub(super) throttled_since: Option<u64>,
 }
 
 impl<M> SimShard<M> {
@@ -135,7 +119,7 @@ pub struct Process<M> {
     pub stopping: bool,
     /// Arrival time of the newest shard message for each pair of shards, used to keep the messages in order. Indexed by
     /// `from * shard_count + to`.
-    last_msg_arrivals: Vec<u64>,
+    pub(super) last_msg_arrivals: Vec<u64>,
     /// Channel and seq of each stored message that is in flight between two shards as part of a push. Tracked only on a
     /// standalone node.
     pub pushes_in_flight: Vec<(wukong_check::history::ChannelIx, u64)>,
@@ -285,104 +269,6 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    fn shard_seed(&self, n: usize, shard: u8, incarnation: u64) -> Seed {
-        let mut keys = wukong_check::rng::Rng::fork(
-            self.scenario.seed,
-            "keys",
-            (n as u64) << 48 | incarnation << 8 | u64::from(shard),
-        );
-        let mut jitter = wukong_check::rng::Rng::fork(
-            self.scenario.seed,
-            "jitter",
-            (n as u64) << 48 | incarnation << 8 | u64::from(shard),
-        );
-        Seed { keys: keys.bytes32(), jitter: jitter.bytes32() }
-    }
-
-    /// Builds the configuration of one shard of node `n` from the scenario.
-    pub fn shard_config(&self, n: usize, shard: u8) -> ShardConfig {
-        let node = &self.scenario.node;
-        let mut config = ShardConfig {
-            node: self.node_replica(n).node,
-            shard: ShardId(shard),
-            shards: node.shards,
-            slots: node.slots,
-            token_auth: node.token_auth,
-            prune_delay: (self.scenario.retention.channels > 0)
-                .then(|| std::time::Duration::from_nanos(self.scenario.retention.delay.0)),
-            manager_token: node.manager_token.then(|| Text::from_static(wukong_check::history::MANAGER_TOKEN)),
-            person_whitelist: node.person_whitelist,
-            user_limits: node.user_limits(),
-            output_buffer_max: node.shard_output_buffer_max(),
-            page_sizes: node.page_sizes(),
-            hooks: self.scenario.hook_config(),
-            hash_salt: node.hash_seed,
-            shard_msg_encode_every: if node.nodes == 1 { node.wire } else { 0 },
-            ..ShardConfig::default()
-        };
-        if node.nodes > 1 {
-            self.add_cluster_config(&mut config);
-        }
-        match node.overlay {
-            Size::Zero => config.overlay_rows_max = 0,
-            Size::Small => config.overlay_rows_max = 3,
-            Size::Large => {}
-        }
-        match node.dedup {
-            Size::Zero => config.dedup_bytes_max = 0,
-            Size::Small => config.dedup_bytes_max = 512,
-            Size::Large => {}
-        }
-        match node.credit {
-            Size::Zero => config.shard_msg_credit = wukong_core::limits::CONNS_PER_UID,
-            Size::Small => config.shard_msg_credit = 200,
-            Size::Large => {}
-        }
-        match node.conversations {
-            Size::Zero => (config.page_sizes.rows, config.conversations_max) = (2, 3),
-            Size::Small => config.page_sizes.rows = 3,
-            Size::Large => {}
-        }
-        if let Some(lag_threshold) = node.lag_threshold() {
-            // `outbound_max` leaves space for the responses to a burst of requests. A client that keeps reading must be
-            // able to catch up before it reaches this limit, even if the server reads only one message at a time from
-            // the log.
-            (config.outbound_lagging, config.outbound_max) = (lag_threshold, 8 * lag_threshold + TURN_RESPONSE_BYTES);
-            // Reduce the number of messages that a lagging connection may miss, unless a single payload can exceed
-            // `lag_threshold`. With such payloads, even a client that keeps reading may fall far behind.
-            if self.scenario.populations.iter().all(|p| p.payload as usize <= lag_threshold) {
-                config.missed_max = (lag_threshold / 64).max(256);
-            }
-        }
-        #[cfg(feature = "mutants")]
-        {
-            config.mutant = self.options.mutant;
-        }
-        config
-    }
-
-    /// Adds the settings that apply only to a cluster of several nodes.
-    fn add_cluster_config(&self, config: &mut ShardConfig) {
-        let node = &self.scenario.node;
-        config.replicas = (0..self.nodes.len()).map(|n| self.node_replica(n)).collect();
-        config.cluster = CLUSTER_ID;
-        config.state = self.initial_cluster_state();
-        (config.anti_entropy_interval, config.anti_entropy_delay) =
-            if node.anti_entropy { (ANTI_ENTROPY_INTERVAL, ANTI_ENTROPY_DELAY) } else { (NEVER, NEVER) };
-        config.trace_shard_msgs = true;
-        if node.wire > 0 {
-            config.fragment_bytes_max = 256 * node.wire as usize;
-        }
-        if node.overlay != Size::Large {
-            config.link_pause_bytes = 200;
-        }
-        if node.log_entries > 0 {
-            (config.slot_log_suffix, config.slot_log_max) = (node.log_entries, 2 * node.log_entries);
-            // Tiny snapshot chunks would take too long for groups with thousands of offline members.
-            config.page_sizes.snapshot = if self.scenario.groups.iter().any(|g| g.offline > 0) { 100 } else { 3 };
-        }
-    }
-
     /// Logs an observation from a shard of node `n`, and reports a violation if it indicates a bug.
     pub(super) fn on_observation(&mut self, n: usize, observation: &Observation) {
         if !matches!(observation, Observation::ShardMsgSent(..) | Observation::ShardMsgReceived(_)) {
@@ -428,258 +314,6 @@ impl<M: SimStateMachine> World<M> {
             }
             _ => {}
         }
-    }
-
-    /// Queues `input` for the next turn of a shard, or forwards it to the production runtime.
-    pub(crate) fn deliver_input(&mut self, n: usize, shard: u8, input: Input) {
-        if self.forward_input_to_runtime(n, shard, &input) {
-            return;
-        }
-        if let Some(sim_shard) = self.nodes[n].process.shards.get_mut(usize::from(shard)) {
-            sim_shard.inbox.push_back((self.now, input));
-            self.schedule_turn(n, shard);
-        }
-    }
-
-    /// Schedules a turn of the shard after a random delay, unless one is already scheduled.
-    pub(super) fn schedule_turn(&mut self, n: usize, shard: u8) {
-        if self.runtime.is_some() {
-            return;
-        }
-        let (from, to) = self.scenario.time.turn;
-        let delay = if to == 0 { 0 } else { self.rng.turn.between(from, to) };
-        let incarnation = self.nodes[n].process.incarnation;
-        let sim_shard = &mut self.nodes[n].process.shards[usize::from(shard)];
-        if !sim_shard.turn_scheduled {
-            sim_shard.turn_scheduled = true;
-            let at = (self.now + delay).max(sim_shard.paused_until);
-            self.heap.push(at, Event::Turn { node: n, shard, incarnation });
-        }
-    }
-
-    pub(super) fn wake(&mut self, n: usize, shard: u8) {
-        self.nodes[n].process.shards[usize::from(shard)].wake_at = u64::MAX;
-        self.schedule_turn(n, shard);
-    }
-
-    /// Runs one turn of a shard: handles a random number of inputs, then executes all outputs.
-    pub(super) fn run_turn(&mut self, n: usize, shard: u8) {
-        let ix = usize::from(shard);
-        let paused_until = self.nodes[n].process.shards[ix].paused_until;
-        if paused_until > self.now {
-            let incarnation = self.nodes[n].process.incarnation;
-            self.heap.push(paused_until, Event::Turn { node: n, shard, incarnation });
-            return;
-        }
-        self.nodes[n].process.shards[ix].turn_scheduled = false;
-        let now = self.nodes[n].clock.now(self.now);
-        let deadline_due =
-            self.nodes[n].process.shards[ix].machine.poll_timeout().is_some_and(|(at, _)| at <= now.mono);
-        let inputs_max = u64::from(self.scenario.time.inputs);
-        let mut remaining = if inputs_max > 1 { self.rng.turn.between(1, inputs_max) } else { 1 };
-        // If the shard's deadline has passed, `Input::Deadline` comes randomly before or after the other inputs. In 1
-        // of 64 turns, the shard also gets this input spuriously.
-        let choice = self.rng.turn.below(64);
-        let deadline_first = deadline_due && choice & 1 == 0;
-        if deadline_first || choice == 63 {
-            self.handle_input(n, shard, Input::Deadline);
-        }
-        while remaining > 0 {
-            let Some(input) = self.next_input(n, shard) else { break };
-            self.handle_input(n, shard, input);
-            remaining -= 1;
-        }
-        if deadline_due && !deadline_first {
-            self.handle_input(n, shard, Input::Deadline);
-        }
-        self.drain_outputs(n, shard);
-    }
-
-    /// Returns the next input for a shard: a deferred input that it now accepts, or else one from its inbox. Inbox
-    /// inputs that it does not accept are deferred.
-    fn next_input(&mut self, n: usize, shard: u8) -> Option<Input> {
-        let ix = usize::from(shard);
-        if let Some(key) = self.nodes[n].process.shards[ix].next_deferred() {
-            let input = self.nodes[n].process.shards[ix].deferred.pop(key)?;
-            if let Some(conn_id) = key {
-                self.conns[conn_id.0 as usize].deferred_inputs -= 1;
-            }
-            return Some(input);
-        }
-        loop {
-            let sim_shard = &mut self.nodes[n].process.shards[ix];
-            let (arrived_at, input) = sim_shard.inbox.pop_front()?;
-            self.history.record_input_delay(arrived_at, self.now);
-            if !is_deferrable(&input) {
-                return Some(input);
-            }
-            let conn = conn_of(&input).map(|c| c.0 as usize);
-            let has_deferred = conn.is_some_and(|index| self.conns[index].deferred_inputs > 0);
-            if sim_shard.accepts(&input) && !has_deferred {
-                return Some(input);
-            }
-            sim_shard.deferred.push(input);
-            if let Some(index) = conn {
-                self.conns[index].deferred_inputs += 1;
-            }
-            self.coverage.deferred_inputs += 1;
-        }
-    }
-
-    /// Passes one input to the shard's state machine. The size of a run is measured in these inputs.
-    fn handle_input(&mut self, n: usize, shard: u8, input: Input) {
-        self.inputs += 1;
-        self.trace.add_u64(self.now);
-        self.trace.add_u64(u64::from(shard));
-        self.trace.add_input(&input);
-        if let Some((from, to)) = self.options.print
-            && (from..=to).contains(&self.inputs)
-        {
-            println!("{} {} n{n} shard {shard} <- {input:?}", self.inputs, self.now);
-        }
-        if self.options.checkpoint_interval > 0 && self.inputs.is_multiple_of(self.options.checkpoint_interval) {
-            self.checkpoints.push(self.trace.value());
-        }
-        let conn = conn_of(&input).map(|conn_id| conn_id.0 as ConnIx);
-        self.observe_input(n, shard, conn, &input);
-        self.observe_hook_input(n, shard, &input);
-        let now = self.nodes[n].clock.now(self.now);
-        let sim_shard = &mut self.nodes[n].process.shards[usize::from(shard)];
-        if matches!(input, Input::Completed { completion: Completion::Loaded(_), .. }) {
-            sim_shard.loads_in_flight -= 1;
-        }
-        sim_shard.machine.handle(now, input);
-    }
-
-    /// Executes all outputs of a shard. An armed crash can fire between any two outputs.
-    fn drain_outputs(&mut self, n: usize, shard: u8) {
-        let ix = usize::from(shard);
-        let incarnation = self.nodes[n].process.incarnation;
-        while let Some(output) = self.nodes[n].process.shards[ix].machine.poll_output() {
-            self.trace.add_output(&output);
-            if let Some((from, to)) = self.options.print
-                && (from..=to).contains(&self.inputs)
-            {
-                println!("{} {} n{n} shard {shard} -> {output:?}", self.inputs, self.now);
-            }
-            if matches!(output, Output::Start { effect: Effect::Load(_), .. }) {
-                self.nodes[n].process.shards[ix].loads_in_flight += 1;
-            }
-            let trigger = trigger_of(&output);
-            self.execute_output(n, shard, output);
-            self.count_down_crash(n, trigger);
-            if !self.is_alive(n, incarnation) {
-                return;
-            }
-        }
-        self.record_throttling(n, shard);
-        self.after_turn(n, shard);
-        let sim_shard = &self.nodes[n].process.shards[ix];
-        if !sim_shard.inbox.is_empty() || sim_shard.next_deferred().is_some() {
-            self.schedule_turn(n, shard);
-        }
-        self.schedule_wake(n, shard);
-    }
-
-    /// Records the periods in which the shard has the maximum number of loads in flight.
-    fn record_throttling(&mut self, n: usize, shard: u8) {
-        let sim_shard = &mut self.nodes[n].process.shards[usize::from(shard)];
-        if sim_shard.loads_in_flight >= self.history.page_sizes.loads {
-            sim_shard.throttled_since.get_or_insert(self.now);
-        } else if let Some(since) = sim_shard.throttled_since.take() {
-            self.history.record_throttled(since, self.now);
-        }
-    }
-
-    /// Checks and records the status of a shard after a turn, and schedules the process exit if the shard has halted or
-    /// all shards have stopped.
-    pub(super) fn after_turn(&mut self, n: usize, shard: u8) {
-        self.record_leadership_changes(n);
-        self.check_replicas(n, shard);
-        let ix = usize::from(shard);
-        let status = self.nodes[n].process.shards[ix].machine.status();
-        if std::mem::replace(&mut self.nodes[n].process.shards[ix].ready, status.ready) != status.ready {
-            self.record_cluster_status();
-        }
-        let output_buffer_max = self.scenario.node.shard_output_buffer_max();
-        // The shard compares buffer sizes in coarse units (1/65,536 of the limit), so allow an error of one unit per
-        // connection.
-        if status.output_buffer_bytes > output_buffer_max + status.connections * (output_buffer_max >> 16).max(1)
-            && !status.halted
-        {
-            self.report_violation(
-                "OUTPUT-BUFFER",
-                format!(
-                    "the output buffers of shard {shard} hold {} bytes, which exceeds the limit",
-                    status.output_buffer_bytes
-                ),
-            );
-        }
-        let sim_shard = &mut self.nodes[n].process.shards[ix];
-        let recvs_caught_up = sim_shard.machine.counters().recvs_caught_up;
-        if let messages @ 1.. =
-            recvs_caught_up.saturating_sub(std::mem::replace(&mut sim_shard.recvs_caught_up, recvs_caught_up))
-        {
-            self.record_event(HistoryEvent::CaughtUp { shard: global_shard_id(n, shard), messages });
-        }
-        let sim_shard = &mut self.nodes[n].process.shards[ix];
-        if status.halted && !sim_shard.halted {
-            sim_shard.halted = true;
-            self.record_event(HistoryEvent::Halted { shard: global_shard_id(n, shard) });
-            self.schedule_exit(n);
-        }
-        if self.nodes[n].process.stopping && self.nodes[n].process.shards.iter().all(|s| s.machine.status().stopped) {
-            self.schedule_exit(n);
-        }
-    }
-
-    fn schedule_wake(&mut self, n: usize, shard: u8) {
-        let node = &mut self.nodes[n];
-        let sim_shard = &mut node.process.shards[usize::from(shard)];
-        let Some((at, _)) = sim_shard.machine.poll_timeout() else { return };
-        if at == Instant::NEVER {
-            return;
-        }
-        let at = node.clock.simulation_time_at(at).max(self.now);
-        if at < sim_shard.wake_at {
-            sim_shard.wake_at = at;
-            let incarnation = node.process.incarnation;
-            self.heap.push(at, Event::Wake { node: n, shard, incarnation });
-        }
-    }
-
-    fn execute_output(&mut self, n: usize, shard: u8, output: Output) {
-        match output {
-            Output::Write { conn, frames } => self.on_write_output(conn, &frames),
-            Output::Close { conn, reason } => self.on_close_output(conn, reason),
-            Output::ShardMsg { to, msg } => self.send_shard_msg(n, shard, to, msg),
-            Output::Start { op, effect: Effect::Persist { batch, class } } => self.persist(n, shard, op, &batch, class),
-            Output::Start { op, effect: Effect::Load(load) } => self.start_load(n, shard, op, load),
-            Output::ApiResponse { call, response } => self.on_api_response(call, response),
-            Output::PeerFrame { to, class, frame } => self.send_peer_frame(n, node_index(to), class, frame),
-            Output::Hook { id, call } => self.on_hook_call(n, shard, id, *call),
-            Output::PeerReset { to, incarnation } => self.on_peer_reset(n, node_index(to), incarnation),
-            Output::Observation(observation) => self.on_observation(n, &observation),
-        }
-    }
-
-    fn send_shard_msg(&mut self, n: usize, from: u8, to: ShardId, msg: ShardMsg) {
-        let (low, high) = self.scenario.time.shard_msg;
-        let at = self.now + self.rng.shard_msg.between(low, high);
-        let pair = usize::from(from) * self.nodes[n].process.shards.len() + usize::from(to.0);
-        let Some(last) = self.nodes[n].process.last_msg_arrivals.get_mut(pair) else {
-            self.report_violation(
-                "SHARD-MSG",
-                format!("shard {from} sent a message to shard {to}, which does not exist"),
-            );
-            return;
-        };
-        *last = (*last).max(at);
-        let at = *last;
-        self.on_push_sent(n, &msg);
-        let incarnation = self.nodes[n].process.incarnation;
-        let input = Input::ShardMsg { from: ShardId(from), msg };
-        self.heap.push(at, Event::Arrive { node: n, shard: to.0, incarnation, input });
     }
 
     /// Counts an event toward the armed crash of node `n`, and fires the crash when the count is reached. `trigger` is
@@ -756,7 +390,7 @@ impl<M: SimStateMachine> World<M> {
     }
 
     /// Schedules the process to exit within 3 ms, because it has halted or finished its shutdown.
-    fn schedule_exit(&mut self, n: usize) {
+    pub(super) fn schedule_exit(&mut self, n: usize) {
         if !self.nodes[n].process.exit_pending {
             self.nodes[n].process.exit_pending = true;
             let incarnation = self.nodes[n].process.incarnation;

@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use wukong_tests::support::{Cluster, Options, Server, wait_for};
 
-/// Posts a default body, in which the fields of `extra` override the defaults. The same body works for all routes,
-/// because routes ignore unknown fields.
+/// Posts a default body, in which the fields of `extra` override the defaults. Asserts HTTP 200 and returns the JSON
+/// response. One default body works for all routes, because each route ignores the fields that it does not use.
 fn post(node: &Server, path: &str, extra: Value) -> Value {
     let mut body = json!({"channel_id": "g", "channel_type": 2, "uid": "bob", "login_uid": "bob", "msg_count": 9});
     merge_fields(&mut body, extra);
@@ -30,6 +30,7 @@ fn read_all_routes(node: &Server) -> Value {
 #[test]
 fn all_nodes_respond_identically_even_after_one_is_killed() {
     let mut cluster = Cluster::start(&Options::default());
+    // Node 2 leads all slots, so killing it below forces a failover of every slot.
     cluster.operator(2).lead_all_slots();
     post(&cluster.nodes[0], "/channel", json!({"subscribers": ["ann", "bob"]}));
     for node in &cluster.nodes {

@@ -1,6 +1,8 @@
 //! The items of the HTTP API spec (docs/spec/http-api.md), each with its compatibility status and its tests.
 //!
-//! The module `document` renders these tables into docs/reference/compatibility.md, so their text is Markdown.
+//! The module `document` renders these tables into the page docs/reference/compatibility.md, so their text is Markdown.
+//! In the tables, a *command* is a message with `sync_once`, which is meant for the client application and not for the
+//! user.
 
 use CompatStatus::{Better, Missing, Same};
 
@@ -9,8 +11,8 @@ use CompatStatus::{Better, Missing, Same};
 pub enum CompatStatus {
     /// Behaves like upstream.
     Same,
-    /// Differs on purpose. Holds the numbers of the [`API_DEFECTS`] that the difference fixes. The string is empty if
-    /// the page shows no numbers, for example for a new feature.
+    /// Differs on purpose. Holds the comma-separated numbers of the [`API_DEFECTS`] that the difference fixes. The page
+    /// shows them after the status. The string may be empty, for example for a new feature.
     Better(&'static str),
     /// Not supported. Holds the reason.
     Missing(&'static str),
@@ -25,8 +27,12 @@ pub struct CompatEntry {
     pub status: CompatStatus,
     /// Space-separated citations of the tests that cover the row. Empty if and only if the status is `Missing`.
     ///
-    /// A citation is `module::test` for a test in this directory, `path::test` for any other test, a file path, or
-    /// `mutant:Name`.
+    /// A citation has one of these forms:
+    ///
+    /// - `module::test` for a test in this directory
+    /// - `path::test` for any other test
+    /// - a file path for an oracle or a scenario of the simulator
+    /// - `mutant:Name` for a deliberately injected bug that the tests must detect
     pub evidence: &'static str,
 }
 
@@ -269,7 +275,7 @@ pub const OTHER_ROUTES: &[CompatEntry] = &[
     entry("11.7", "`GET /docs`, `GET /openapi.json`", Same, "tests/e2e/openapi.rs::server_matches_openapi_spec"),
     entry(
         "12",
-        "`GET /tag`, `GET /tags`, `POST /tag/remove` (stubs, because this server has no tags)",
+        "`GET /tag`, `GET /tags`, `POST /tag/remove` (stubs; this server has no tags, i.e. cached recipient lists)",
         Same,
         "node::unsupported_features_return_stub_responses",
     ),

@@ -1,6 +1,10 @@
 //! Tests for the channel routes (http-api 6): creation, flags, members, deny lists and allow lists, and their effect on
 //! a client's SEND.
 //!
+//! The routes call members "subscribers", the deny list "blacklist" and the allow list "whitelist". The flags and lists
+//! of a user are set on the channel that has type 1 and the user's uid as its id. A *command* is a message with
+//! `sync_once`, which is meant for the client application and not for the user.
+//!
 //! The tests use numeric channel types (1 person, 2 group, 8 temporary, 10 visitor, 11 agent) and these reason codes
 //! (wire-protocol 6.1):
 //!
@@ -88,7 +92,8 @@ fn deleted_channel_rejects_sends_until_recreated() {
     assert_eq!(w.sendack_reason("ann", "never", 2), 5, "deleting an unknown channel must not create it");
 }
 
-/// Applications may use channel types above the predefined ones. One customer service product uses 249 and 251.
+/// Applications may use channel types above the predefined ones. For example, an existing customer service product uses
+/// 249 and 251.
 #[test]
 fn custom_channel_types_behave_like_groups() {
     let w = World::start();
@@ -153,7 +158,7 @@ fn new_member_has_no_unread_and_readded_member_keeps_unread() {
     w.api_send_many("ann", "g", 2, 1);
     w.wait_for_conversation("new", "g", |row| row["unread"] == json!(1));
     w.wait_for_conversation("bob", "g", |row| row["unread"] == json!(4));
-    // Adding an existing member again also leaves the member's read messages marked as read.
+    // Messages that a member has read stay read when the member is added again.
     w.post_ok("/conversations/clearUnread", json!({"uid": "bob", "channel_id": "g", "channel_type": 2}));
     w.post_ok("/channel/subscriber_add", channel_body("g", 2, json!({"subscribers": ["bob"]})));
     w.wait_for_conversation("bob", "g", |row| row["unread"] == json!(0));
@@ -228,7 +233,8 @@ fn remove_all_and_reset_remove_members_and_conversations() {
     w.api_send_many("ann", "g", 2, 1);
     w.post_ok("/channel/subscriber_remove_all", channel_body("g", 2, json!({})));
     assert_eq!((w.sendack_reason("ann", "g", 2), w.sendack_reason("bob", "g", 2)), (3, 3));
-    // Removed members lose the conversation, so that they cannot read later messages.
+    // A removed member loses the conversation. Otherwise, `/conversation/sync` would return the group's later messages
+    // to that user.
     w.wait_for_no_conversation("bob", "g");
     w.create_group("h", &["ann", "bob"]);
     w.api_send_many("ann", "h", 2, 1);
@@ -263,8 +269,9 @@ fn readded_or_unblocked_member_regains_conversation() {
         let rows = rows.as_array().expect("expected a JSON array").clone();
         rows.iter().map(|c| (c["unread"].as_u64(), c["recents"].as_array().map(Vec::len))).collect::<Vec<_>>()
     };
-    // Each case holds the route prefix, the request field for uids, the action that restores bob, the body of that
-    // action, and the expected unread count. An empty action stands for `subscriber_add`.
+    // Each case first excludes bob from the group and then restores him. A case holds the route prefix, the name of the
+    // request field for uids, the action that restores bob, the body of that action, and the expected unread count. An
+    // empty action means that `subscriber_remove` excludes bob and `subscriber_add` restores him.
     let cases = [
         ("blacklist", "uids", "remove", json!({"uids": ["bob"]}), 4),
         ("blacklist", "uids", "set", json!({"uids": ["cid"]}), 4),
@@ -323,6 +330,7 @@ fn user_deny_list_blocks_direct_messages() {
 
 #[test]
 fn user_allow_list_is_enforced_when_enabled() {
+    // By default, the allow lists of users are ignored. Setting this option to `false` enforces them.
     let w = World::start_with(Options::default().env("WK_WHITELISTOFFOFPERSON", "false"));
     assert_eq!(w.sendack_reason("ann", "bob", 1), 13);
     w.post_ok("/channel/whitelist_add", channel_body("bob", 1, json!({"uids": ["ann"]})));
@@ -331,7 +339,7 @@ fn user_allow_list_is_enforced_when_enabled() {
         (1, 13, 13)
     );
     w.post_ok("/channel/info", channel_body("cid", 1, json!({"allow_stranger": 1})));
-    assert_eq!(w.sendack_reason("ann", "cid", 1), 1, "cid accepts non-contacts");
+    assert_eq!(w.sendack_reason("ann", "cid", 1), 1, "allow_stranger bypasses the allow list");
     w.post_ok("/channel/whitelist_remove", channel_body("bob", 1, json!({"uids": ["ann"]})));
     assert_eq!(w.sendack_reason("ann", "bob", 1), 13);
 }

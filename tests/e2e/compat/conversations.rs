@@ -1,4 +1,7 @@
 //! Tests for the conversation routes (http-api 7): sync, unread counts and deletion.
+//!
+//! A *conversation* is one entry in a user's chat list. It holds the user's read position (cursor) in one channel.
+//! Channel type 1 is a person channel, which a user addresses by the uid of the other user. Type 2 is a group.
 
 use super::world::{World, field_names, merge_fields, pluck_u64};
 use serde_json::{Value, json};
@@ -83,9 +86,10 @@ fn sync_applies_last_seqs_and_filters() {
     w.create_group("g", &["ann", "bob"]);
     w.api_send_many("ann", "g", 2, 2);
     let sync = |extra: Value| w.sync_conversations("bob", extra);
+    // `last_msg_seqs` holds the last seq that the client already has for each channel, as `id:type:seq`.
     let rows = sync(json!({"last_msg_seqs": "ann:1:2|g:2:2"}));
     assert_eq!((channel_ids(&rows), pluck_u64(&rows[0]["recents"], "message_seq")), (vec!["ann"], vec![3]));
-    assert_eq!(sync(json!({"last_msg_seqs": "ann:1:3|g:2:2"})), [json!(null); 0], "this also filters person channels");
+    assert_eq!(sync(json!({"last_msg_seqs": "ann:1:3|g:2:2"})), [json!(null); 0], "the client is already up to date");
     w.post_ok("/conversations/clearUnread", conversation_body("bob", "ann", 1, json!({})));
     for extra in [json!({"version": 1}), json!({"only_unread": 1})] {
         assert_eq!(channel_ids(&sync(extra)), ["g"], "only unread conversations are returned");
@@ -118,6 +122,7 @@ fn sync_paginates_after_filtering() {
 #[test]
 fn system_sender_creates_no_conversation() {
     let w = World::start();
+    // An empty `from_uid` selects the system sender.
     w.api_send("", "bob", 1, json!({}));
     w.api_send_many("ann", "bob", 1, 1);
     w.wait_for_conversation("bob", "ann", |_| true);

@@ -1,5 +1,6 @@
-//! Generates docs/reference/compatibility.md from the tables in `api_table` and `semantic_defects`. The tests check
-//! that the page is up to date, and that every test, file and mutant that the page cites exists.
+//! Generates the page docs/reference/compatibility.md from the tables in `api_table` and `semantic_defects`. The tests
+//! check that the page is up to date, and that every test, file and mutant (deliberately injected bug) that the page
+//! cites exists.
 
 use super::api_table::{API_DEFECTS, CHECKLIST, CompatEntry, CompatStatus, OTHER_ROUTES, P0_ROUTES};
 use super::semantic_defects::{Coverage, SEMANTIC_DEFECTS};
@@ -174,6 +175,7 @@ fn tables_cover_every_numbered_spec_item() {
     let numbers = |entries: &[CompatEntry]| {
         entries.iter().map(|entry| entry.id.parse::<usize>().expect("the id is a number")).collect::<Vec<_>>()
     };
+    // The counts come from http-api 20, http-api 19 and semantics 13. Update them when a spec gets a new item.
     assert_eq!(numbers(CHECKLIST), (1..=14).collect::<Vec<_>>());
     assert_eq!(numbers(API_DEFECTS), (1..=27).collect::<Vec<_>>());
     assert_eq!(

@@ -1,8 +1,12 @@
 //! Tests for message events, which stream the content of a message after it was sent (http-api 5).
 //!
-//! The deltas (text fragments) of an open stream are kept only in memory, so they are lost if the leader crashes. The
-//! last test covers that case. One test mode kills a cluster node repeatedly (see `Victim`). The other tests suspend
-//! these kills while they depend on deltas.
+//! Each event belongs to one *lane* of its message, named by `event_key`. A *delta* event appends a text fragment to
+//! the lane. The accumulated content of a lane is its *snapshot*. Deltas are kept only in memory until the lane is
+//! closed, so they are lost if the leader crashes. The last test covers that case.
+//!
+//! With `WUKONGIM_TEST_NODES=3+kill`, one cluster node (`w.server.victim`) is killed repeatedly. A test that depends on
+//! deltas pauses the kills with `suspend_kills`. `kill` kills the node and ends the pause. In the other test modes,
+//! both calls do nothing.
 
 use super::world::{TestClient, World, base64, field_names, merge_fields};
 use serde_json::{Value, json};
@@ -70,7 +74,8 @@ fn stream_session_is_found_from_any_shard() {
     let w = World::start();
     let sent = start_stream(&w, "m1");
     // The event specifies neither the sender nor the message id. The server takes both from the stream session, a row
-    // that was stored when the message was sent. This must work regardless of which shard handles the request.
+    // that it stored when the message was sent. The server has several shards, and the lookup must work regardless of
+    // which shard handles the request.
     let mut bob = w.connect("bob");
     w.server.victim.suspend_kills();
     let result = add_event(&w, delta_body("m1", "e1", "hel"));
@@ -229,7 +234,8 @@ fn eventsync_returns_lanes_with_filters_and_pagination() {
     );
     actual["events"][1]["occurred_at"] = json!(0);
     assert_eq!(actual, expected);
-    // Private events are filtered before the limit is applied, so the page is full and `more` is correct.
+    // The server removes private and restricted events before it applies the limit, so the page is full and `more` is
+    // correct.
     let page = sync_events(json!({"limit": 2}));
     assert_eq!((page["events"].as_array().map(Vec::len), &page["more"]), (Some(2), &json!(0)));
     let page = sync_events(json!({"limit": 1}));
@@ -263,13 +269,14 @@ fn snapshots_survive_crash_and_lost_deltas_are_reported() {
     w.server.kill9();
     w.server.launch();
     w.api = w.server.api();
-    // The crash lost the delta. Closing the stream must fail. Otherwise, the server would store an empty text as the
-    // complete content.
+    // The crash lost the delta, so closing the stream must fail. If it succeeded, the server would store an empty text
+    // as the complete content.
     for event_type in ["stream.close", "stream.finish"] {
         let response = w.api.post("/message/event", &event_body("m1", "e3", event_type, json!({})));
         assert_eq!(response.status, 400);
         assert!(response.json()["msg"].as_str().is_some_and(|m| m.contains("stream.snapshot")), "{response:?}");
     }
+    // The backend recovers by sending the text so far as a snapshot.
     add_event(&w, event_body("m1", "e4", "stream.snapshot", json!({"payload": {"kind": "text", "text": "half"}})));
     add_event(&w, delta_body("m1", "e5", " and whole"));
     let finish = add_event(&w, event_body("m1", "e6", "stream.finish", json!({})));

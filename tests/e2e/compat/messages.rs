@@ -1,7 +1,14 @@
 //! Tests for the message routes (http-api 4): sending, command sync, lookups and history sync.
 //!
-//! Channel type 1 is a person channel, and 2 is a group. Reason code 1 means success; wire-protocol 6.1 lists the
-//! others.
+//! A *command* is a message with `sync_once`, which is meant for the client application and not for the user. Commands
+//! are stored in a separate log, whose channel id ends in `____cmd`. `/message/sync` returns a user's commands until
+//! they are acknowledged.
+//!
+//! Channel type 1 is a person channel, 2 is a group, and 8 is a temporary channel. Reason code 1 means success;
+//! wire-protocol 6.1 lists the others.
+//!
+//! With `WUKONGIM_TEST_NODES=3+kill`, one cluster node (`w.server.victim`) is killed repeatedly. `suspend_kills` pauses
+//! the kills, and `kill` kills the node and ends the pause. In the other test modes, both calls do nothing.
 
 use super::world::{
     World, assert_failed, base64, default_payload, field_names, merge_fields, pluck_sorted_strings, pluck_u64,
@@ -39,6 +46,7 @@ fn send_returns_outcome_and_deduplicates() {
         msg_no.len() == 33 && msg_no.ends_with('0') && msg_no[..32].bytes().all(|b| b.is_ascii_hexdigit()),
         "{msg_no}"
     );
+    // With `wait: 0`, the server responds before it stores the message, so the response has no seq.
     let no_wait = w.api_send("ann", "bob", 1, json!({"wait": 0}));
     assert_eq!((&no_wait["message_seq"], &no_wait["reason"]), (&json!(0), &json!(1)));
     assert!(no_wait["message_id"].as_i64().is_some_and(|id| id > 0));
@@ -119,7 +127,8 @@ fn ban_and_disband_also_block_api_sends() {
         }
     }
     set_flags(1, 0);
-    // With `wait: 0`, the response does not report the rejection, as in upstream.
+    // With `wait: 0`, the server responds before it checks the ban. The response therefore reports success, as in
+    // upstream.
     assert_eq!(w.api_send("ann", "g", 2, json!({"wait": 0}))["reason"], json!(1));
 }
 
@@ -137,8 +146,8 @@ fn send_timeout_returns_error_and_retry_is_stored_once() {
         });
         w.api.post("/message/send", &body)
     };
-    // In a cluster, a leader failover can also take longer than the shortened timeout. In that case, retry with the
-    // same `client_msg_no`, as the error message recommends.
+    // In a cluster, a send can time out even without a disk stall, because a leader failover can take longer than the
+    // shortened timeout. In that case, retry with the same `client_msg_no`, as the error message recommends.
     let send_with_retries = |msg_no: &str, wait: u8| {
         let attempt = || Some(send(msg_no, wait)).filter(|response| !response.body.contains("no outcome within"));
         let response = wait_for("a response other than a timeout", TIMEOUT, attempt);
@@ -212,6 +221,7 @@ fn commands_are_synced_until_acked() {
     assert_eq!(send_command("c2")["message_seq"], json!(2));
     assert_eq!(w.message_seqs("bob", "g", 2), [0; 0], "commands are not stored in the message log");
     assert_eq!(w.message_seqs("bob", "g____cmd", 2), [1, 2]);
+    // The server ignores the values of `message_seq` here and of `last_message_seq` below. A limit of 0 means 200.
     let sync = |limit: i64| w.post("/message/sync", json!({"uid": "bob", "limit": limit, "message_seq": 99}));
     let list = sync(0);
     assert_eq!(pluck_u64(&list, "message_seq"), [1, 2]);
@@ -292,7 +302,8 @@ fn command_to_subscriber_list_is_delivered_and_survives_crash() {
     assert_eq!((recv.channel_id.as_str(), recv.channel_type), ("systemcmdonline", 8));
     eve.expect_no_event();
     assert_eq!(w.post("/message/sync", json!({"uid": "bob"})).as_array().map(Vec::len), Some(1));
-    // The subscriber list survives a restart.
+    // The stored command survives a crash. After the restart, bob's sync returns both that command and a new one that
+    // is sent to the same subscribers.
     drop((ann, eve));
     w.server.restart();
     w.post("/message/send", body(0));
@@ -351,7 +362,8 @@ fn message_fields_match_upstream() {
     assert_eq!(m["message_idstr"], json!(m["message_id"].as_i64().expect("message_id is an integer").to_string()));
     assert_eq!((&m["payload"], &m["from_uid"], &m["channel_id"]), (&json!("aGk="), &json!("ann"), &json!("bob")));
     assert_eq!((&m["expire"], &m["topic"], &m["client_msg_no"]), (&json!(3600), &json!("t"), &json!("no1")));
-    // Every message has its header bits, including the first one of the range.
+    // Every returned message must have the header flags that it was sent with (`api_send` sets `red_dot`). Upstream
+    // omits the flags of the first message in a response.
     for m in &messages {
         assert_eq!(m["header"], json!({"no_persist": 0, "red_dot": 1, "sync_once": 0}));
     }
@@ -378,7 +390,7 @@ fn messages_are_looked_up_by_seq_id_and_client_msg_no() {
     let keys = json!({
         "message_seqs": [4, 99, 2], "message_ids": [messages[0]["message_id"], 1], "client_msg_nos": ["no3", "none"],
     });
-    assert_eq!(lookup(keys), [4, 2, 1, 3], "matches by seq, then id, then client_msg_no, each in request order");
+    assert_eq!(lookup(keys), [4, 2, 1, 3], "the result order is: message_seqs, message_ids, client_msg_nos");
     assert_eq!(lookup(json!({})), [0; 0]);
     w.post_err("/messages", json!({"login_uid": "bob", "channel_id": "", "channel_type": 1}));
     w.post_err("/messages", json!({"channel_id": "ann", "channel_type": 1}));
@@ -439,7 +451,8 @@ fn message_is_found_by_client_msg_no() {
 }
 
 /// Reads one range of the group `g` with `/channel/messagesync`, and returns the seqs and the `more` flag. `pull_mode`
-/// is 0 to read downward from `start`, and 1 to read upward.
+/// is 0 to read from `start` toward older messages (downward), and 1 to read toward newer messages (upward). If `start`
+/// and `end` are both 0, the newest messages are returned.
 fn sync_range(w: &World, start: u64, end: u64, limit: i64, pull_mode: u8) -> (Vec<u64>, u64) {
     let page = w.post("/channel/messagesync", json!({
         "login_uid": "ann", "channel_id": "g", "channel_type": 2, "start_message_seq": start, "end_message_seq": end,
@@ -593,6 +606,7 @@ fn client_command_is_stored_in_command_log() {
 fn only_master_device_recvack_acks_command() {
     let w = World::start_with(Options::default().env("WK_TOKENAUTHON", "true"));
     w.create_group("g", &["bob", "cid"]);
+    // Device level 1 makes bob's device a master device, and level 0 makes cid's device a slave device.
     for (uid, level) in [("bob", 1), ("cid", 0)] {
         w.post_ok("/user/token", json!({"uid": uid, "token": "t", "device_flag": 0, "device_level": level}));
     }

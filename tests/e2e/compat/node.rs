@@ -1,5 +1,10 @@
-//! Tests for the conventions that apply to all routes (http-api 2), for route discovery (http-api 10), for health
-//! probes and statistics (http-api 11), and for the load generator API (http-api 18.4).
+//! Tests for the conventions that apply to all routes (http-api 2), for closing connections (http-api 9), for server
+//! address discovery (http-api 10), for health probes and statistics (http-api 11), and for the load generator API
+//! (http-api 18.4).
+//!
+//! With `WUKONGIM_TEST_NODES=3+kill`, one cluster node (`w.server.victim`) is killed repeatedly, and a test fails if
+//! that node was never killed. `suspend_kills` pauses the kills, and `kill` kills the node and ends the pause. In the
+//! other test modes, both calls do nothing.
 
 use super::world::{World, assert_failed};
 use serde_json::{Value, json};
@@ -42,6 +47,7 @@ fn unknown_route_returns_plain_text_404() {
         assert_eq!((response.status, response.body.as_str()), (404, "404 page not found"), "{method} {path}");
         assert_eq!(response.header("content-type"), Some("text/plain"));
     }
+    // A path with a trailing slash is redirected to the path without it.
     assert_eq!(w.api.get("/user/systemuids/").header("location"), Some("/user/systemuids"));
     assert_eq!(w.api.request("POST", "/message/send/", &[], "{}").status, 307);
 }
@@ -111,10 +117,11 @@ fn route_addresses_match_sdk_formats() {
     }
     assert_eq!(w.post("/route/batch?intranet=1", json!([]))[0]["uids"], json!([]));
     w.post_err("/route/batch", json!({}));
+    // No node has the id 4711.
     assert_failed(&w.api.get("/route?node_id=4711"));
     let wss = World::start_with(Options::default().env("WK_EXTERNAL_WSSADDR", "wss://im.example:443"));
-    // In the test mode that kills nodes, each server must see at least one kill, and this one gets too few requests to
-    // trigger it.
+    // With `3+kill`, each cluster must have at least one kill. This cluster gets too few requests to trigger an
+    // automatic kill.
     wss.server.victim.kill();
     assert_eq!(wss.get("/route")["wss_addr"], json!("wss://im.example:443"));
 }
@@ -178,6 +185,7 @@ fn conn_kick_and_remove_close_only_target_connection() {
     for (path, reason) in [("/conn/kick", Some(12)), ("/conn/remove", None)] {
         let (mut ann, mut bob) = (w.connect("ann"), w.connect("bob"));
         let id = get_node_stats(&w, "/connz?uid=ann")["connections"][0]["id"].clone();
+        // The connection belongs to ann, so a request with bob's uid has no effect.
         w.post_ok(path, json!({"uid": "bob", "conn_id": id}));
         ann.expect_no_event();
         w.post_ok(path, json!({"uid": "ann", "conn_id": id}));
@@ -216,6 +224,7 @@ fn oversized_body_or_list_is_rejected() {
     let mut status = [0; 12];
     stream.read_exact(&mut status).expect("the server responds without waiting for the body");
     assert_eq!(&status, b"HTTP/1.1 413");
+    // With `3+kill`, the test needs at least one kill, but it makes too few requests to trigger an automatic kill.
     w.server.victim.kill();
     // One uid more than `ONLINE_UIDS_MAX`.
     let too_many_uids: Vec<Value> = (0..10_001).map(|n| json!(format!("u{n}"))).collect();

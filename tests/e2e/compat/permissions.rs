@@ -1,8 +1,15 @@
-//! Tests for access control features that upstream lacks (semantics 4.6.4, 4.11.7, 4.11.8): `whitelist_only` users, API
-//! sends that check the sender's permissions, and group messages with an audience. The audience (`subscribers` in the
-//! request) lists the only users who may see the message.
+//! Tests for access control features that upstream lacks (semantics 4.6.4, 4.11.7, 4.11.8):
 //!
-//! Reason code 1 means success; wire-protocol 6.1 lists the others.
+//! - A user with `whitelist_only` accepts messages only from the users on their allow list.
+//! - An API send with `check` is subject to the sender's permissions, like a client's SEND.
+//! - A group message can have an *audience* (`subscribers` in the request). Other users do not see the message or its
+//!   events, except for the sender. Events stream additional text to a message after it was sent (http-api 5).
+//!
+//! Channel type 1 is a person channel, and 2 is a group. An empty sender is the system account. Reason code 1 means
+//! success; wire-protocol 6.1 lists the others.
+//!
+//! With `WUKONGIM_TEST_NODES=3+kill`, one cluster node (`w.server.victim`) is killed repeatedly. `suspend_kills` pauses
+//! the kills, and `kill` kills the node and ends the pause. In the other test modes, both calls do nothing.
 
 use super::world::{World, base64, merge_fields, pluck_u64};
 use serde_json::{Value, json};
@@ -37,11 +44,13 @@ fn check_option_enforces_sender_permissions() {
     w.post_ok("/channel/blacklist_add", channel_body("g", 2, json!({"uids": ["denied"]})));
     w.post_ok("/channel/info", channel_body("banned", 1, json!({"ban": 1})));
     w.post_ok("/channel/info", channel_body("muted", 1, json!({"send_ban": 1})));
+    // A uid that ends in `___vstr` is a visitor, who may not send to a group.
     let senders = ["ann", "", "non_member", "denied", "banned", "muted", "v___vstr"];
     let reasons = |extra: Value| senders.map(|from| w.api_send(from, "g", 2, extra.clone())["reason"].clone());
     assert_eq!(reasons(json!({"check": true, "wait": 0})), [1, 1, 3, 4, 19, 25, 11]);
     assert_eq!(w.message_seqs("ann", "g", 2), [1, 2]);
     assert_eq!(reasons(json!({})), [1; 7]);
+    // `check` cannot be combined with `subscribers`.
     w.post_err("/message/send", json!({"subscribers": ["ann"], "sync_once": 1, "check": true, "payload": "aGk="}));
     let to_bob = |check| json!({"from_uid": "ann", "subscribers": ["bob"], "check": check, "payload": "aGk="});
     w.post_err("/message/send", channel_body("g", 2, to_bob(true)));
@@ -87,8 +96,11 @@ fn message_with_audience_reaches_only_audience() {
     assert_eq!((w.message_seqs(&uids[0], "g", 2), w.message_seqs(&uids[1_000], "g", 2)), (vec![2], vec![2, 3]));
 }
 
-/// Posts a text delta for the message `msg_no` in the group `g`. Returns `false` if the server rejects the delta
-/// because another message has the same `client_msg_no`.
+/// Posts a text delta (an event that appends `text`) for the message `msg_no` in the group `g`. `event` holds
+/// additional request fields that identify the message, such as `from_uid` or `message_id`.
+///
+/// Returns `true` if the server accepts the delta, and `false` if the server rejects it because another message has the
+/// same `client_msg_no`.
 fn try_add_delta(w: &World, msg_no: &str, text: &str, mut event: Value) -> bool {
     let payload = json!({"kind": "text", "delta": text});
     merge_fields(
@@ -151,8 +163,9 @@ fn events_go_to_first_message_with_same_client_msg_no() {
     let selectors = ["eve", "ann"]
         .map(|recipient| json!({"from_uid": "bot", "message_id": send_no_persist(recipient)["message_id"]}));
     assert_eq!(selectors.map(|selector| try_add_delta(&w, "twice", "x", selector)), [true, false]);
-    // The first message is sent without `is_stream`, so it has no stream session (a stored row with its sender and id).
-    // The same is true of every message that a client sends.
+    // In the last case, the first of the two messages is sent without `is_stream` and without an audience. It therefore
+    // has no stream session (a stored row with its sender and id). Messages that clients send have no stream session
+    // either.
     w.api_send("eve", "g", 2, json!({"client_msg_no": "plain"}));
     assert!(try_add_delta(&w, "plain", "x", json!({"from_uid": "eve"})));
     w.api_send("bot", "g", 2, stream_fields("plain", &["ann"]));
@@ -178,6 +191,7 @@ fn reads_and_cursor_updates_do_not_require_membership() {
     w.api_send("ann", "g", 2, json!({}));
     let recent_seqs = calls
         .map(|(uid, _)| w.sync_conversations(uid, json!({})).pop().map(|c| pluck_u64(&c["recents"], "message_seq")));
+    // Only the conversations of dan and eve appear, and they omit message 2, whose audience is clara.
     assert_eq!(recent_seqs, [None, Some(vec![3, 1]), Some(vec![3, 1]), None]);
 }
 
@@ -186,9 +200,12 @@ fn hidden_message_is_excluded_from_pages_and_unread_count() {
     let mut w = World::start_for_crash_test();
     w.create_group("g", &["ann", "bob"]);
     for seq in 1..=50 {
+        // An empty list means that the message has no audience, so bob sees only the messages 2, 4 and 30.
         let audience = if [2, 4, 30].contains(&seq) { json!([]) } else { json!(["ann"]) };
         w.api_send("", "g", 2, json!({"subscribers": audience, "client_msg_no": format!("n{seq}")}));
         if seq == 40 {
+            // This conversation is newer than the last group message that bob sees, but older than the last one that
+            // ann sees. The two users therefore get their conversations in opposite orders.
             w.api_send("ann", "bob", 1, json!({}));
         }
     }

@@ -1,12 +1,13 @@
 //! The defects in upstream's message processing (semantics 13), each with the tests that would detect it in this
 //! server.
 //!
-//! The module `document` renders this table into docs/reference/compatibility.md, so its text is Markdown.
+//! The module `document` renders this table into docs/reference/compatibility.md, so its text is Markdown. In the
+//! table, a *command* is a message with `sync_once`, which is meant for the client application and not for the user.
 
 /// How the tests cover a defect.
 #[derive(Clone, Copy)]
 pub enum Coverage {
-    /// Each of the cited tests would detect the defect. The format is that of `CompatEntry::evidence`.
+    /// Holds citations of the tests that would detect the defect, in the format of `CompatEntry::evidence`.
     CoveredBy(&'static str),
     /// This server keeps upstream's behavior on purpose. Holds the reason and the tests for that behavior.
     SameAsUpstream(&'static str, &'static str),
@@ -311,7 +312,7 @@ pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
     ),
     (
         55,
-        "Replicas diverge, because applying the log reorders commands and reads the clock.",
+        "Replicas diverge, because applying the log reorders its entries and reads the clock.",
         CoveredBy("core/tests/core/flight.rs::replay_reproduces_recorded_outputs"),
     ),
     (

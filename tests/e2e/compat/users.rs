@@ -1,7 +1,10 @@
 //! Tests for the user routes (http-api 8): tokens, devices, online status and system accounts.
 //!
-//! The device flags are 0 (app), 1 (web) and 2 (PC). The device levels are 0 (slave) and 1 (master). The reason codes
-//! include 2 (authentication failed), 12 (kicked) and 19 (banned); see wire-protocol 6.1.
+//! The device flags are 0 (app), 1 (web) and 2 (PC). The device levels are 0 (slave) and 1 (master). A *master token*
+//! is a token that is set with level 1. Setting one disconnects (kicks) the user's connections that have the same
+//! device flag.
+//!
+//! The reason codes include 2 (authentication failed), 12 (kicked) and 19 (banned); see wire-protocol 6.1.
 
 use super::world::World;
 use serde_json::{Value, json};
@@ -15,6 +18,7 @@ fn device_login(uid: &str, flag: u8, token: &str) -> Login {
 
 /// Tries to log in, asserts that the server rejects the login, and returns the reason code.
 fn login_refusal_reason(w: &World, login: &Login) -> u8 {
+    // With `WUKONGIM_TEST_NODES=3+kill`, a login counts as a test step, which may kill or restart a cluster node.
     w.server.victim.step();
     match Connection::connect(&w.server.tcp(), login) {
         Err(ConnectError::Refused(reason)) => reason.0,
@@ -186,6 +190,7 @@ fn system_uids_bypass_permission_checks() {
         w.post_ok(path, json!({}));
         w.post_err(path, json!({"uids": "sys"}));
     }
+    // Upstream nodes call these routes on each other. This server accepts the requests and does nothing.
     for path in ["/user/systemuids_add_to_cache", "/user/systemuids_remove_from_cache"] {
         w.post_ok(path, json!({"uids": ["sys"]}));
     }

@@ -1,7 +1,9 @@
 //! The test fixture for the compatibility tests: a dedicated server, helpers for its HTTP API, and a test client.
 //!
-//! `WUKONGIM_TEST_NODES` selects the test mode. The server is a standalone node by default, and a cluster with `3`.
-//! With `3+kill`, one node of the cluster (the [`Victim`]) is killed repeatedly during the test.
+//! `WUKONGIM_TEST_NODES` selects the test mode. The server is a standalone node by default, and a three-node cluster
+//! with the value `3`. With `3+kill`, one node of the cluster (the [`Victim`]) is killed repeatedly during the test.
+//! Each API call, login and SEND counts as a step, and the number of steps decides when that node is killed or
+//! restarted.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -34,7 +36,7 @@ impl World {
         World::new(Server::service, options)
     }
 
-    /// Starts a server that the test itself kills or restarts.
+    /// Starts a server that the test itself kills or restarts. No node is killed automatically, even with `3+kill`.
     pub fn start_for_crash_test() -> World {
         World::new(Server::service_to_kill, Options::default())
     }
@@ -109,7 +111,7 @@ impl World {
         TestClient { conn, client_seq: 0, victim: self.server.victim.clone(), received_ids: HashSet::new() }
     }
 
-    /// Sends one message as `from` on a new connection and returns the reason code of the SENDACK.
+    /// Sends one message as the user `from` on a new connection and returns the reason code of the SENDACK.
     pub fn sendack_reason(&self, from: &str, channel_id: &str, channel_type: u8) -> u8 {
         self.connect(from).send(channel_id, channel_type, Flags::RED_DOT).0
     }
@@ -151,7 +153,8 @@ impl World {
     }
 }
 
-/// A logged-in TCP client that numbers its SENDs and acknowledges the messages that it receives.
+/// A logged-in TCP client that numbers its SENDs and acknowledges the messages that it receives. An *event* in its
+/// methods is a client [`Event`], such as a RECV, a SENDACK or a DISCONNECT.
 pub struct TestClient {
     pub conn: Connection,
     client_seq: u32,
@@ -184,6 +187,7 @@ impl TestClient {
     }
 
     /// Sends a message with the given `client_msg_no`. Returns the reason code, message id and seq of the SENDACK.
+    /// Messages that arrive before the SENDACK are acknowledged and discarded.
     pub fn send_with_msg_no(
         &mut self,
         msg_no: &str,

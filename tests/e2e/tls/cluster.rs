@@ -21,6 +21,7 @@ fn enable_cluster_tls(node: &mut Server, ca: &CertAuthority) {
     }
 }
 
+/// Starts the process of every node without waiting until the nodes are ready.
 fn spawn_nodes(cluster: &mut Cluster) {
     cluster.nodes.iter_mut().for_each(|node| node.spawn().unwrap());
 }
@@ -37,9 +38,11 @@ fn cluster_serves_with_tls_on_all_ports_and_rotates_ca() {
         ann.send("bob", &text);
         bob.expect_message(&text);
     }
+    // The port for other nodes rejects a client that presents no certificate.
     let refusal = old_ca.connect(&cluster.peer_addr(1)).read(&mut [0]).unwrap_err();
     assert!(refusal.to_string().contains("CertificateRequired"), "{refusal}");
 
+    // Switch every node to the new CA. The existing links between the nodes must stay up.
     for node in &mut cluster.nodes {
         new_ca.issue(node.dir(), certificate());
         trust_cas(node, &[&new_ca]);

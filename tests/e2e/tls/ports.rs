@@ -81,8 +81,8 @@ fn log_explains_each_kind_of_handshake_failure() {
     let _plain = send_raw("203.0.113.1", b"GET / HTTP/1.1\r\n\r\n");
     server.wait_for_log("203.0.113.1 (TLS: this port requires TLS, but the client sent plaintext)");
 
-    // The first 48 KiB of a ClientHello that announces 60 KiB. Without the server's own size limit, rustls would wait
-    // for the rest.
+    // Sends 48 KiB of a ClientHello that announces 60 KiB. Without the server's own size limit, rustls would wait for
+    // the rest. Each record has a TLS record header (handshake, 4 KiB), followed by a ClientHello header and zeros.
     let record = [&[0x16, 3, 1, 0x10, 0, 1, 0, 0xF0, 0][..], &[0; 4_092]].concat();
     let _oversized = send_raw("203.0.113.2", &record.repeat(12));
     server.wait_for_log("203.0.113.2 (TLS: the peer sent too much ciphertext without application data)");
@@ -133,6 +133,7 @@ fn unfinished_handshakes_time_out() {
     let (server, ca) = start_with_low_fd_limit(options);
     for mut stream in start_handshakes(&server, &ca) {
         let result = stream.read_to_end(&mut Vec::new());
+        // `WouldBlock` means that the read timed out, so the server has not closed the connection.
         assert!(!result.is_err_and(|e| e.kind() == std::io::ErrorKind::WouldBlock), "a connection is still open");
     }
     assert!(!server.log().contains("cannot accept"), "the server ran out of file descriptors");
@@ -149,6 +150,7 @@ fn https_flag_enables_tls_only_on_listed_ports() {
         let response = get(ca.connect(&addr), "/");
         assert!(response.starts_with("HTTP/1.1 200") && response.contains("<html"), "{response}");
         assert!(get(connect_plain(&addr), "/").contains("this port requires TLS"));
+        // The API port is not listed in `--https`, so it does not accept TLS.
         assert!(ca.handshake(&server.http()).is_err());
     }
 }

@@ -1,4 +1,5 @@
-//! Tests that certificates, the log level and limits can be reloaded while clients stay connected.
+//! Tests that certificates, the log level and limits can be reloaded while clients stay connected, and that invalid
+//! settings are rejected.
 
 use rustix::process::Signal;
 use std::fs;
@@ -11,12 +12,12 @@ use wukong_tests::support::{Options, Server, TempDir, wait_for};
 fn sighup_loads_valid_certificate_and_rejects_invalid_one() {
     let (mut server, old_ca) = start(Options::default());
     let (new_ca, dir) = (CertAuthority::new(), server.dir().to_owned());
-    let (mut ann, ports) =
+    let (mut ann, tls_addrs) =
         (WsClient::connect(&server, &old_ca, "ann"), ["wss", "tls_tcp", "http"].map(|name| addr_of(&server, name)));
     let mut assert_reload_rejected = |reason: &str| {
         server.signal(Signal::HUP);
         server.wait_for_log(reason);
-        ports.iter().for_each(|addr| old_ca.handshake(addr).unwrap());
+        tls_addrs.iter().for_each(|addr| old_ca.handshake(addr).unwrap());
     };
     fs::copy(new_ca.file("ca.key"), dir.join("key.pem")).unwrap();
     assert_reload_rejected("does not belong to the key");
@@ -32,10 +33,12 @@ fn sighup_loads_valid_certificate_and_rejects_invalid_one() {
     new_ca.issue(&dir, certificate());
     server.signal(Signal::HUP);
     server.wait_for_log("certificates are reloaded and apply to new connections section=wssConfig");
-    assert!(ports.iter().all(|addr| new_ca.handshake(addr).is_ok() && old_ca.handshake(addr).is_err()));
+    assert!(tls_addrs.iter().all(|addr| new_ca.handshake(addr).is_ok() && old_ca.handshake(addr).is_err()));
     WsClient::connect(&server, &new_ca, "bob").send("ann", "new here");
     ann.expect_message("new here");
 
+    // Reload with the CA certificate appended to the chain, then reload without it. The server must warn about the
+    // shorter chain, because it often means that the intermediate certificates were forgotten.
     let leaf_cert = fs::read(dir.join("cert.pem")).unwrap();
     fs::write(dir.join("cert.pem"), [&leaf_cert[..], &fs::read(new_ca.file("ca.pem")).unwrap()].concat()).unwrap();
     server.signal(Signal::HUP);
@@ -60,7 +63,7 @@ fn changed_certificate_is_loaded_without_signal() {
     ann.expect_message("new here");
 }
 
-/// Starts a server whose configuration file contains `text`.
+/// Starts a server whose configuration file contains `text`. The server also gets the flag `--shards=2`.
 fn start_with_config(text: &str) -> Server {
     let mut server = Server::new(Options::default());
     fs::write(server.dir().join("wk.yaml"), text).unwrap();
@@ -81,22 +84,23 @@ fn reload_config(server: &mut Server, text: &str) -> String {
 #[test]
 fn log_level_is_reloaded_unless_config_is_invalid() {
     let mut server = start_with_config("log: warn");
-    // Tests whether the log level `info` is enabled. The server logs an invalid handshake at that level before it
-    // closes the connection.
-    let is_logged = |server: &Server, ip: &str| {
+    // Returns whether the log level `info` is enabled. It sends an invalid handshake from the address `ip`, which the
+    // server logs at that level before it closes the connection. Each call needs a new `ip`.
+    let is_info_enabled = |server: &Server, ip: &str| {
         let mut stream = connect_plain(&server.ws());
         stream.write_all(format!("PROXY TCP4 {ip} 10.0.0.1 7 8\r\n\0\0").as_bytes()).unwrap();
         stream.read_to_end(&mut Vec::new()).unwrap();
         server.log().contains(ip)
     };
-    assert!(!is_logged(&server, "203.0.113.1"));
+    assert!(!is_info_enabled(&server, "203.0.113.1"));
     let log = reload_config(&mut server, "log: info\nmanagerToken: sesame\ntokenAuthOn: true\nshards: 7");
     assert!(log.contains("log is info (was warn)") && !log.contains("sesame"), "{log}");
+    // `shards` also changed in the file, but the `--shards` flag overrides the file, so the setting keeps its value.
     assert!(
         log.contains("need a restart keys=tokenAuthOn, managerToken\n"),
-        "the --shards flag must override the file: {log}"
+        "only tokenAuthOn and managerToken must need a restart, not shards: {log}"
     );
-    assert!(is_logged(&server, "203.0.113.2"));
+    assert!(is_info_enabled(&server, "203.0.113.2"));
     for (n, invalid_config) in
         (3..).zip(["log: wran", "log: warn\nlimits:\n  maxOutputBuffer: much", "log: [", "log: warn\nwssAddr: :1"])
     {
@@ -104,17 +108,19 @@ fn log_level_is_reloaded_unless_config_is_invalid() {
             reload_config(&mut server, invalid_config).contains("keeping the previous configuration"),
             "{invalid_config}"
         );
-        assert!(is_logged(&server, &format!("203.0.113.{n}")), "{invalid_config}");
+        assert!(is_info_enabled(&server, &format!("203.0.113.{n}")), "{invalid_config}");
     }
-    for accidental_config in ["", "\n", "lgo: warn"] {
+    // An empty file or a misspelled key is probably a mistake. Applying such a file would reset settings to their
+    // defaults, so the reload rejects it.
+    for likely_mistake in ["", "\n", "lgo: warn"] {
         assert!(
-            reload_config(&mut server, accidental_config).contains("keeping the previous configuration"),
-            "{accidental_config}"
+            reload_config(&mut server, likely_mistake).contains("keeping the previous configuration"),
+            "{likely_mistake}"
         );
     }
     let log = reload_config(&mut server, "log: error");
     assert!(log.contains("log is error (was info)") && !log.contains("restart"), "{log}");
-    assert!(!is_logged(&server, "203.0.113.9"));
+    assert!(!is_info_enabled(&server, "203.0.113.9"));
 }
 
 #[test]
@@ -137,8 +143,9 @@ fn reloaded_limits_apply_to_existing_connections() {
 }
 
 #[test]
-fn invalid_tls_and_log_options_are_rejected_before_startup() {
+fn config_command_rejects_invalid_tls_and_log_options() {
     let (dir, ca) = (TempDir::new(), CertAuthority::new());
+    // A certificate for links between nodes must allow both server and client authentication. This one does not.
     let mut server_only = certificate();
     server_only.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
     ca.issue(dir.path(), server_only);

@@ -22,6 +22,7 @@ pub enum RetryPolicy {
 
 impl ApiRequest {
     /// Returns the slot whose leader serves the request, or `None` if the shard that received the request serves it.
+    /// The result is also `None` if the request names a slot that does not exist. `slots` is the total number of slots.
     #[must_use]
     pub fn serving_slot(&self, slots: u16) -> Option<SlotId> {
         match self {
@@ -39,7 +40,8 @@ impl ApiRequest {
             // The server can detect a duplicate only if the message is stored and has a `client_msg_no`.
             Self::Send(s) if s.flags.no_persist() || s.client_msg_no.trim().is_empty() => RetryPolicy::Never,
             Self::Send(_) => RetryPolicy::InOrder,
-            // These requests can change state even if `is_write` returns `false` for them.
+            // These requests, and the two retention requests below, can change state even when `is_write` returns
+            // `false`.
             Self::SendBatch { .. }
             | Self::CommandSync { .. }
             | Self::Hooks(HookRequest::Retry(_) | HookRequest::Drop(_)) => RetryPolicy::Never,
@@ -53,10 +55,11 @@ impl ApiRequest {
         }
     }
 
-    /// Returns whether the leader must confirm its leadership before it serves the request.
+    /// Returns whether the slot's leader must confirm its leadership before it serves the request.
     ///
     /// This is necessary if the response depends on the slot's tables, because a deposed leader could have stale rows.
-    /// It is not necessary if the request always commits an entry afterward, because the commit proves the leadership.
+    /// It is not necessary if the request always commits a log entry, because the commit proves the leadership. It is
+    /// also not necessary for reads of a channel's messages, because the channel confirms its own leadership.
     pub(crate) fn reads_slot(&self) -> bool {
         match self {
             Self::Send(send) => send.check,

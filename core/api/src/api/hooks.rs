@@ -1,10 +1,14 @@
 //! Hook calls from a shard to external receivers, and administrative requests about hooks (docs/guide/hooks.md).
 //!
 //! A *receiver* is a webhook, a plugin or the search index. A *feed* delivers one kind of event to one receiver, and
-//! each event is an *item*. The core tracks the pending items in *hook tasks* and decides when to retry. Items that it
-//! stops retrying become a *dead letter*. An *interceptor* is a receiver that can reject a message or a login.
+//! each event is an *item*. The core tracks the pending items in *hook tasks* and decides when to retry. When the core
+//! stops retrying some items, it stores them as a *dead letter*. An *interceptor* is a receiver that can reject a
+//! message or a login.
 //!
 //! The runtime makes each call once and reports the result.
+//!
+//! A channel id in *client form* is the id as a user writes it, for example the other user's uid. The *stored form* is
+//! the same for all users, for example `alice@bob`.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -58,7 +62,7 @@ pub enum HookItem {
     Offline {
         /// The message's channel, in stored form.
         channel: ChannelKey,
-        /// The message. Its seq is 0 if it is not stored.
+        /// The message. Its seq is 0 if the message is not stored (`no_persist`).
         record: Record,
         /// The offline recipients. The list is never empty and never includes the sender.
         to: Vec<OfflineRecipient>,
@@ -70,7 +74,7 @@ pub enum HookItem {
         /// The details of the change.
         line: StatusLine,
     },
-    /// A message's event stream ended.
+    /// A lane of a message ended. A lane is one stream of updates to the message, such as the text of a bot's reply.
     Stream(Box<EndedStream>),
 }
 
@@ -95,7 +99,8 @@ pub struct SendCheck {
     pub topic: Text,
     /// The payload, including any change by previous interceptors.
     pub payload: Bytes,
-    /// The sending device. `None` if a backend sent the message, or if the connection has been kicked since.
+    /// The sending device. `None` if a backend sent the message, or if the connection was kicked after the SEND
+    /// arrived.
     pub device: Option<SendingDevice>,
 }
 
@@ -132,7 +137,8 @@ pub enum HookResult {
     Accepted,
     /// The message may be sent. `Some` replaces its payload.
     Allowed(Option<Bytes>),
-    /// The message or login is rejected. A SENDACK carries this reason, whereas a CONNACK always carries `AUTH_FAIL`.
+    /// The message or login is rejected. For a message, the SENDACK carries this reason. For a login, the reason is
+    /// ignored and the CONNACK carries `AUTH_FAIL`.
     Denied(ReasonCode),
     /// The token is valid.
     LoggedIn {
@@ -167,7 +173,8 @@ pub enum HookRequest {
     },
     /// Reads one dead letter with its items. Returns [`HookReport::DeadLetter`].
     DeadLetter(DeadLetterId),
-    /// Turns a dead letter back into a pending hook task. The task is retried for the full maximum retry age again.
+    /// Turns a dead letter back into a pending hook task. The task is retried until the feed's `max_retry_age` has
+    /// passed again.
     Retry(DeadLetterId),
     /// Deletes a dead letter without delivering it.
     Drop(DeadLetterId),
@@ -230,8 +237,10 @@ pub struct FeedCounts {
     pub accepted: u64,
     /// Items that became dead letters.
     pub dead_lettered: u64,
-    /// Items that were dropped without becoming dead letters: memory-only items that expired, failed or did not fit in
-    /// the buffer, and online status events that newer ones evicted.
+    /// Items that were dropped without becoming dead letters. This happens in two cases:
+    ///
+    /// - An item that exists only in memory expired, failed or did not fit in the buffer.
+    /// - An online status event was dropped from a full hook task to make room for a newer one.
     pub lost: u64,
 }
 
@@ -240,7 +249,8 @@ pub struct FeedCounts {
 pub struct InterceptorState {
     /// The receiver that performs the checks.
     pub receiver: Receiver,
-    /// Whether the circuit breaker is open. If so, the interceptor is called only for occasional probes.
+    /// Whether the circuit breaker is open because of repeated failures. If so, most checks skip the interceptor, and
+    /// only occasional calls test whether it has recovered.
     pub breaker_open: bool,
     /// The number of checks that the interceptor allowed.
     pub allowed: u64,

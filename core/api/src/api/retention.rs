@@ -4,6 +4,10 @@
 //! continue. Any step may be retried, and an interrupted operation may be restarted.
 //!
 //! All channel ids are in *stored form*, which is the same for all users, for example `alice@bob` for a person channel.
+//! A channel's *generation* is a number that distinguishes it from an earlier, deleted channel with the same id.
+//!
+//! A *hook receiver* is a webhook, a plugin or the search index. A *hook task* records the messages that still have to
+//! be delivered to a receiver, and a *dead letter* records those whose delivery is no longer retried.
 
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -41,7 +45,7 @@ pub enum RetentionRequest {
     Deletions {
         /// The slot to read.
         slot: SlotId,
-        /// The channel generation at which the page starts (inclusive).
+        /// The lowest channel generation to return. The page is sorted by generation.
         from: u64,
     },
     /// Scans one page of a slot's channels for member lists, deny lists and allow lists that contain a user.
@@ -178,7 +182,8 @@ impl Deletion {
         }
     }
 
-    /// Returns whether the deletion is complete. If so, no read that starts from now on returns the deleted messages.
+    /// Returns whether the deletion is complete. If so, no read that starts from now on returns the deleted messages. A
+    /// deletion by [`Selection::Rule`] does not give this guarantee, because it skips [`DeletionStage::Fence`].
     #[must_use]
     pub fn is_done(&self) -> bool {
         self.progress.stage == DeletionStage::Done
@@ -200,12 +205,14 @@ pub struct DeletionProgress {
     pub rule: RetentionRule,
     /// All messages up to this seq exceed the rule's count limit or byte limit.
     pub cutoff_seq: u64,
-    /// Whether the rule is known to keep a message below `from`. If so, later messages are deleted only if they have
-    /// expired.
+    /// Whether the rule is known to keep a message below `from`. If so, the rule keeps all later messages too, and they
+    /// are deleted only if their own lifetime (`expire`) has ended.
     pub retained: bool,
-    /// Whether a message below `from` was kept but will expire later.
+    /// Whether a message below `from` was kept but will expire later. If so, future scans for expired messages must not
+    /// skip the range from that message on.
     pub retained_expiring: bool,
-    /// Whether `to` is known to be below all messages that have pending hook tasks.
+    /// Whether the [`DeletionStage::HookTasks`] stage has finished, so that no hook receiver needs a message up to
+    /// `to`.
     pub hook_tasks_checked: bool,
 }
 
@@ -234,7 +241,8 @@ pub enum DeletionStage {
     },
     /// Reads the log page by page and deletes the selected messages.
     Scan,
-    /// Waits until no former leader of the slot can still serve reads.
+    /// Waits until no former leader of the slot can still serve reads, because such a leader could return the deleted
+    /// messages. Dry runs and deletions by rule skip this stage.
     Fence,
     /// The deletion is complete.
     Done,

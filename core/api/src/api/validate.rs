@@ -1,8 +1,9 @@
 //! Validates API requests, mainly those that send messages and events, without reading stored data (http-api 4.1, 4.2,
 //! 5.2, 5.3).
 //!
-//! The HTTP layer runs these checks before a shard spends time on a request. The shard runs them again, because it does
-//! not trust its callers. Only the first error is reported.
+//! The HTTP layer calls [`ApiRequest::normalize_and_check`] before a shard spends time on a request. The shard repeats
+//! most of those checks, because it does not trust its callers. Only the shard calls [`ApiRequest::check_lookup_keys`].
+//! Each check reports only the first error.
 
 use super::hooks::HookRequest;
 use super::{ApiRequest, EventRequest, EventSync, SendRequest};
@@ -45,7 +46,8 @@ fn check_sender(uid: &Text) -> CheckResult {
 }
 
 impl ApiRequest {
-    /// Normalizes an external request into the form that shards expect, and validates it. Blank values become absent.
+    /// Normalizes an external request into the form that shards expect, and validates it. Optional fields that contain
+    /// only whitespace become empty, and blank `subscribers` of a single message are removed.
     ///
     /// # Errors
     /// Returns [`Refusal::Invalid`] if a field is invalid.
@@ -66,8 +68,8 @@ impl ApiRequest {
         }
     }
 
-    /// Checks the length of the uids, channel ids and `client_msg_no` values that a read looks up. They need not be
-    /// valid otherwise, but their length must be limited because storage keys are built from them.
+    /// Checks the length of the uids, channel ids and `client_msg_no` values that a read looks up. The length must be
+    /// limited, because storage keys are built from these values. Their content is not checked.
     ///
     /// # Errors
     /// Returns [`Refusal::Invalid`] if a value is too long.

@@ -25,8 +25,8 @@ pub struct HookConfig {
     /// The timeout of the external token check. If set, [`Receiver::TOKEN_CHECK`] validates logins, and the stored
     /// tokens are not used.
     pub token_check: Option<Duration>,
-    /// The time for which newly stored messages are collected into one batch, if the previous batch was just reported.
-    /// It grows under high load. `None` means `limits::HOOK_BATCH_DELAY`.
+    /// The minimum interval between two batches of newly stored messages. Messages that are stored in the meantime are
+    /// collected for the next batch. The interval grows under high load. `None` means `limits::HOOK_BATCH_DELAY`.
     pub batch_delay: Option<Duration>,
     /// The uids of the system accounts that were fetched from the backend (`datasource.addr`), sorted.
     pub system_uids: Vec<Text>,
@@ -81,8 +81,8 @@ pub struct FeedConfig {
     pub timeout: Duration,
     /// The maximum backoff between retries.
     pub max_backoff: Duration,
-    /// The age limit for retries. If the delivery of an older event fails, the event becomes a dead letter and is no
-    /// longer retried automatically.
+    /// The age limit for retries. If the delivery of an event fails and the event is older than this limit, it is no
+    /// longer retried automatically. It is stored as a *dead letter* for an operator to handle.
     pub max_retry_age: Duration,
     /// The channel types whose messages are delivered.
     pub channel_types: ChannelTypes,
@@ -92,8 +92,8 @@ pub struct FeedConfig {
     /// If `true`, a user with any connection counts as online. If `false`, only a connection whose device level is
     /// master counts. Applies to `Offline` feeds only.
     pub any_connection: bool,
-    /// The uids of bots, sorted. If set, the feed reports only these recipients. It also omits messages from plugins
-    /// and system accounts, because automatic replies could loop forever. Applies to `Offline` feeds only.
+    /// The uids of bots, sorted. If set, the feed reports only these recipients. The feed then also omits messages from
+    /// plugins and system accounts, because automatic replies could loop forever. Applies to `Offline` feeds only.
     pub bots: Option<Vec<Text>>,
 }
 
@@ -124,14 +124,16 @@ impl FeedConfig {
     #[must_use]
     pub fn accepts_channel(&self, key: &ChannelKey) -> bool {
         let no_commands = self.commands.as_ref().is_some_and(Vec::is_empty);
-        // Only the id of a command channel is longer than its base id.
+        // Commands are stored in separate command channels, whose ids end with a suffix that `base_id` removes. A feed
+        // that delivers no commands skips those channels.
         self.channel_types.contains(key.kind) && !(no_commands && channel::base_id(&key.id).len() < key.id.len())
     }
 
     /// Returns whether the feed delivers this message, given that it accepts the message's channel.
     #[must_use]
     pub fn accepts_record(&self, record: &Record) -> bool {
-        // The previous server already ran the hooks of an imported message. Only the search index still needs it.
+        // An imported message comes from another server, which has already run its hooks. Only the search index still
+        // needs the message.
         if record.is_imported() && self.feed.to != Receiver::SEARCH {
             return false;
         }

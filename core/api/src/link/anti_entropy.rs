@@ -13,9 +13,10 @@ use wukong_base::limits;
 /// The state of a channel's replica at the time of an anti-entropy scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaState {
-    /// The replica is idle, and its whole log is known to be committed.
+    /// The replica is idle, and it knows that its whole log is committed.
     Quiesced,
-    /// The replica was never informed that its whole log is committed, or has lost that information.
+    /// The replica has not recorded on disk that the channel quiesced, for example because it missed the leader's
+    /// notification or crashed. Its log may extend beyond its [`ReplicaSummary`].
     Dirty,
     /// The replica is loading, or is a leader that is not quiesced. Anti-entropy skips the channel, because normal
     /// replication updates any followers that are behind.
@@ -25,9 +26,10 @@ pub enum ReplicaState {
 /// A summary of a channel's replica, taken from its head row (the stored row that summarizes the log).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaSummary {
-    /// The channel, in stored form.
+    /// The channel. Its id is in stored form, which is the same for all users.
     pub channel: ChannelKey,
-    /// The channel generation that the log belongs to.
+    /// The generation of the channel that the log belongs to. It distinguishes the channel from an earlier, deleted
+    /// channel with the same id.
     pub generation: u64,
     /// The replica's current epoch.
     pub epoch: Epoch,

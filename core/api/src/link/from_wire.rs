@@ -1,4 +1,5 @@
-//! Converts the protobuf messages of a frame into [`Item`]s. Invalid input causes an error, never a panic.
+//! Converts the protobuf messages of a frame from another node into [`Item`]s. Invalid input causes an error, never a
+//! panic.
 //!
 //! An unknown kind or enum value causes [`FrameError::Version`], because a newer wire version may define it. The
 //! numeric codes must match those in `to_wire.rs`.
@@ -69,7 +70,8 @@ impl Endpoints {
                 Group::Channel { channel, generation }
             }
         };
-        // The sender omits the address if the message is for this node's current replica.
+        // The sender omits `to` if it equals `self.to`. An explicit address may name another data directory of this
+        // node, but never another node.
         let to = g.to.map_or(Ok(self.to), replica)?;
         if to.node != self.to.node {
             return Err(FrameError::Malformed);
@@ -141,6 +143,7 @@ fn anti_entropy_msg(kind: AntiEntropyKind) -> Result<anti_entropy::AntiEntropyMs
         }
         AntiEntropyKind::GetRows(a) => {
             let mut buckets = anti_entropy::Buckets::default();
+            // The bitmap is sent as big-endian 64-bit words.
             if a.buckets.len() != 8 * buckets.0.len() {
                 return Err(FrameError::Malformed);
             }
@@ -222,6 +225,7 @@ fn report(epoch: Epoch, kind: ReportKind) -> Result<Report, FrameError> {
     })
 }
 
+/// Converts a channel name into the channel's key and generation.
 fn channel_name(name: p::ChannelName) -> Result<(ChannelKey, u64), FrameError> {
     if name.id.len() > limits::LINK_CHANNEL_ID_MAX {
         return Err(FrameError::TooLarge);
@@ -279,7 +283,7 @@ fn assignment(a: p::Assignment) -> Result<Assignment, FrameError> {
         voters_out: replicas(a.voters_out)?,
         learners: replicas(a.learners)?,
         retention_floor: a.retention_floor,
-        // This flag is not sent over links. Each node reads it from its own replica of the slot.
+        // This flag is not sent over links. Each node reads it from its own replica of the channel's slot.
         has_deletions: false,
         deleted: a.deleted,
         last_seq: a.last_seq,

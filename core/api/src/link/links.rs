@@ -1,5 +1,9 @@
 //! Manages one shard's Raft links to all other nodes: link state, backpressure, and the validation of incoming frames.
 //!
+//! The runtime opens one *link* to each other node. Over that link, this shard has one [`RaftLink`] for each remote
+//! shard with which it exchanges items. A node's *incarnation* counts its process starts, so it distinguishes a
+//! restarted node from its previous process.
+//!
 //! An [`Item`] is one message, and a frame carries many items. Each item has a *class* (control, data or bulk) with its
 //! own queue. *Credit* is the number of bytes that a class may send before the peer must acknowledge them.
 
@@ -23,8 +27,8 @@ struct Peer {
     up: bool,
     /// The session number, incremented for each new link to this peer.
     session: u64,
-    /// The state of the link for each remote shard. If both nodes have the same number of shards, there is only one
-    /// entry, because each slot then has the same shard number on both.
+    /// The state for each remote shard, by shard number. If both nodes have the same number of shards, there is at most
+    /// one entry, because each slot then has the same shard number on both nodes.
     links: BTreeMap<u8, RaftLink>,
 }
 
@@ -104,8 +108,8 @@ impl Links {
 
     /// Handles a newly opened link. Items that were sent on an earlier link count as lost.
     ///
-    /// The call is ignored if the peer is already known to have restarted since, which means that it has a newer
-    /// incarnation with the same store (data directory).
+    /// The call is ignored if `process` is outdated, which means that a newer incarnation with the same store (data
+    /// directory) is already known.
     pub fn on_link_up(&mut self, process: PeerProcess) {
         let Some(peer) = self.peers.get_mut(&process.node) else {
             let peer = Peer { process, up: true, session: 1, links: BTreeMap::new() };
@@ -138,10 +142,11 @@ impl Links {
         }
     }
 
-    /// Queues an item for the shard of node `to` that hosts `slot`.
+    /// Queues an item for the shard that hosts `slot` on the node `to`.
     ///
-    /// The item is dropped if no link is open, if the link's wire version does not support the item, or if the item has
-    /// the wrong addresses. This is safe, because the senders of all items tolerate loss.
+    /// The item is dropped if no link is open, if the link's wire version does not support the item, or if the
+    /// addresses inside the item do not match this process and `to`. This is safe, because the senders of all items
+    /// tolerate loss.
     pub fn send(&mut self, to: NodeId, slot: SlotId, item: Item) {
         let Some(peer) = self.peers.get_mut(&to).filter(|p| p.up) else {
             self.counters.dropped_not_up += 1;
@@ -195,7 +200,8 @@ impl Links {
         *drained |= full_peers.len() < before;
     }
 
-    /// Appends the frames and link resets that are due to `out`. The shard calls this at the end of each step.
+    /// Appends to `out` the frames that can be sent now, and a reset for each broken link. The shard calls this after
+    /// it has processed its inputs.
     ///
     /// Emits at most one frame for each combination of peer, remote shard and class. A class without enough credit
     /// sends no items.
@@ -232,7 +238,8 @@ impl Links {
         links.map(RaftLink::deadline).min().unwrap_or(Instant::NEVER)
     }
 
-    /// Decodes a frame and appends its items to `items`, keeping the order within each Raft group.
+    /// Decodes a frame that arrived on the link to `node`, and appends the frame's items to `items`. Items of the same
+    /// Raft group keep their order. `incarnation` identifies the process at the other end of that link.
     ///
     /// A frame that is stale or not addressed to this process is counted and ignored.
     ///
@@ -356,6 +363,7 @@ fn has_valid_endpoints(local: &LocalEndpoint, to: NodeId, item: &Item) -> bool {
     }
 }
 
+/// Appends at most one frame per remote shard and class to `out`. Fails if a class has waited too long for credit.
 fn write_frames(
     now: Instant,
     local: &LocalEndpoint,

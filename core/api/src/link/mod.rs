@@ -1,12 +1,16 @@
 //! Links between nodes: packs the messages of a shard's Raft groups into frames, and unpacks them on the peer
 //! (cluster-and-raft 4.20, 4.21, 4.26).
 //!
-//! An [`Item`] is one message, and a frame carries many items. Each item has a *class* (control, data or bulk). Each
-//! class is a separate stream with its own flow control.
+//! An [`Item`] is one message, and a frame carries many items. Each item has a *class*: data for log entries, bulk for
+//! snapshot chunks and anti-entropy, and control for everything else. Each class is a separate stream with its own flow
+//! control.
 //!
 //! Each shard has one [`Links`] value, which delivers each item at most once. Items of the same Raft group and class
-//! arrive in order. Items may be lost, which is safe because Raft resends them if necessary. Shard messages need
-//! reliable delivery and use [`shard_msg`] instead.
+//! arrive in order. Items may be lost, which is safe because their senders resend them if necessary. The other messages
+//! between shards (`ShardMsg`) need reliable delivery, so they use [`shard_msg`] instead.
+//!
+//! Each slot and each channel is a Raft group. The leader of a channel's slot (the *slot leader*) chooses the channel's
+//! leader. A channel id in *stored form* is the same for all users, for example `alice@bob`.
 
 pub mod anti_entropy;
 mod from_wire;
@@ -69,7 +73,7 @@ pub enum Item {
         /// The replica that is to become the leader.
         target: Replica,
     },
-    /// A report from a channel's leader to the slot leader.
+    /// A report from a channel's leader to the slot leader, for example that a learner has caught up.
     Report {
         /// The channel, in stored form.
         channel: ChannelKey,
@@ -81,7 +85,7 @@ pub enum Item {
         report: Report,
     },
     /// An anti-entropy message between a slot's leader and another replica of the slot. The two nodes compare their
-    /// replicas of the slot's quiesced channels.
+    /// replicas of the slot's quiesced (idle) channels, to find replicas that are behind.
     AntiEntropy {
         /// The slot that is being compared.
         slot: SlotId,
@@ -214,9 +218,9 @@ counters! {
     items_in,
     /// Heartbeats and fetches that were sent as rows of a pack.
     rows_packed,
-    /// Received packs whose digest referred to a cached list of rows.
+    /// Received packs whose digest (the hash of a list of rows sent earlier) was found in the cache.
     digests_hit,
-    /// Received packs that were dropped because their digest referred to a list of rows that was not cached.
+    /// Received packs that were dropped because their digest was not found in the cache.
     digests_missed,
     /// Lists of rows that were sent for the peer to cache.
     lists_offered,

@@ -1,16 +1,19 @@
 //! Delta compression for the Raft heartbeats and fetches of many slots (cluster-and-raft 4.20). A fetch is a follower's
 //! request for log entries.
 //!
-//! Each heartbeat or fetch is a *row*. The rows that a shard produces in one step are sent together as a *pack*. While
-//! slots are idle, only the sequence counters in their rows change, and they advance by the same amount in all slots.
+//! Each heartbeat or fetch is a *row*. The rows that accumulate between two flushes of a link are sent together as a
+//! *pack*. While slots are idle, only the sequence counters in their rows change, and these counters advance by the
+//! same amount in all slots.
 //!
-//! The sender therefore occasionally *offers* a full list of rows. The receiver caches the list under its *digest* (a
-//! hash) and acknowledges it. The acknowledged list becomes the *base list*. Later packs contain only its digest, the
-//! common advance of the counters, and a bitmap that selects rows of the list. These rows are *covered* by the list.
-//! All other rows are sent in full.
+//! To avoid repeating the other fields, the sender occasionally *offers* a full list of rows. The receiver caches the
+//! list under its *digest* (a hash) and acknowledges it. The acknowledged list becomes the *base list*. A later pack
+//! contains the digest of the base list, the common *advance* of the counters, and a bitmap that selects rows of the
+//! list. The selected rows are *covered*: the receiver rebuilds them from the list and the advance. All other rows are
+//! sent in full.
 //!
-//! The digest is computed from every field, so a pack either expands to exactly the original rows or is dropped. If the
-//! receiver does not have the list, it reports the digest as missed, and the sender offers a new list.
+//! The digest is computed from every field of the list. Unless two digests collide, a pack therefore either expands to
+//! exactly the original rows or is dropped. If the receiver does not have the list, it reports the digest as missed,
+//! and the sender offers a new list.
 
 use super::{FrameError, LinkCounters};
 use alloc::vec::Vec;
@@ -19,8 +22,8 @@ use wukong_base::ids::{Epoch, Position, SlotId};
 use wukong_proto::peer as p;
 use wukong_raft::message::{Fetch, Message};
 
-/// The fields of one slot's heartbeat or fetch. A heartbeat uses only `slot`, `epoch`, `hw` and `seq`; its other fields
-/// are zero.
+/// The fields of one slot's heartbeat or fetch. [`Fetch`] describes most of them. A heartbeat uses only `slot`,
+/// `epoch`, `hw` and `seq`; its other fields are zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Row {
     pub slot: SlotId,
@@ -146,7 +149,7 @@ impl RowList {
 
 /// The approximate encoded size of a row. It is used only to estimate which form of a pack is the smallest.
 const ROW_BYTES: usize = 16;
-/// The number of packs after which an unacknowledged list is considered lost.
+/// The number of packs after an offer at which the sender stops waiting for the acknowledgment and may offer again.
 const OFFER_RETRY_PACKS: u32 = 16;
 
 /// The sender's state for either heartbeats or fetches to one remote shard.
@@ -154,8 +157,8 @@ const OFFER_RETRY_PACKS: u32 = 16;
 pub(super) struct Packer {
     /// The rows to send at the end of this step, sorted by slot, with at most one per slot.
     pending: Vec<Row>,
-    /// The last row sent for each slot, with a flag that is `true` if the row was sent after the last offer. Sorted by
-    /// slot.
+    /// The most recent row of each slot, sorted by slot. The next offer is built from these rows. The flag is `true` if
+    /// the slot has had a row since the last offer.
     latest: Vec<(Row, bool)>,
     /// The list that the peer has acknowledged.
     base: RowList,
@@ -163,7 +166,8 @@ pub(super) struct Packer {
     offered: RowList,
     /// The number of packs sent since the last offer.
     packs_since_offer: u32,
-    /// The estimated bytes of the rows that the base list did not cover, since a list was last offered or acknowledged.
+    /// The estimated total size in bytes of the rows that the base list did not cover. It is reset when a list is
+    /// offered or acknowledged.
     uncovered_bytes: usize,
 }
 
@@ -210,8 +214,8 @@ impl Packer {
         }
     }
 
-    /// Moves the pending rows into a pack. The pack is an offer of a new list, a delta against the base list, or only
-    /// full rows.
+    /// Moves the pending rows into a pack. The pack has one of three forms: an offer of a new list, a delta against the
+    /// base list, or all rows in full.
     pub fn pack(&mut self, counters: &mut LinkCounters) -> p::Pack {
         self.record_latest();
         let advance = self.common_advance();
@@ -245,6 +249,7 @@ impl Packer {
             }
         }
         if self.latest.len() > p::PACK_ROWS_MAX {
+            // An offer must fit in one pack, so forget the slots that have no pending row.
             self.latest.clear();
             self.latest.extend(self.pending.iter().map(|r| (*r, true)));
         }
@@ -279,9 +284,9 @@ impl Packer {
         self.zip_with_base().filter(|(_, row, base)| base.and_then(|b| row.advance_since(b)) == Some(advance)).count()
     }
 
-    /// Builds a pack that offers a new list. The list contains the latest row of each slot that had a row since the
-    /// last offer, including the pending rows. The bitmap selects the pending rows, because the receiver must deliver
-    /// only those.
+    /// Builds a pack that offers a new list. The list contains the latest row of each slot that has had a row since the
+    /// last offer, including the pending rows. The receiver must deliver only the pending rows, so the bitmap selects
+    /// those. An empty bitmap selects all rows.
     fn offer(&mut self) -> p::Pack {
         self.latest.retain(|(_, fresh)| *fresh);
         self.offered.rows.clear();
@@ -302,6 +307,8 @@ impl Packer {
         p::Pack { cache: true, present, rows, ..p::Pack::default() }
     }
 
+    /// Builds a pack that refers to the base list and contains only the uncovered rows. `covered` is the number of
+    /// covered rows.
     fn pack_delta(&self, advance: Advance, covered: usize) -> p::Pack {
         let is_covered = |row: &Row, base: Option<&Row>| base.and_then(|b| row.advance_since(b)) == Some(advance);
         let present = if covered == self.base.rows.len() {
@@ -337,8 +344,9 @@ pub(super) struct Unpacker {
     current: RowList,
     /// The most recently offered list. It becomes `current` when a pack first refers to it.
     next: RowList,
-    /// The digest of the most recently offered list. It is acknowledged repeatedly until a pack refers to it, and is 0
-    /// after that.
+    /// The digest of the most recently offered list. Every outgoing control frame carries this value as an
+    /// acknowledgment. It is reset to 0 when a pack refers to the list, because the sender has then received the
+    /// acknowledgment.
     pub acked_digest: u64,
     /// The digest of a list that a pack referred to but that was not cached. It must be reported to the sender. 0 means
     /// none.
@@ -377,6 +385,7 @@ impl Unpacker {
         Ok(())
     }
 
+    /// Caches an offered list as `next`, and calls `emit` for the rows that the pack's bitmap selects.
     fn store_list(&mut self, pack: &p::Pack, emit: &mut impl FnMut(Row)) -> Result<(), FrameError> {
         check_bitmap(&pack.present, pack.rows.0.len())?;
         if pack.base != 0 || !pack.rows.0.iter().is_sorted_by(|a, b| a.slot < b.slot) {

@@ -1,12 +1,13 @@
 //! The Raft link between one local shard and one remote shard: queues, credit-based flow control and sessions
 //! (cluster-and-raft 4.20, 4.21).
 //!
-//! Each class of items (control, data, bulk) has its own queue and its own *window*, which limits the unacknowledged
-//! bytes. *Credit* is the unused part of the window. Every frame header reports how many bytes have been received, and
-//! this *report* returns credit to the peer.
+//! An [`Item`] is one message, and a frame carries many items. Each *class* of items (control, data, bulk) has its own
+//! queue and its own *window*, which limits the unacknowledged bytes. *Credit* is the unused part of the window. Every
+//! frame header reports how many bytes have been received, and this *report* returns credit to the peer.
 //!
 //! The heartbeats and fetches of slots normally bypass the queues. They become *rows* of a compressed *pack* (see
-//! `pack.rs`).
+//! `pack.rs`). A pack can refer to an earlier list of rows by its *digest* (a hash). The report therefore also says
+//! which digests the receiver has cached, and which it has *missed* (not found in its cache).
 //!
 //! A *session* lasts for one connection between the nodes. Frames of older sessions are ignored.
 
@@ -24,7 +25,7 @@ use wukong_proto::peer::Element;
 use wukong_raft::config::Replica;
 use wukong_raft::message::Message;
 
-/// An upper bound on the size of a frame's header and packs in the steady state, in bytes.
+/// The bytes that are reserved in a frame for its header and packs. Packs fit in this size while the slots are idle.
 const FRAME_OVERHEAD: usize = 512;
 
 /// The sender fields that all frames of a shard have in common.
@@ -43,7 +44,7 @@ pub(super) struct LinkRoute<'a> {
     pub peer: &'a PeerProcess,
     /// The remote shard.
     pub shard: ShardId,
-    /// The local session number, incremented for each new link to the peer.
+    /// The local session number, incremented for each new connection to the peer.
     pub session: u64,
 }
 
@@ -70,9 +71,10 @@ const fn window(class: LinkClass) -> u64 {
     [limits::LINK_CONTROL_WINDOW, limits::LINK_DATA_WINDOW, limits::LINK_BULK_WINDOW][class as usize] as u64
 }
 
-/// Returns the number of received bytes after which a report to the peer is due.
+/// Returns the number of unreported bytes at which a report must be sent to the peer.
 ///
-/// This is at most half a window, and small enough that the peer always regains credit for the largest item.
+/// This is at most half a window. It is also small enough that the peer has credit for the largest item while these
+/// bytes are unreported. Otherwise both sides could wait for each other forever.
 const fn unreported_bytes_max(class: LinkClass) -> u64 {
     let half = window(class) / 2;
     let spare = window(class) - (limits::LINK_ITEM_MAX + FRAME_OVERHEAD) as u64;
@@ -98,7 +100,7 @@ struct Outgoing {
     /// The minimum credit that the next frame needs, in bytes. 0 unless an attempt ran out of credit.
     credit_needed: u64,
     /// The time at which the class started to wait for credit, or `Instant::NEVER` if it is not waiting. Any new credit
-    /// ends the wait.
+    /// ends the wait, even if it is less than `credit_needed`.
     blocked_since: Instant,
 }
 
@@ -135,7 +137,8 @@ impl Outgoing {
         }
     }
 
-    /// Returns whether the credit may suffice for the next frame. If not, marks the class as waiting for credit.
+    /// Returns whether the credit is at least `credit_needed` and not zero. If not, marks the class as waiting for
+    /// credit.
     fn check_credit(&mut self, now: Instant, class: LinkClass, counters: &mut LinkCounters) -> bool {
         let credit_needed = self.credit_needed.max(1);
         if self.credit(class) < credit_needed {
@@ -159,11 +162,13 @@ struct Incoming {
 /// Both directions of the Raft link between one local shard and one remote shard.
 #[derive(Clone, Debug)]
 pub(super) struct RaftLink {
+    /// The sending state, indexed by [`LinkClass`].
     out: [Outgoing; 3],
     heartbeats: Packer,
     fetches: Packer,
     /// The peer's session number, or 0 if no frame has arrived yet.
     peer_session: u64,
+    /// The receiving state, indexed by [`LinkClass`].
     incoming: [Incoming; 3],
     heartbeats_in: Unpacker,
     fetches_in: Unpacker,
@@ -202,7 +207,8 @@ impl RaftLink {
         self.out.iter().map(|o| o.queue.len()).sum::<usize>() + self.heartbeats.len() + self.fetches.len()
     }
 
-    /// Queues an item. The heartbeats and fetches of slot groups become rows of a pack where possible.
+    /// Queues an item. The heartbeats and fetches of slots become rows of a pack where possible. Fails if the control
+    /// queue overflows.
     pub fn push(&mut self, route: LinkRoute<'_>, item: Item, counters: &mut LinkCounters) -> Result<(), LinkBroken> {
         let class = item.class();
         if class == LinkClass::Control
@@ -310,6 +316,7 @@ impl RaftLink {
         }
         let out = &mut self.out[class as usize];
         out.seq += 1;
+        // A frame that carries only a report uses no credit, so that reports can be sent while the window is full.
         if has_content {
             out.sent += buf.len() as u64;
         }
@@ -318,7 +325,8 @@ impl RaftLink {
         counters.bytes_out += buf.len() as u64;
         let frame = buf.split().freeze();
         if frame.len() > limits::FRAME_CHUNK_BYTES {
-            // Drop the rest of a large buffer, because it would keep the whole allocation alive.
+            // Replace a large buffer, because its unused remainder would keep the whole allocation alive after the
+            // frame is sent.
             *buf = BytesMut::new();
         }
         Ok(Some(frame))
@@ -378,7 +386,7 @@ impl RaftLink {
         {
             let at = buf.len();
             let item = to_wire::item(item, route.peer_replica());
-            // The weight counts an item and its nested elements, such as log entries.
+            // The weight is the number of elements in the item: the item itself and, for example, its log entries.
             if weight + item.weight() > p::FRAME_ITEMS_MAX && item_count > 0 {
                 break;
             }
@@ -428,7 +436,8 @@ impl RaftLink {
         }
     }
 
-    /// Returns whether a frame can be sent now, or a report is due.
+    /// Returns whether a frame should be sent now: a report is due, or a class has pending items and is not waiting for
+    /// credit.
     pub fn has_sendable(&self) -> bool {
         let is_unblocked = |o: &Outgoing| o.blocked_since == Instant::NEVER;
         let has_rows = !(self.heartbeats.is_empty() && self.fetches.is_empty());

@@ -9,8 +9,8 @@ use wukong_raft::group::Report;
 use wukong_raft::message::{Body, Envelope, Fetch, Item as LogItem, Message, RefuseKind, Snapshot};
 use wukong_store::rows::Assignment;
 
-/// Converts one item. `to` is the replica that receives the frame. If a Raft message is addressed to that replica, its
-/// address is omitted to save bytes.
+/// Converts one item. `to` is the replica that receives the frame. If a Raft message is addressed to that replica, the
+/// result omits the destination address to save bytes.
 pub(super) fn item(item: &Item, to: Replica) -> p::Item {
     let kind = match item {
         Item::Group { group, envelope } => ItemKind::Group(group_item(group, envelope, to)),
@@ -110,7 +110,7 @@ fn raft_message(message: &Message) -> GroupMessage {
             durable: position(*durable),
             hw: *hw,
             corrupt: *corrupt,
-            // Receivers do not read this field, here or in `Quiesce`.
+            // The receiving node does not read `distributed` in `FenceResp` or in `Quiesce`, so it is always 0.
             distributed: 0,
         }),
         Message::Quiesce { pos, hw } => {
@@ -130,6 +130,7 @@ fn anti_entropy_msg(msg: &anti_entropy::AntiEntropyMsg) -> AntiEntropyKind {
         }
         anti_entropy::AntiEntropyMsg::GetRows { buckets, after } => AntiEntropyKind::GetRows(p::AntiEntropyGetRows {
             buckets: buckets.0.iter().flat_map(|word| word.to_be_bytes()).collect(),
+            // `after` and `upto` only mark positions in the key order, so their generation is unused and sent as 0.
             after: after.as_ref().map(|c| channel_name(c, 0)),
         }),
         anti_entropy::AntiEntropyMsg::Rows { rows, upto } => AntiEntropyKind::Rows(p::AntiEntropyRows {

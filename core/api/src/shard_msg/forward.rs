@@ -1,14 +1,14 @@
 //! Types for forwarding a SEND in a cluster (semantics 4.4.7). The *owner* (the shard that holds the client's
-//! connection) forwards it to the channel authority (the shard that leads the channel's slot).
+//! connection) forwards the SEND to the channel authority (the shard that leads the channel's slot).
 //!
 //! For each pair of sender and channel, the owner buffers the unacknowledged SENDs in a *send window*. After a failure,
-//! the owner resends them in order, starting with the oldest.
+//! the owner starts a new *attempt*: it resends the buffered SENDs in order, starting with the oldest.
 
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::Epoch;
 use wukong_proto::ReasonCode;
 
-/// Identifies one attempt to forward a SEND to its channel.
+/// Identifies one forwarded SEND: its send window, the attempt, and its position in that attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Forward {
     /// The owner's id for the send window.
@@ -20,8 +20,10 @@ pub struct Forward {
     /// The epoch of the channel's slot, as the owner knows it. The SEND is rejected in any other epoch, because the
     /// owner may already have retried it with another leader.
     pub epoch: Epoch,
-    /// The id that the message gets if this attempt stores it. It can differ between attempts: an earlier attempt may
-    /// have stored the message in a log that has since been deleted, and an id must never be used twice (INV-11).
+    /// The id that the message gets if this attempt stores it.
+    ///
+    /// The id can differ between attempts. An earlier attempt may have stored the message in a log that has since been
+    /// deleted. This attempt would then store the message again, and an id must never be used twice (INV-11).
     pub message_id: i64,
 }
 
@@ -41,7 +43,7 @@ pub enum SendOutcome {
     Moved,
     /// The SEND was not processed, because an earlier SEND of the same attempt was not accepted.
     OutOfOrder,
-    /// The message was appended to the log, but the target shard then lost the leadership. The message may still be
-    /// committed.
+    /// The message was appended to the log, but the target shard lost the leadership or stopped the channel before it
+    /// could acknowledge the SEND. The message may be committed already, or may still be committed later.
     Unknown,
 }

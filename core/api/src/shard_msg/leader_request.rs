@@ -1,5 +1,5 @@
 //! The envelopes that carry a [`ShardRequest`] to a slot's leader and carry the response back (cluster-and-raft 4.24).
-//! This file also defines how each kind of request is retried and how it fails.
+//! This file also defines, for each kind of request, whether it may be retried and which response reports its failure.
 //!
 //! A new kind of request needs a match arm in `reply_to_mut`, `into_refusal` and `ShardResponse::matches_request`. A
 //! read-only kind also needs one in `retry_policy` and `reads_slot`.
@@ -18,7 +18,7 @@ use wukong_store::tables::{Command, Outcome};
 /// Identifies one attempt of a leader request. Only the response to the latest attempt is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestId {
-    /// The requester's number for the request.
+    /// The number that the requesting shard assigned to the request. It is the same in all attempts.
     pub number: u64,
     /// The attempt number, incremented each time the request is sent.
     pub attempt: u32,
@@ -31,8 +31,9 @@ pub struct LeaderRequest {
     pub id: RequestId,
     /// The slot whose leader must serve the request.
     pub slot: SlotId,
-    /// The only epoch in which the request is accepted. This keeps requests in order. Otherwise a leader could reject
-    /// one request, be elected again, and then accept a later request before the first one is retried.
+    /// The only epoch (Raft term) of the slot in which the request is accepted. This keeps requests in order. Otherwise
+    /// a leader could reject one request, be elected again, and then accept a later request before the first one is
+    /// retried.
     pub epoch: Epoch,
     /// The time after which the leader must not start the request.
     pub deadline: Instant,
@@ -55,7 +56,7 @@ pub struct LeaderResponse {
 pub enum RejectReason {
     /// The slot has a leader in a later epoch. Holds the route to that leader.
     Moved(Route),
-    /// The target shard does not serve the slot and knows no newer leader.
+    /// The target shard does not serve the slot, and does not know of a leader in a later epoch.
     NoLeader,
     /// Too many requests are in flight, or no majority confirmed the leadership.
     Busy,
@@ -104,6 +105,7 @@ impl ShardRequest {
             Self::Event(job) => ShardResponse::Event { call: job.reply_to.id, result: Box::new(Err(refusal)) },
             Self::Online { reply_to, .. } => ShardResponse::Online { call: reply_to.id, devices: Err(refusal) },
             Self::Propose { reply_to, .. } => {
+                // `Stale` means that the command was not proposed, so nothing has changed.
                 let outcome = if refusal == Refusal::Timeout { Outcome::Unknown } else { Outcome::Stale };
                 ShardResponse::Proposed { call: reply_to.id, outcome: Box::new(outcome) }
             }
@@ -121,7 +123,8 @@ impl ShardRequest {
             Self::SendBan { .. } | Self::ContactCheck(_) | Self::Read(_) | Self::Online { .. } => RetryPolicy::AnyOrder,
             // Membership rows are versioned, so a duplicate or late write has no effect.
             Self::Membership { .. } | Self::Memberships(_) => RetryPolicy::AnyOrder,
-            // A user's command cursor only moves forward, so a duplicate or late acknowledgment has no effect.
+            // A command is a message with `sync_once`. A user's cursor over these messages only moves forward, so a
+            // duplicate or late acknowledgment has no effect.
             Self::Propose { command, .. }
                 if matches!(**command, Command::User(UserCommand::AckCommands { clear_unacked: false, .. })) =>
             {
@@ -132,9 +135,9 @@ impl ShardRequest {
         }
     }
 
-    /// Returns whether the request reads the slot's tables or its registry of connections. The leader must confirm its
-    /// leadership before it serves such a request. Channel reads return `false`, because the channel confirms its own
-    /// leadership.
+    /// Returns whether the request reads the slot's tables or the slot's in-memory list of connections. The leader must
+    /// confirm its leadership before it serves such a request. Returns `false` for a read of a channel's messages,
+    /// because the channel's own Raft group confirms that read.
     pub fn reads_slot(&self) -> bool {
         match self {
             Self::SendBan { .. } | Self::ContactCheck(_) | Self::Online { .. } => true,

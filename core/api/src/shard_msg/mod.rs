@@ -1,5 +1,5 @@
 //! Messages between the components of shards, such as connections, channels and slots (docs/internals/architecture.md).
-//! The sender and the receiver may be on the same shard or on different shards.
+//! The sending and the receiving component may be on the same shard or on different shards.
 //!
 //! The docs in this module use three roles. The *owner* is the shard that holds a client's connection. The *user
 //! authority* and the *channel authority* are the shards that lead the slot of a user or of a channel.
@@ -7,9 +7,9 @@
 //! Shard messages may travel to another node, so these rules apply to their types:
 //!
 //! - They derive `Serialize` and `Deserialize`. An `Arc` field needs `#[serde(with = "wukong_base::shared")]`.
-//! - An `Instant` needs no special handling. It is converted to the receiver's clock, so a deadline keeps its remaining
-//!   time.
-//! - Fields and variants are encoded by position. Changing a released type needs a new wire version
+//! - An `Instant` needs no special handling. It is automatically converted to the clock of the receiving node, so a
+//!   deadline keeps its remaining time.
+//! - Fields and variants are encoded by position. Changing a type after it has been released needs a new wire version
 //!   (`link::WIRE_VERSION`).
 //! - `validate.rs` defines which messages may come from another node.
 
@@ -63,8 +63,9 @@ pub enum ShardMsg {
 }
 
 impl ShardMsg {
-    /// Returns the deliveries in this message. Several messages can share one delivery, and the link encoder uses this
-    /// method to avoid encoding it repeatedly.
+    /// Returns the [`Delivery`] values (chat messages or events) that this shard message carries. Several shard
+    /// messages can share one delivery. The encoder of a link between nodes uses this method to avoid encoding that
+    /// delivery repeatedly.
     pub(crate) fn deliveries_mut(&mut self) -> &mut [Arc<Delivery>] {
         match self {
             Self::Work(Work::Push(push)) => &mut push.deliveries,
@@ -75,7 +76,8 @@ impl ShardMsg {
     }
 }
 
-/// A handle to a channel in the memory of its authority. It is valid until the channel is evicted.
+/// A handle to a channel in the memory of the channel authority. It is valid until the channel is evicted (unloaded
+/// from memory).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChannelRef {
     /// The channel's index in the authority's slab of channels.

@@ -2,7 +2,11 @@
 //!
 //! The *owner* is the shard that holds a client's connection. The *user authority* and the *channel authority* are the
 //! shards that lead the slot of a user or of a channel. The user authority keeps a *registry* of its users' connections
-//! in memory. In a *presence resync*, it rebuilds the registry from the owners' lists.
+//! in memory. In a *presence resync*, each owner sends a list of its connections, and the user authority rebuilds the
+//! registry from these lists.
+//!
+//! A *hook receiver* is an external target of events, such as a webhook. A *hook feed* delivers one kind of event to
+//! one hook receiver.
 
 use crate::api::hooks::HookItem;
 use alloc::boxed::Box;
@@ -33,7 +37,8 @@ pub enum Notification {
         /// The slot that the sender stopped serving.
         slot: SlotId,
     },
-    /// Lists an owner's connections. Sent to a slot leader after its election, or after a new link to it has opened.
+    /// Lists an owner's connections. The owner sends it to a slot's leader after that leader was elected, or after a
+    /// new link to the leader's node has opened.
     PresenceResync(PresenceResync),
     /// Confirms a presence resync. Sent by the slot leader to the owner.
     Registered {
@@ -41,10 +46,12 @@ pub enum Notification {
         slot: SlotId,
         /// The epoch in which the sender leads the slot.
         epoch: Epoch,
-        /// The connections that were not registered, because they may have missed messages. The owner closes them.
+        /// The connections that the leader did not register. They were absent from the registry for some time, so they
+        /// may have missed messages. The owner closes them, so that their clients reconnect and fetch those messages.
         missed: Vec<ConnId>,
     },
-    /// Orders the owner to close a connection. Sent by the user authority.
+    /// Orders the owner to close a connection. Sent by the user authority. The owner ignores a kick from a previous
+    /// slot leader if the current leader has accepted the login in the meantime.
     Kick {
         /// The connection to close.
         conn: ConnRef,
@@ -55,8 +62,8 @@ pub enum Notification {
         /// The reason to record for the close.
         reason: CloseReason,
     },
-    /// Orders the owner to close a connection, regardless of which leader registered it. Sent by an API call on any
-    /// node.
+    /// Orders the owner to close a connection. Sent by an API call on any node. Unlike a [`Self::Kick`], it is never
+    /// ignored because of a change of slot leader.
     CloseConn {
         /// The connection to close.
         conn: ConnRef,
@@ -91,8 +98,8 @@ pub enum Notification {
         /// The time until which the connection's next messages must wait.
         until: Instant,
     },
-    /// Reports that a user is starting a new chat by sending the first message to a channel, for rate limiting. Sent by
-    /// the channel authority to the user authority.
+    /// Reports that a user has started a new chat by sending the first message to a channel. Used for rate limiting.
+    /// Sent by the channel authority to the user authority.
     NewChat {
         /// The connection on which the message was sent.
         conn: ConnRef,
@@ -110,17 +117,18 @@ pub enum Notification {
         /// `true` after a login, and `false` after a disconnect.
         online: bool,
     },
-    /// Requests an acknowledgment of all earlier deliveries. Sent by the user authority to an owner.
+    /// Asks an owner to confirm that all earlier `Work::Deliver` messages have arrived. Sent by the user authority.
     DeliveryBarrier {
-        /// The sender's sequence number for its newest push. The deliveries of this push and of all earlier ones were
-        /// sent before the barrier.
+        /// The number that the user authority assigned to the newest push (batch of messages from a channel) that the
+        /// barrier covers. The deliveries of this push and of all earlier ones were sent before the barrier.
         push_seq: u64,
     },
     /// Confirms that all deliveries before a barrier have arrived. Sent by the owner to the user authority.
     DeliveryBarrierAck {
         /// The `push_seq` of the barrier.
         push_seq: u64,
-        /// The newest epoch that the owner knows for each slot.
+        /// The newest epoch that the owner knows for each slot, indexed by slot. The owner drops deliveries from older
+        /// epochs, so the user authority needs these values to tell whether a delivery may have been dropped.
         epochs: Vec<Epoch>,
     },
     /// Reports the offline recipients of a message that is not stored. Sent by the channel authority to a hook feed on
@@ -131,15 +139,16 @@ pub enum Notification {
         /// The message and its offline recipients.
         item: Box<HookItem>,
     },
-    /// Reports that a hook receiver accepted a call. Sent by a hook feed to the same feed on the node's other shards.
+    /// Reports that a hook receiver accepted a call. Sent by a hook feed to the same feed on the node's other shards,
+    /// so that they reset their retry backoff.
     ReceiverHealthy {
         /// The feed whose call succeeded.
         feed: Feed,
         /// The time of the success.
         at: Instant,
     },
-    /// Reports how many recipients a user's messages reached, for rate limiting. Sent by the user authority of the
-    /// recipients to the user authority of the sender.
+    /// Reports how many recipients a user's messages reached. Used for rate limiting. Sent by the user authority of the
+    /// recipients to the user authority of the user who sent the messages.
     FanOut {
         /// The connection on which the messages were sent.
         conn: ConnRef,
@@ -150,7 +159,8 @@ pub enum Notification {
     },
     /// Announces whether the sending node accepts leadership transfers. Sent to all shards of the other nodes.
     TransferReadiness {
-        /// The number of open links of the node, or `None` if it is shutting down and accepts no transfers.
+        /// The number of nodes to which the sending node has an open link. `None` if the sending node is shutting down
+        /// and accepts no transfers.
         links: Option<u16>,
     },
 }

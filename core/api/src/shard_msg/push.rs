@@ -17,8 +17,8 @@ use wukong_store::hooks::OfflineRecipient;
 pub struct SlotPush {
     /// The id that each [`PushAck`] must carry.
     pub id: PushId,
-    /// The channel's slot, and the epoch in which the sender leads that slot. The epoch is 0 if the sender is not the
-    /// leader.
+    /// The channel's slot, and the epoch in which the sending shard leads that slot. The epoch is 0 if the sending
+    /// shard does not lead the slot. The target shard uses it to detect a push from a previous leader.
     pub source: (SlotId, Epoch),
     /// The recipients, grouped by slot.
     pub recipients: Vec<SlotRecipients>,
@@ -34,7 +34,8 @@ pub struct PushId {
     pub reply_to: Address<ChannelRef>,
     /// The number that the channel assigned to the push.
     pub number: u64,
-    /// The id of this attempt. It increases whenever the channel's shard sends a push or a page of a push.
+    /// The id of this attempt. It increases whenever the channel's shard sends a push. A large push is sent in several
+    /// pages, and the id also increases with each page.
     pub attempt: u64,
 }
 
@@ -53,7 +54,8 @@ pub struct SlotRecipients {
     pub uids: Arc<[Text]>,
 }
 
-/// The outcome of a push for some of its slots. Each slot of the push appears in one ack, or in none if a link closes.
+/// The outcome of a push for some of its slots. Each slot of the push appears in at most one ack. The ack can be lost
+/// if a link between nodes closes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PushAck {
     /// The id of the push.
@@ -62,7 +64,8 @@ pub struct PushAck {
     pub slots: Vec<SlotId>,
     /// The outcome for these slots.
     pub outcome: PushOutcome,
-    /// The recipients of an accepted push who were offline, each with a hook feed that counts the recipient as offline.
+    /// The recipients of an accepted push who were offline. Each is paired with a hook feed (a stream of events for a
+    /// webhook or plugin) that counts this recipient as offline.
     pub offline: Vec<(Feed, OfflineRecipient)>,
 }
 

@@ -6,6 +6,10 @@
 //! The *owner* is the shard that holds a client's connection. The *user authority* and the *channel authority* are the
 //! shards that lead the slot of a user or of a channel. A channel id in *stored form* is the same for all users, for
 //! example `alice@bob` for a person channel.
+//!
+//! A *seq* is a message's sequence number in its channel. The *viewer* is the user for whom a channel is read. A
+//! message's *audience*, if it has one, lists the users who may see it. The message is *hidden* from the other members.
+//! An *event* is an update to a message that was already sent, such as the next part of a streamed reply.
 
 use super::ChannelRef;
 use crate::api::hooks::{SendCheck, TokenCheck};
@@ -55,7 +59,8 @@ pub enum ShardRequest {
         /// The data to invalidate.
         invalidation: Invalidation,
     },
-    /// Renews the lease under which the sender caches data of the receiver's slots. Sent to every shard of a node.
+    /// Renews the lease that allows the requesting shard to use data that it has cached from the target shard's slots.
+    /// Sent to every shard of a node.
     Lease {
         /// The requesting shard. The id is that shard's monotonic clock reading at the time of the request.
         reply_to: Address<u64>,
@@ -67,10 +72,10 @@ pub enum ShardRequest {
         /// The users to look up, all in the same slot.
         uids: Vec<Text>,
     },
-    /// Reads a channel's messages. Sent by an API call, a feed or a connection to the channel authority.
+    /// Reads a channel's messages. Sent by an API call, a hook feed or a connection to the channel authority.
     Read(Box<ReadJob>),
-    /// Queries where the logs of some channels end, if the channels are quiesced. The responses confirm a read without
-    /// waking the channel's Raft group. Sent by the channel authority to another voter.
+    /// Asks another voter where its logs of some quiesced (idle) channels end. Sent by the channel authority, which
+    /// uses the responses to confirm that a read is up to date without waking the channel's Raft group.
     Heads {
         /// The requesting shard.
         reply_to: ShardAddr,
@@ -79,7 +84,8 @@ pub enum ShardRequest {
     },
     /// Appends an event to a message. Sent by an API call to the channel authority.
     Event(Box<EventJob>),
-    /// Checks whether a message may be sent. Sent by the channel authority to the interceptors.
+    /// Checks whether a message may be sent. Sent by the channel authority to the interceptors (hooks that can reject
+    /// or change a message).
     Intercept(Box<InterceptJob>),
     /// Validates a login through the external token check.
     Token {
@@ -111,7 +117,7 @@ pub enum ShardRequest {
         /// The channel to delete, in stored form.
         channel: ChannelKey,
     },
-    /// Lists one page of the channels that are dirty on the receiver, which means that they may have unfinished work.
+    /// Lists one page of the channels that are *dirty* on the target shard: channels that may have unfinished work.
     /// Sent by the slot's leader to another voter.
     Dirty {
         /// The requesting shard.
@@ -123,7 +129,8 @@ pub enum ShardRequest {
     },
 }
 
-/// Identifies one part of an outbox entry: membership changes that one slot must deliver to another slot.
+/// Identifies one part of an outbox entry. An outbox entry stores membership changes that one slot must still deliver
+/// to other slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutboxPartId {
     /// The slot that holds the outbox entry.
@@ -138,7 +145,7 @@ pub struct OutboxPartId {
 /// of the command that caused the change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MembershipsRequest {
-    /// The outbox part that is complete once the rows are written.
+    /// The requesting shard, and the part of the outbox entry that is complete once the rows are written.
     pub reply_to: Address<OutboxPartId>,
     /// The slot that the users belong to.
     pub slot: SlotId,
@@ -182,8 +189,10 @@ pub enum Invalidation {
     User(Text),
     /// The system accounts. Holds the epoch of the slot that stores them, and the complete new list.
     SystemUids(Epoch, #[serde(with = "wukong_base::shared")] Arc<[Text]>),
-    /// Data that only the slot's leader caches, so only a former leader can have a stale copy. The receiver has nothing
-    /// to remove: a former leader learns of its successor before this message arrives, and then stops using its cache.
+    /// Data that only the slot's leader caches, so only a former leader can have a stale copy.
+    ///
+    /// The target shard has nothing to remove, and only acknowledges the request. A former leader learns of its
+    /// successor before the request arrives, and stops using its cache at that point.
     FormerLeader,
 }
 
@@ -210,20 +219,21 @@ pub enum ReadKind {
         from: u64,
         /// The maximum number of messages.
         count: u64,
-        /// The seq up to which the viewer has read the channel.
+        /// The seq up to which the viewer has read the channel. Later messages are unread, which matters for
+        /// [`ReadResponse::hidden`].
         read_to: u64,
         /// The size limit in bytes. Older messages are omitted when the limit is exceeded, but the newest message is
         /// always included.
         bytes: u32,
     },
-    /// No messages, only [`ReadResponse::hidden`]. The read goes back from the end of the log until it has passed
-    /// `count` visible messages, and counts the hidden messages on the way.
+    /// No messages, only the count in [`ReadResponse::hidden`]. The read scans backward from the end of the log until
+    /// it has passed `count` visible messages, and counts the hidden messages on the way.
     Unread {
         /// The number of visible messages to count back from the end of the log.
         count: u64,
     },
-    /// Only the newest of the messages that [`Self::Newest`] would return. A call that covers many channels uses this
-    /// to choose which of them to read in full.
+    /// Only the newest of the messages that [`Self::Newest`] would return. An API call that covers many channels uses
+    /// this kind first, to choose the channels that it then reads with [`Self::Newest`].
     Latest {
         /// The lowest seq to consider.
         from: u64,
@@ -233,8 +243,8 @@ pub enum ReadKind {
     /// The messages of a seq range, including expired ones. Used for hooks and deletions. If the range exceeds the size
     /// limit of a read, only its first messages are returned.
     Log {
-        /// The expected generation of the log, or 0 for any. If the log has another generation, no messages are
-        /// returned.
+        /// The expected generation of the log, or 0 for any. The generation changes when a channel is deleted and
+        /// created again. If the log has another generation, no messages are returned.
         generation: u64,
         /// The first seq to read (inclusive).
         from: u64,
@@ -257,8 +267,8 @@ impl ReadKind {
     /// A read that returns no messages, only the channel's last seq.
     pub const END: Self = Self::Unread { count: 0 };
 
-    /// Returns the last seq that this read may see in a log that ends at `last`. Returns 0 if the read expects a
-    /// generation other than `log_generation`.
+    /// Returns the last seq that this read may see, given the generation and the last seq of the channel's log. The
+    /// result is `last`, or 0 if the read expects a generation other than `log_generation`.
     #[must_use]
     pub const fn last_visible_seq(&self, log_generation: u64, last: u64) -> u64 {
         if matches!(self, Self::Log { generation, .. } if *generation != 0 && *generation != log_generation) {
@@ -279,7 +289,7 @@ pub enum Reader {
         /// The index of this read among the call's reads.
         part: u32,
     },
-    /// A hook feed.
+    /// A hook feed, which delivers one kind of event to a webhook or another hook receiver.
     Feed {
         /// The feed that needs the messages.
         feed: Feed,
@@ -304,8 +314,8 @@ pub struct ReadJob {
     pub kind: ReadKind,
     /// Whether to also return the events of the messages.
     pub events: bool,
-    /// The user for whom the channel is read. Messages whose audience excludes this user are omitted. Empty disables
-    /// the filter.
+    /// The user for whom the channel is read. Messages whose audience excludes this user are omitted. If `viewer` is
+    /// empty, no messages are omitted for this reason.
     pub viewer: Text,
 }
 
@@ -371,7 +381,7 @@ pub struct EventJob {
     pub channel: ChannelKey,
     /// The event, with omitted fields already filled in.
     pub event: EventRequest,
-    /// The stored sender, id and audience of the message, if the message has an audience. Otherwise it is the default
-    /// value.
+    /// The sender, id and audience of the message that the event belongs to. It has the default value if the message
+    /// has no audience.
     pub audience_session: StreamSession,
 }

@@ -4,7 +4,7 @@
 //! already bounded.
 //!
 //! The *owner* is the shard that holds a client's connection. The *user authority* is the shard that leads a user's
-//! slot.
+//! slot. A *push* is a batch of chat messages that a channel sends to the user authority of the recipients.
 
 use super::{ChannelRef, Deliveries, OutboxPartId, ReadResponse, Reader, SendOutcome};
 use crate::api::{ApiResponse, EventResponse, OnlineDevice};
@@ -39,7 +39,7 @@ pub enum ShardResponse {
     /// The response to a SEND in a cluster, where the owner buffers each SEND for retries. It echoes the ids of the
     /// [`Forward`](super::Forward).
     Forwarded {
-        /// The owner's id for the send window.
+        /// The owner's id for the send window: its buffer of the unacknowledged SENDs from one user to one channel.
         window: u64,
         /// The attempt that this response belongs to.
         attempt: u32,
@@ -52,7 +52,8 @@ pub enum ShardResponse {
     SendAck {
         /// The connection that sent the message.
         conn: ConnRef,
-        /// The message id that was assigned when the SEND was decoded. It identifies the pending ack.
+        /// The message id that was assigned when the SEND was decoded. The owner uses it to find the SEND that waits
+        /// for this response.
         ack_id: i64,
         /// The id of the stored message. It differs from `ack_id` if the SEND was a duplicate.
         message_id: i64,
@@ -85,7 +86,8 @@ pub enum ShardResponse {
     Token {
         /// The id of the pending login.
         auth: u64,
-        /// The device level if the token is valid, and otherwise the verdict for the CONNECT.
+        /// The device level (0 slave, 1 master) if the token is valid. Otherwise, the verdict with which the CONNECT
+        /// fails.
         level: Result<u8, ConnectVerdict>,
     },
     /// The response to `ShardRequest::Membership`.
@@ -147,7 +149,7 @@ pub enum ShardResponse {
         /// The responding shard.
         from: ShardAddr,
         /// The end of each log, paired with the read id from the request. `None` means that the channel is not quiesced
-        /// on the responder, or that its state could not be read.
+        /// (idle, with its timers stopped) on the responder, or that its state could not be read.
         ends: Vec<(u64, Option<QuiescedEnd>)>,
     },
     /// The response to `ShardRequest::Event`.
@@ -184,7 +186,7 @@ pub enum ShardResponse {
         from: ShardAddr,
         /// The slot whose channels are listed.
         slot: SlotId,
-        /// One page of the channels that are dirty on the responder.
+        /// One page of the channels that are dirty on the responder, which means that they may have unfinished work.
         channels: Vec<ChannelKey>,
         /// Whether another page follows.
         more: bool,
@@ -197,12 +199,14 @@ pub struct OfflineRecipients {
     /// The messages of the push.
     #[serde(with = "wukong_base::shared")]
     pub deliveries: Deliveries,
-    /// The offline recipients, each with a hook feed that counts the recipient as offline.
+    /// The offline recipients. Each is paired with a hook feed (a stream of events for a webhook or plugin) that counts
+    /// this recipient as offline.
     pub recipients: Vec<(Feed, OfflineRecipient)>,
 }
 
 impl OfflineRecipients {
-    /// Merges another user authority's report about the same push into `merged`.
+    /// Adds the recipients in `other` to `merged`. Both must describe the same messages, as reported by different user
+    /// authorities.
     pub fn merge(merged: &mut Option<Box<Self>>, other: Option<Box<Self>>) {
         match (merged, other) {
             (Some(merged), Some(mut other)) => merged.recipients.append(&mut other.recipients),
@@ -221,7 +225,7 @@ pub enum ConnectVerdict {
         level: u8,
         /// The position of the login among all logins of the slot.
         login_seq: LoginSeq,
-        /// Whether the user is banned from sending, or `None` if the user's record was not read.
+        /// Whether the user is banned from sending, or `None` if the login did not read the user's stored settings.
         send_ban: Option<bool>,
     },
     /// The login was rejected for this reason.
@@ -230,7 +234,7 @@ pub enum ConnectVerdict {
     Unavailable,
 }
 
-/// The end of a quiesced replica's log.
+/// The end of the log on one replica of a quiesced (idle) channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuiescedEnd {
     /// The channel generation that the log belongs to.
@@ -248,8 +252,8 @@ pub struct ContactMetadata {
     pub allowed: bool,
     /// Whether the recipient accepts senders who are not on the allow list.
     pub allow_stranger: bool,
-    /// Whether the recipient accepts only senders on the allow list, regardless of `allow_stranger` and the server's
-    /// setting.
+    /// Whether the recipient accepts only senders on the allow list. If `true`, this overrides `allow_stranger` and the
+    /// server-wide setting for allow lists.
     pub whitelist_only: bool,
     /// The `cache_version` of the request.
     pub cache_version: u32,

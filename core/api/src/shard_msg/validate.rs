@@ -24,8 +24,7 @@ fn is_valid_audience(uids: &[Text]) -> bool {
 }
 
 impl ShardMsg {
-    /// Returns whether the shard `from` on another node could have sent this message to the shard `to` if it works
-    /// correctly.
+    /// Returns whether a correctly working shard `from` on another node could have sent this message to the shard `to`.
     pub fn is_valid(&self, from: ShardAddr, to: ShardAddr) -> bool {
         match self {
             Self::Work(Work::Connect(event)) => event.conn.shard == from && are_valid_names([&event.uid]),
@@ -47,8 +46,8 @@ impl ShardMsg {
             Self::Response(response) => response.can_cross_nodes_unwrapped(),
             // Only the requester knows which response to expect, so it checks the response with `matches_request`.
             Self::LeaderResponse(_) => true,
-            // These messages never leave a process. The remaining kinds of request cross nodes only inside a
-            // `LeaderRequest`.
+            // The work message and the notifications in this arm never leave a process. Requests that are not matched
+            // above may cross nodes only inside a `LeaderRequest`.
             Self::Work(Work::Push(_))
             | Self::Request(_)
             | Self::Notification(
@@ -101,7 +100,8 @@ impl ShardRequest {
     fn is_valid(&self) -> bool {
         match self {
             Self::Membership { uid, channel, .. } => are_valid_names([uid]) && is_valid_channel(channel),
-            // The resulting slot command reads two rows per user.
+            // The slot command that this request becomes reads two rows per user, and a command may read at most
+            // `READ_SET_MAX` rows.
             Self::Memberships(memberships) => {
                 2 * memberships.uids.len() <= limits::READ_SET_MAX
                     && are_valid_names(&memberships.uids)
@@ -125,6 +125,7 @@ impl ShardRequest {
 
 impl SendEvent {
     fn is_valid(&self) -> bool {
+        // A SEND crosses nodes only in a cluster, where `forward` is always set.
         self.forward.is_some()
             && self.payload.len() <= limits::PAYLOAD_MAX
             && self.channel.as_ref().is_none_or(is_valid_channel)
@@ -138,6 +139,7 @@ impl ReadJob {
     fn is_valid(&self) -> bool {
         let kind_is_valid = match &self.kind {
             ReadKind::Window { limit, .. } => *limit > 0,
+            // The range may be empty (`from == to + 1`), but not reversed any further.
             ReadKind::Log { from, to, .. } => from.saturating_sub(1) <= *to,
             ReadKind::Find { ids, client_msg_nos, .. } => {
                 ids.len() + client_msg_nos.len() <= limits::FIND_MESSAGES_MAX && are_valid_names(client_msg_nos)

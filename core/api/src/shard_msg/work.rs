@@ -104,7 +104,8 @@ pub struct SendEvent {
     pub conn: ConnRef,
     /// The message id, assigned when the SEND was decoded. It is also the key of the pending ack.
     pub message_id: i64,
-    /// The absolute deadline of the SEND. Each later stage uses the time that remains (docs/internals/architecture.md).
+    /// The deadline of the SEND. All processing stages share it, so each stage has only the time that remains
+    /// (docs/internals/architecture.md).
     pub deadline: Instant,
     /// The sender.
     pub from_uid: Text,
@@ -130,9 +131,11 @@ pub struct SendEvent {
     pub topic: Text,
     /// The message body, already decrypted.
     pub payload: Bytes,
-    /// Whether the server itself sends the message, as the system device (semantics 1.11).
+    /// Whether the message is sent as the *system device* (semantics 1.11). This is the case for a message from the
+    /// API, unless the API call asks for the same checks as for a client's SEND.
     pub system: bool,
-    /// Rarely used fields, such as the audience. `None` if all have their default values.
+    /// Rarely used fields, such as the audience (the only users who may see the message). `None` if all have their
+    /// default values.
     #[serde(with = "wukong_base::shared")]
     pub extras: Option<Arc<Extras>>,
     /// The sending device. It is set only if interceptors (hooks that check messages) are configured.
@@ -166,8 +169,8 @@ impl SendEvent {
         }
     }
 
-    /// Builds the [`Record`] to store, without a seq. `steady_ms` is the current time on the steady clock, which never
-    /// goes back even if the wall clock does.
+    /// Builds the [`Record`] to store, without a seq (the message's sequence number in its channel). `steady_ms` is the
+    /// current time in milliseconds on the steady clock, which never goes back even if the wall clock does.
     ///
     /// Moves the payload, the extras and the text fields out of `self`. `from_uid` is cloned instead, because the ack
     /// still needs it.
@@ -207,8 +210,8 @@ pub struct Delivery {
     /// Whether the message is delivered again after a restart or a change of leader. Recipients may then already have
     /// it.
     pub redelivered: bool,
-    /// If set, the delivery carries this event instead of a message. `record` is then a placeholder that only marks the
-    /// delivery as not stored.
+    /// If set, the delivery carries this event (an update to an earlier message) instead of a message. `record` is then
+    /// a placeholder, whose only purpose is to mark the delivery as not stored.
     pub event: Option<Box<Event>>,
     /// The deadline of the original SEND, from which the delivery latency is measured. `None` if the message was read
     /// from the log.

@@ -9,14 +9,15 @@ const INCARNATION_BITS: u32 = 50;
 
 /// The address of a shard. From the most significant bit: node id (10 bits), incarnation (50 bits), shard id (4 bits).
 ///
-/// The address includes the incarnation because the ids of connections, calls and channels start over in each process.
-/// Without the incarnation, a late response could reach a different object that has the same id in a newer process.
+/// The *incarnation* counts the starts of a node, so it identifies one process. The address includes it because the ids
+/// of connections, calls and channels start over in each process. Without the incarnation, a late response could reach
+/// a different object that has the same id in a newer process.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ShardAddr(pub u64);
 
 impl ShardAddr {
-    /// The address that stands for an unknown slot leader. No credit is available for it, and messages sent to it are
-    /// dropped.
+    /// The address that stands for an unknown slot leader. A shard never has credit (permission to send work) for this
+    /// address, and messages sent to it are dropped.
     pub const NONE: Self = Self(0);
 
     /// Returns the address of `shard` in the given process. Only the low 50 bits of `incarnation` are used.
@@ -38,10 +39,11 @@ impl ShardAddr {
         Incarnation(self.0 >> SHARD_BITS & ((1 << INCARNATION_BITS) - 1))
     }
 
-    /// Returns a placeholder address for a requester whose request this shard is serving as slot leader.
+    /// Returns a placeholder that a slot leader uses as the reply address of a request that it has accepted. A response
+    /// to the placeholder is routed back to the real requester.
     ///
-    /// `request_id` is the id that this shard gave to the request. These ids start at 1. The placeholder has node id 0,
-    /// which no real node uses.
+    /// `request_id` is the id that the leader's shard gave to the request. These ids start at 1, so the placeholder
+    /// differs from [`Self::NONE`]. The placeholder has node id 0, which no real node uses.
     #[must_use]
     pub const fn for_request(request_id: u64) -> Self {
         Self(request_id)

@@ -2,6 +2,9 @@
 //!
 //! The two forms differ for some channel types. For example, a client addresses a person channel by the other user's
 //! uid, but the stored id contains both uids (semantics 4.2).
+//!
+//! A *command message* (one with `sync_once`) is meant for the client application, not for the user. It is stored in a
+//! separate *command channel*, whose id is the id of the *base channel* followed by [`CMD_SUFFIX`].
 
 use crate::ids::{ChannelKey, channel_type};
 use crate::limits;
@@ -64,9 +67,10 @@ pub fn base_id(id: &str) -> &str {
     id.strip_suffix(CMD_SUFFIX).unwrap_or(id)
 }
 
-/// Returns the key of the channel whose settings (the channel record) and member, allow and deny lists apply to `key`.
+/// Returns the key of the channel whose settings and whose member, allow and deny lists apply to the channel `key`.
 ///
-/// A command channel uses those of its base channel (semantics 4.6.1). For any other channel, the result equals `key`.
+/// A command channel uses the settings and lists of its base channel (semantics 4.6.1). For any other channel, the
+/// result equals `key`.
 #[must_use]
 pub fn base_key(key: &ChannelKey) -> ChannelKey {
     let base = base_id(&key.id);
@@ -189,7 +193,8 @@ pub fn temp_channel_id(uids: &[Text]) -> Text {
     Text::from(alloc::format!("{hash}"))
 }
 
-/// Returns the channel key under which a user's own settings (a channel record), allow list and deny list are stored.
+/// Returns the channel key under which a user's own settings, allow list and deny list are stored. The id is the single
+/// uid, not a composed id.
 #[must_use]
 pub fn person_key(uid: &Text) -> ChannelKey {
     ChannelKey { id: uid.clone(), kind: channel_type::PERSON }

@@ -1,6 +1,8 @@
 //! Identifiers of hook receivers, feeds, hook calls and dead letters (docs/guide/hooks.md).
 //!
-//! A *feed* is one kind of event for one receiver. A *dead letter* holds events that the server has stopped retrying.
+//! A *hook call* notifies a component outside the core (a *receiver*) of events, or asks it for a decision. A *feed* is
+//! the sequence of events of one kind for one receiver. A *dead letter* holds events that the server has stopped
+//! retrying.
 //!
 //! The numeric values of receivers and feed kinds are part of keys on disk and must not change.
 
@@ -18,11 +20,12 @@ impl Receiver {
     pub const WEBHOOK: Self = Self(0);
     /// The webhook that replaces [`Self::WEBHOOK`] for stored messages of agent channels.
     pub const AGENT_WEBHOOK: Self = Self(1);
-    /// The interceptor that is called before a message is accepted.
+    /// The interceptor that is called before a message is accepted. It can allow, change or reject the message.
     pub const BEFORE_SEND: Self = Self(2);
     /// The backend that validates login tokens.
     pub const TOKEN_CHECK: Self = Self(3);
-    /// The search index. In a cluster, the indexes of the nodes use consecutive ids starting here.
+    /// The full-text search index. In a cluster, each node has its own search index, and each of them is a separate
+    /// receiver. Their ids are consecutive, in the order of the node ids, and start with this id.
     pub const SEARCH: Self = Self(4);
     /// The first id for plugins. Each plugin keeps its id permanently.
     pub const FIRST_PLUGIN: Self = Self(16);
@@ -37,7 +40,7 @@ pub enum FeedKind {
     Offline,
     /// A user's connection logged in or closed. Used by `user.onlinestatus`.
     Status,
-    /// A lane (one stream of updates to a message) ended. Used by `msg.stream`.
+    /// A lane (one stream of updates to a message) ended. Used by `msg.stream` and the search index.
     Stream,
 }
 

@@ -7,7 +7,8 @@
 use super::{ChannelKey, channel, channel_type as t};
 use wukong_proto::Text;
 
-/// The users who may send to a channel. System senders are exempt from this check.
+/// The users who may send to a channel. The server itself and system accounts are exempt from this check, and so are
+/// backends unless they request it (semantics 4.6.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SendPermission {
     /// Any user may send.
@@ -116,7 +117,8 @@ pub fn is_visitor(uid: &Text) -> bool {
     uid.ends_with("___vstr")
 }
 
-/// Returns `true` if the visitor `uid` may send to the channel (semantics 3.2.4).
+/// Returns `true` if the visitor `uid` passes the extra check for visitors when sending to the channel (semantics
+/// 3.2.4). The channel's [`SendPermission`] still applies.
 #[must_use]
 pub fn is_open_to_visitor(key: &ChannelKey, uid: &Text) -> bool {
     match key.kind {

@@ -48,7 +48,8 @@ pub struct PeerProcess {
     pub shards: u8,
     /// The wire protocol version that both ends agreed on.
     pub wire_version: u16,
-    /// The id of this link. It is the same at both ends, and differs for each link between the two processes.
+    /// The id of this link. Both ends see the same id, and each new link between the two processes gets a different
+    /// one.
     pub link: u64,
 }
 
@@ -73,13 +74,15 @@ pub enum LinkEnd {
 /// (cluster-and-raft 4.20).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum LinkClass {
-    /// Votes, heartbeats, fences, leader assignments and fetch requests.
+    /// Raft messages without log items, such as votes and heartbeats, and other small control messages, such as fences
+    /// and leader assignments.
     Control,
-    /// Log entries and epoch markers.
+    /// Log items: entries and epoch markers (the first item of each new leader).
     Data,
     /// Snapshots and anti-entropy messages.
     Bulk,
-    /// Shard messages. No message of this class is lost while the link is up.
+    /// Shard messages, that is, messages between shards other than those of Raft groups. No message of this class is
+    /// lost while the link is up.
     ShardMsg,
 }
 
@@ -127,7 +130,8 @@ id!(
     Epoch(u64)
 );
 id!(
-    /// The number of process starts on a data directory. It fences older processes that used the same directory.
+    /// The number of times that a process has started on a data directory. It distinguishes the current process from
+    /// older ones, so that their late messages can be rejected.
     Incarnation(u64)
 );
 id!(
@@ -217,10 +221,13 @@ pub const ID_EPOCH_MS: u64 = 1_288_834_974_657;
 
 /// A position in the log of a Raft group (cluster-and-raft 4.3).
 ///
+/// A log consists of *items*. An item is an entry or an *epoch marker*, which a new leader writes in place of Raft's
+/// no-op entry.
+///
 /// Positions are ordered by epoch first, then by index. The default value is the end of an empty log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position {
-    /// The epoch of the last item up to this position. An item is an entry or an epoch marker.
+    /// The epoch of the last item up to this position.
     pub epoch: Epoch,
     /// The index of the last entry up to this position. Epoch markers have no index.
     pub index: u64,

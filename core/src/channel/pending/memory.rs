@@ -1,8 +1,11 @@
 //! Bounds the memory of pending pushes, even if a slot is unavailable for a long time.
 //!
-//! A push is a batch of messages, and it is pending until the slots of all its recipients have accepted it. A pending
-//! push of stored messages is *evicted*: only its range of seqs stays in memory, and the messages are reloaded from the
-//! log when they can be sent. A pending push of transient (not stored) messages is abandoned after a timeout.
+//! A *push* is a batch of messages that a channel sends to the slots of its recipients. The push is pending until all
+//! these slots have accepted it.
+//!
+//! A push of stored messages that stays pending for too long is *evicted*: the messages are dropped from memory, and
+//! the push keeps their range of seqs. The messages are reloaded from the log when they can be sent. Transient messages
+//! are not in the log, so a pending push of such messages is abandoned after a timeout.
 
 use super::{PendingPush, PendingPushes};
 use crate::channel::recipients::uids_size;
@@ -18,7 +21,7 @@ use core::mem::take;
 use core::ops::Range;
 
 impl PendingPush {
-    /// Returns the approximate memory used by the deliveries and targets, in bytes.
+    /// Returns the approximate memory used by the messages (`deliveries`) and the recipients (`targets`), in bytes.
     pub(super) fn bytes(&self) -> usize {
         let recipients = self.targets.iter().map(|(_, uids)| uids_size(uids));
         self.deliveries.iter().map(|d| d.size() as usize).chain(recipients).sum()
@@ -40,8 +43,8 @@ impl PendingPush {
         self.targets.clear();
     }
 
-    /// Merges `next` into this push if both are evicted, await no acks, have adjacent seq ranges and are otherwise in
-    /// the same state. Returns whether they were merged.
+    /// Merges `next` into this push if both are evicted, await no acks, have adjacent seq ranges, and have the same
+    /// per-slot progress and offline recipients. Returns whether they were merged.
     fn try_merge(&mut self, next: &mut Self) -> bool {
         let is_range = |p: &Self| p.deliveries.is_empty() && p.awaited_acks.is_empty() && !p.seqs.is_empty();
         let same_slots = (&self.missing_slots, &self.maybe_delivered, &self.sent_up_to)
@@ -57,6 +60,7 @@ impl PendingPush {
         self.seqs.end = next.seqs.end;
         self.paged |= next.paged;
         self.origins.append(&mut next.origins);
+        // A message whose origin is dropped here may be delivered to the connection that sent it.
         self.origins.truncate(limits::PENDING_ORIGINS_MAX);
         true
     }
@@ -79,6 +83,7 @@ impl PendingPushes {
         for _ in 0..self.len() {
             let Some(mut push) = self.pushes.pop_front() else { break };
             let is_stored = !push.seqs.is_empty();
+            // If the queue is full, transient pushes also get the shorter timeout, to free capacity.
             let ttl = if is_stored || full { limits::PENDING_PUSH_MEMORY_TTL } else { limits::TRANSIENT_PUSH_TIMEOUT };
             if Some(push.number) != current && push.in_memory_since + ttl <= ctx.now.mono {
                 if is_stored {
@@ -102,7 +107,8 @@ impl PendingPushes {
     /// Returns the load id and the seqs that the caller must read, or `None` if no load can start now.
     pub fn start_load(&mut self, ctx: &mut Ctx, position: usize, hw: u64) -> Option<(u64, Range<u64>)> {
         let push = &self.pushes[position];
-        // The oldest push may be loaded even if the queue is full, because pushes leave the queue in order.
+        // The oldest push may be loaded even if the queue is full. Pushes leave the queue in order, so the queue could
+        // otherwise never shrink.
         let has_capacity = position == 0 || !self.is_full();
         if self.loading.is_some() || ctx.now.mono < self.retry_at || push.seqs.start > hw || !has_capacity {
             return None;
@@ -120,8 +126,8 @@ impl PendingPushes {
     /// Attaches the loaded messages to the push that requested them. `records` is `None` if the load failed, in which
     /// case the load is retried later.
     ///
-    /// The push is split if the loaded messages cover only the start of its seq range, or if they do not all have the
-    /// same audience. The rest of the range then becomes a separate push.
+    /// The push is split if the loaded messages cover only the start of its seq range, or if they are not all visible
+    /// to the same users. The rest of the range then becomes a separate push.
     pub fn on_loaded(&mut self, ctx: &Ctx, channel: &ChannelKey, records: Option<Vec<Record>>) {
         let Some((_, number)) = self.loading.take() else { return };
         let Some(mut records) = records else {

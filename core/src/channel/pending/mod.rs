@@ -1,12 +1,13 @@
 //! Tracks the pushes of one channel in a cluster until the slots of all recipients have accepted them (semantics 5.9).
 //!
-//! A push is a batch of messages. It is sent along a slot's *route* (the slot's leader and epoch), and the slot's
+//! A *push* is a batch of messages. It is sent along a slot's *route* (the slot's leader and epoch), and the slot's
 //! leader responds with an ack. The members of a large channel are read in *pages*, and the push is sent once for each
-//! page. A slot has *missed* a push if the push could not be sent to it or was not accepted.
+//! page. A slot has *missed* a push if the push could not be sent to it or was not accepted. Sending to another node
+//! needs *credit*, which provides backpressure between shards.
 //!
 //! One rule preserves the message order. A push is sent to a slot only if the slot has missed no earlier push, and all
-//! earlier unacked pushes to that slot used the same route. A route that loses one push also loses all later ones, so a
-//! connection never receives messages with a gap between them.
+//! earlier unacked pushes to that slot used the same route. A route that loses one push also loses all later ones. A
+//! later message therefore cannot overtake an earlier one that must be sent again.
 
 mod memory;
 
@@ -50,14 +51,15 @@ pub(super) struct PendingPush {
     pub seqs: Range<u64>,
     /// The messages. Empty while they are only in the log.
     pub deliveries: Deliveries,
-    /// The recipients that were reported as offline, each with the hook feed to notify.
+    /// The recipients that the acks reported as offline, each with the hook feed (the hook receiver and event kind)
+    /// that must be told about the recipient.
     pub offline: Vec<(Feed, OfflineRecipient)>,
     /// The recipients of a push that is addressed directly to users and belongs to no channel. Empty for other pushes.
     pub targets: PushTargets,
     /// The time at which `deliveries` was added or last reloaded.
     in_memory_since: Instant,
-    /// The seq of each message that was evicted from memory, and the connection that sent it. The log does not store
-    /// the connection.
+    /// The seq of each message that was evicted from memory, and the connection that sent it. That connection must not
+    /// receive its own message, and the log does not store it.
     origins: Vec<(u64, ConnRef)>,
     /// The slots to which the push still has to be sent.
     missing_slots: SlotSet,
@@ -76,8 +78,8 @@ pub(super) struct PendingPush {
 struct SlotInFlight {
     /// The route that all unacked pushes used.
     route: Route,
-    /// The oldest attempt id whose acks are still expected. Acks of earlier attempts are ignored. Every page that is
-    /// sent gets a new attempt id.
+    /// The oldest attempt id whose acks are still expected. Acks of earlier attempts are ignored. An *attempt* is one
+    /// sending of one page, and attempt ids increase.
     first_attempt: u64,
     /// The number of outstanding acks.
     unacked: u32,
@@ -91,8 +93,8 @@ struct SlotInFlight {
 pub(super) struct PushSource<'a> {
     pub channel: ChannelRef,
     pub slot: SlotId,
-    /// The visitor of a customer service or visitors channel. The visitor is always part of the first page of members,
-    /// regardless of the uid order.
+    /// The visitor, if this is a customer service channel or a visitors channel. The visitor is always part of the
+    /// first page of members, although the pages are otherwise in uid order.
     pub visitor: Option<&'a str>,
 }
 
@@ -132,6 +134,8 @@ fn is_out_of_remote_credit(ctx: &Ctx, leader: ShardAddr) -> bool {
 
 impl PendingPush {
     /// Returns the members in `uids` to whom this push was not sent yet. All of `uids` belong to `slot`.
+    ///
+    /// If any page was already sent, `visitor` is omitted, because the first page includes the visitor.
     fn unsent_uids(&self, slot: SlotId, uids: &Arc<[Text]>, visitor: Option<&str>) -> Arc<[Text]> {
         let Some(last) = self.sent_up_to.get(&slot).filter(|last| !last.is_empty()) else { return uids.clone() };
         uids.iter().filter(|uid| *uid > last && Some(uid.as_str()) != visitor).cloned().collect()
@@ -185,10 +189,12 @@ impl PendingPushes {
         &self.pushes[position]
     }
 
-    /// Adds a new push and returns its position. The caller must then call [`Self::start_send`].
+    /// Adds a new push that must be sent to `missing_slots`, and returns its position in the queue. The caller must
+    /// then call [`Self::start_send`].
     pub fn add(&mut self, ctx: &Ctx, deliveries: Deliveries, missing_slots: SlotSet, targets: PushTargets) -> usize {
         let (number, count) = (self.next_number, deliveries.len() as u64);
         let first_seq = deliveries.first().map_or(0, |d| d.record.seq);
+        // Transient messages have seq 0, which gives an empty range.
         let seqs = first_seq..deliveries.last().filter(|_| first_seq > 0).map_or(0, |d| d.record.seq + 1);
         self.next_number += count.max(seqs.end - seqs.start);
         let push = PendingPush {
@@ -238,7 +244,8 @@ impl PendingPushes {
 
     /// Finds the oldest missed pushes that could be sent now.
     ///
-    /// Returns two positions: the oldest such push that is in memory, and the oldest one that is only in the log.
+    /// Returns two positions in the queue: the oldest such push whose messages are in memory, and the oldest one whose
+    /// messages are only in the log. A position is `None` if there is no such push.
     pub fn next_missed(&mut self, ctx: &Ctx) -> [Option<usize>; 2] {
         let mut oldest = [None; 2];
         // The number 0 precedes all missed pushes, so this checks only the route and the credit.
@@ -299,6 +306,7 @@ impl PendingPushes {
                 continue;
             }
             if !self.can_send(ctx, slot, number) {
+                // Stop sending to this slot, and record the member after which a later retry must continue.
                 slots.remove(slot);
                 self.mark_missed(slot, number);
                 self.pushes[position].missing_slots.insert(slot);
@@ -345,8 +353,8 @@ impl PendingPushes {
         }
     }
 
-    /// Ends the current push after its last page was sent. If the queue uses too much memory, drops the push's stored
-    /// messages, which can be reloaded from the log.
+    /// Ends the current push after its last page was sent. If the queue uses too much memory and the push's messages
+    /// are stored, drops them from memory. They can be reloaded from the log.
     pub fn finish_send(&mut self) {
         let Some((number, slots)) = self.current.take() else { return };
         let position = self.position_of(number);
@@ -386,8 +394,8 @@ impl PendingPushes {
                 slots.iter().for_each(|slot| self.fail_push(ctx, position, slot, outcome));
                 continue;
             }
-            // Ignore the offline recipients in slots for which another page failed. The retry checks the presence of
-            // all members in those slots again.
+            // Ignore the offline recipients in slots for which another page failed. The retry sends all pages to those
+            // slots again, so these recipients would be reported twice.
             let should_count = |slot| {
                 slots.contains(slot) && (!push.missing_slots.contains(slot) || push.sent_up_to.contains_key(&slot))
             };
@@ -413,6 +421,7 @@ impl PendingPushes {
     /// push is abandoned instead if it has expired or may already have been delivered.
     fn fail_push(&mut self, ctx: &mut Ctx, position: usize, slot: SlotId, outcome: PushOutcome) {
         let push = &mut self.pushes[position];
+        // If the push had several pages, the slot may have accepted another page.
         let (number, maybe_delivered) = (push.number, outcome == PushOutcome::Unknown || push.paged);
         if let Some((_, slots)) = self.current.as_mut().filter(|(current, _)| *current == number) {
             slots.remove(slot);
@@ -450,14 +459,15 @@ impl PendingPushes {
         }
     }
 
+    /// Abandons the acks that are awaited from the node process `process`, because the link to it is down.
     pub fn on_link_down(&mut self, ctx: &mut Ctx, process: ShardAddr) {
         self.abandon_acks(ctx, |f| f.route.leader.is_same_process(process));
     }
 
     /// Starts a short grace period for the acks of each slot whose route has changed.
     ///
-    /// In this period the former leader can report which pushes it did not deliver. Those pushes need not be marked as
-    /// redelivered, and they can be resent even if they are transient.
+    /// In this period the former slot leader can report which pushes it did not deliver. No user has received those
+    /// pushes, so they can be resent without the redelivery mark, even if they are transient.
     pub fn on_routes_changed(&mut self, ctx: &Ctx) {
         for (_, in_flight) in self.in_flight.iter_mut().filter(|(slot, f)| f.route != ctx.routes.get(**slot)) {
             in_flight.ack_deadline.get_or_insert(ctx.now.mono + limits::PUSH_ACK_GRACE);

@@ -1,8 +1,9 @@
 //! Keys of the hook tables: tasks, feed cursors, reported connections and dead letters. [`crate::hooks`] defines the
 //! rows.
 //!
-//! A *feed* is one kind of event for one hook receiver. In all keys except those of dead letters, the feed follows the
-//! table id, so each feed can be scanned separately.
+//! A *feed* is one kind of event for one hook receiver, and a *hook task* records events that are still pending for a
+//! feed. In all keys except those of dead letters, the feed follows the table id, so each feed can be scanned
+//! separately.
 
 use super::{prefix, put_text16, table};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -31,13 +32,14 @@ fn feed_prefix(slot: SlotId, table: u8, feed: Feed, extra_capacity: usize) -> By
 pub fn range(slot: SlotId, table: u8, feed: Feed) -> (Bytes, Bytes) {
     let from = feed_prefix(slot, table, feed, 0);
     let mut to = from.clone();
-    // A uid or a tag follows the feed. 0xff sorts after every tag, and after every uid because it never occurs in
-    // UTF-8.
+    // A tag or a uid follows the feed. 0xff sorts after every tag. It also sorts after every uid, because 0xff never
+    // occurs in UTF-8.
     to.put_u8(0xff);
     (from.freeze(), to.freeze())
 }
 
-/// Returns the key of the hook task for a channel log. New messages extend this task.
+/// Returns the key of the hook task for a channel log. New messages are added to this task and need no row of their
+/// own.
 #[must_use]
 pub fn log_task(slot: SlotId, feed: Feed, channel: &ChannelKey, generation: u64) -> Bytes {
     let mut k = feed_prefix(slot, table::HOOK_TASK, feed, 12 + channel.id.len());
@@ -48,7 +50,7 @@ pub fn log_task(slot: SlotId, feed: Feed, channel: &ChannelKey, generation: u64)
     k.freeze()
 }
 
-/// Returns the key of the hook task for a user's online status. New status events extend this task.
+/// Returns the key of the hook task for a user's online status. New status events are added to this task.
 #[must_use]
 pub fn user_task(slot: SlotId, feed: Feed, uid: &str) -> Bytes {
     let mut k = feed_prefix(slot, table::HOOK_TASK, feed, 1 + uid.len());
@@ -57,7 +59,7 @@ pub fn user_task(slot: SlotId, feed: Feed, uid: &str) -> Bytes {
     k.freeze()
 }
 
-/// Returns the key of a hook task that is never extended.
+/// Returns the key of a hook task to which no later events are added.
 ///
 /// `index` is the index of the slot log entry that created the task. `part` distinguishes the rows that the same entry
 /// created.
@@ -70,7 +72,8 @@ pub fn numbered_task(slot: SlotId, feed: Feed, index: u64, part: u16) -> Bytes {
     k.freeze()
 }
 
-/// Returns the name by which a slot command refers to a hook task: the task's key without the slot id and table id.
+/// Returns the name by which a command in the slot log refers to a hook task: the task's key without the slot id and
+/// table id.
 ///
 /// Because the name omits both ids, a command cannot address a row in another slot or table.
 #[must_use]

@@ -1,8 +1,15 @@
 //! Slot commands that change the [`Assignment`] of a channel: the leader, voters and learners of its replication group
 //! (cluster-and-raft 4.18).
 //!
-//! Each command except `Create` is a compare-and-set on the assignment's *generation*, which changes when a deleted
-//! channel is recreated. Each of these except `Delete` also compares the *epoch* (Raft term).
+//! Most commands are a compare-and-set on two values of the assignment:
+//!
+//! - The *generation*, which changes when a deleted channel is recreated.
+//! - The *epoch*, which is the Raft term.
+//!
+//! `Delete` compares only the generation, and `Create` compares neither value.
+//!
+//! An assignment also stores the *incarnation* of its leader: a counter that increases each time the leader's node
+//! starts.
 
 use crate::rows::{
     Assignment, CorruptRow, REPLICAS_MAX, Replica, RowReader, get_replica, get_replicas, put_replica, put_replicas,
@@ -16,8 +23,8 @@ use wukong_base::ids::{Epoch, Incarnation, Position};
 /// A command whose precondition does not hold is *stale*. It changes nothing, and this is not an error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AssignCommand {
-    /// Creates the assignment if there is none or it is deleted. The generation is the log index of this command, and
-    /// the epoch is 1.
+    /// Creates the assignment if the channel has none, or if its assignment is marked as deleted. The generation is the
+    /// log index of this command, and the epoch is 1.
     Create {
         /// The initial voters.
         voters: Vec<Replica>,
@@ -26,8 +33,9 @@ pub enum AssignCommand {
         /// The incarnation of the leader's process.
         incarnation: Incarnation,
     },
-    /// Starts an election because the leader is lost. The command starts the next epoch, without a leader. The slot
-    /// leader then *fences* the replicas, so that they reject older epochs, and chooses the new leader.
+    /// Starts an election, for example because the leader has failed or cannot make progress. The command starts the
+    /// next epoch, without a leader. The slot leader then *fences* the replicas, which makes them reject older epochs.
+    /// After that, it chooses the new channel leader.
     Elect {
         /// The expected generation.
         generation: u64,
@@ -54,7 +62,7 @@ pub enum AssignCommand {
         epoch: Epoch,
         /// The expected current leader.
         from: Replica,
-        /// The last position of the old leader's log.
+        /// The last position of the old leader's log. It is encoded, but [`reduce`] does not use it.
         end: Position,
         /// The new leader. It must be a voter.
         to: Replica,
@@ -85,7 +93,8 @@ pub enum AssignCommand {
         generation: u64,
         /// The expected epoch.
         epoch: Epoch,
-        /// The new voters. Each must be a current voter or a learner that has caught up.
+        /// The new voters. Each must be a current voter or a learner. The proposer must check that the learners have
+        /// caught up.
         voters: Vec<Replica>,
     },
     /// Leaves the joint configuration and starts the next epoch. The command is proposed after the channel leader has
@@ -106,7 +115,7 @@ pub enum AssignCommand {
         /// The new floor. It must be above the current floor.
         floor: u64,
     },
-    /// Marks the assignment as deleted, in any epoch. The row remains to record the deletion.
+    /// Marks the assignment as deleted, regardless of its epoch. The row remains to record the deletion.
     Delete {
         /// The expected generation.
         generation: u64,

@@ -1,8 +1,10 @@
 //! The commands of the slot state machine, and their encoding as slot log entries.
 //!
-//! A command is encoded as `u16 version | u16 type | body` (semantics 8.4). The keys that a command reads depend only
-//! on the command. Applying a command is a pure function of the command and the rows at those keys. All timestamps and
-//! ids must therefore be part of the command (semantics 8.5).
+//! The state machine of a slot consists of its rows in the `meta` column family. The keys that a command reads can be
+//! computed from the command alone. Applying a command is a pure function of the command, its log index and the rows at
+//! those keys. The proposer must therefore put all timestamps and ids into the command (semantics 8.5).
+//!
+//! A command is encoded as `u16 version | u16 type | body` (semantics 8.4).
 
 use super::assignment::{AssignCommand, reduce};
 use super::events::{EventCommand, EventOutcome};
@@ -33,12 +35,14 @@ const VERSION: u16 = 1;
 
 /// A command in a slot log.
 ///
-/// "Type N" in a comment gives the command's type number on disk. The numbers match semantics 8.4 for the commands that
-/// it lists.
+/// "Type N" in a comment gives the command's type number on disk. A command that is listed in semantics 8.4 has the
+/// number given there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Sets the token and level of a device, unless the user's [`ChannelRecord`] has `ban` or `disband` set (type 1,
-    /// http-api 8.1).
+    /// Sets the login token and the level (master or slave) of a device (type 1, http-api 8.1).
+    ///
+    /// The flags of a user are stored in a [`ChannelRecord`] under the user's uid. The command is refused if that
+    /// record has `ban` or `disband` set.
     UpsertDevice {
         /// The user who owns the device.
         uid: Text,
@@ -70,12 +74,14 @@ pub enum Command {
         /// The incarnation of the leader's process.
         incarnation: Incarnation,
     },
-    /// Records that both participants of a person channel have their membership rows (type 62).
+    /// Records that both participants of a person channel (a chat between two users) have their [`Membership`] rows
+    /// (type 62).
     SetDirectoryReady {
         /// The channel whose [`ChannelMeta::directory_ready`] flag is set.
         channel: ChannelKey,
     },
-    /// Makes a user a participant of a channel, with all messages unread (type 63, semantics 6.2.7).
+    /// Writes the [`Membership`] row that adds a channel to a user's conversations (type 63, semantics 6.2.7). If the
+    /// user was not a participant yet, all messages of the channel are unread.
     UpsertMembership {
         /// The user who joins.
         uid: Text,
@@ -89,20 +95,23 @@ pub enum Command {
         /// The time of the proposal in Unix milliseconds.
         now_ms: u64,
     },
-    /// Records that the slot leader has dropped the connections of all shards except `owners` (type 75, semantics
-    /// 3.8.6). See [`PresenceWatermarks`].
+    /// Records that the slot leader has dropped connections from its registry of online users (type 75, semantics
+    /// 3.8.6). The leader kept only the connections whose *owner* (the shard that holds the socket) is in `owners`. See
+    /// [`PresenceWatermarks`].
     UpdatePresenceWatermarks {
         /// The owner shards that keep their watermarks.
         owners: Vec<ShardAddr>,
-        /// The sequence number of the leader's next login. It becomes the watermark of all other owners.
+        /// The sequence number that the leader will give to the next login. It becomes the watermark of all other
+        /// owners.
         next: LoginSeq,
     },
-    /// Stores the [`ClusterState`] that the leader of the cluster slot was started with, if [`ClusterState::apply_to`]
-    /// accepts it (type 76, cluster-and-raft 4.22).
+    /// Stores a [`ClusterState`] if [`ClusterState::apply_to`] accepts it (type 76, cluster-and-raft 4.22). The leader
+    /// of the cluster slot proposes the state that its own node was started with.
     Cluster(Box<ClusterState>),
     /// Changes a [`ChannelRecord`], a channel's member, deny or allow list, or the list of system accounts.
     Lists(ListCommand),
-    /// Changes the devices, memberships or command cursors of users.
+    /// Changes the devices, memberships or command cursors of users. A *command cursor* records how far a user has
+    /// acknowledged the `sync_once` messages of a channel.
     User(UserCommand),
     /// Stores a message event, or registers the sender of a message that can receive events.
     Events(EventCommand),
@@ -151,13 +160,14 @@ pub enum Outcome {
     PresenceWatermarks(Box<PresenceWatermarks>),
     /// A policy or a limit rejected the command. Nothing changed.
     Refused(ReasonCode),
-    /// The command's precondition no longer holds, or the command was not proposed. Nothing changed.
+    /// The command's precondition no longer holds, or the command was not proposed. Nothing changed, except that a
+    /// [`HookCommand`] still applies its other changes when one of them is stale.
     Stale,
     /// The leader stepped down or the request timed out before the proposer learned whether the command was committed.
     /// The command may or may not be applied.
     Unknown,
-    /// A row that the command reads is corrupt, so the slot must stop. The commands that are still queued in the
-    /// stopped slot get this outcome too.
+    /// A row that the command reads is corrupt, so the slot must stop applying commands. The commands that are still
+    /// queued in the stopped slot get this outcome too.
     Corrupt,
 }
 
@@ -175,9 +185,10 @@ pub enum AppliedChange {
         channel: ChannelKey,
         /// The record after the change.
         record: Box<ChannelRecord>,
-        /// The membership updates that the command added to the outbox, if any.
+        /// The pending updates of users' [`Membership`] rows that the command stored, if any.
         outbox_entry: Option<Box<OutboxEntry>>,
-        /// The lists that the command replaced or abandoned, each with its generation. Their entries must be deleted.
+        /// The member, deny or allow lists that became obsolete, each with its generation. The command either replaced
+        /// such a list or abandoned it while it was still being built. The entries of these lists must be deleted.
         obsolete_lists: Vec<(u64, ObsoleteList)>,
     },
     /// The system accounts changed.
@@ -384,8 +395,11 @@ impl Command {
 
     /// Applies the command at log index `index`. `rows` holds the current values of [`Self::read_keys`].
     ///
-    /// Every key that the command writes is one of the read keys, or is a new key that contains `index`. If the command
-    /// needs the contents of a row that cannot be decoded, the outcome is [`Outcome::Corrupt`] and nothing is written.
+    /// Every key that the command writes is one of the read keys, with two exceptions: new keys that contain `index`,
+    /// and the keys of new [`ObsoleteList`] rows.
+    ///
+    /// If the command needs the contents of a row that cannot be decoded, the outcome is [`Outcome::Corrupt`] and
+    /// nothing is written.
     #[must_use]
     pub fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> ApplyResult {
         self.try_apply(slot, index, rows).unwrap_or_else(|CorruptRow| ApplyResult::new(Outcome::Corrupt, Vec::new()))

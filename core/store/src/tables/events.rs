@@ -1,7 +1,10 @@
-//! Slot commands that store message events (semantics 7.4) and stream sessions. [`crate::events`] defines the rows.
+//! Slot commands that store message events (semantics 7.4) and the senders of the messages that can receive events.
+//! [`crate::events`] defines the rows.
 //!
-//! The events of a message are grouped into *lanes*. A *delta* event appends to the content of a lane, and a *snapshot*
-//! holds the lane's whole content.
+//! An *event* updates a message after it was sent, for example by streaming text into it. The *producer* is the client
+//! or backend that sends the events. The events of a message are grouped into *lanes*. A *delta* event appends to the
+//! content of a lane, and a *snapshot* holds the lane's whole content. The *seq* of an event is its number among the
+//! stored events of its message.
 //!
 //! Deltas are not written to the slot log. The leader of the channel's slot accumulates them in memory. Before the
 //! leader acknowledges the first delta of a lane, it commits a command that marks the lane as having unsaved deltas. A
@@ -23,21 +26,23 @@ use wukong_proto::Text;
 
 /// The key of the reserved lane for the event that finishes a message. This lane has no other events.
 pub const FINISH_LANE: &str = "__finish__";
-/// The event type that is recorded in each lane that a finish event closes.
+/// When a finish event closes a lane, it records this event type in that lane.
 const CLOSE_EVENT_TYPE: &str = "stream.close";
 
 /// A slot command for message events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EventCommand {
-    /// Stores an event, or marks a lane as open on its first delta (type 43, or type 69 if it has `hook_params`).
+    /// Stores an event, or marks a lane as open on its first delta. The type number on disk is 43, or 69 if the event
+    /// has `hook_params`.
     Append(Box<AppendEvent>),
-    /// Registers the sender of a message, so that its events may omit `from_uid` (type 68).
+    /// Registers the sender of a message, so that events for the message may omit `from_uid`. The type number on disk
+    /// is 68.
     Register {
         /// The channel, with the id that the sender used.
         channel: ChannelKey,
         /// The id that the sender gave the message.
         client_msg_no: Text,
-        /// The sender, the id and the audience of the message.
+        /// The uid of the sender, the id of the message, and the users who may see the message.
         session: StreamSession,
     },
 }
@@ -64,17 +69,20 @@ pub struct AppendEvent {
     pub change: LaneChange,
     /// Pairs of a lane key and JSON text. Each replaces the stored snapshot of its lane.
     pub snapshots: Vec<(Text, Bytes)>,
-    /// The parameters of the hook tasks that report the lanes that this event ends, or `None` to enqueue no tasks. The
-    /// same log entry ends the lanes and writes the tasks, so a crash cannot lose the tasks.
+    /// The parameters for the hook tasks (pending notifications, such as webhook calls) that report each lane that this
+    /// event ends. `None` enqueues no tasks. The same log entry ends the lanes and writes the tasks, so a crash cannot
+    /// lose the tasks.
     pub hook_params: Option<StreamHookParams>,
-    /// The id of the message if it has an audience, otherwise 0. See [`MessageEvents::restricted_message_id`].
+    /// The id of the message if only some users (its *audience*) may see it, otherwise 0. See
+    /// [`MessageEvents::restricted_message_id`].
     pub restricted_message_id: u64,
 }
 
 /// The effect of an event on its lane.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum LaneChange {
-    /// Marks the lane as open with unsaved deltas. Used for the first delta of a lane and the first after a snapshot.
+    /// Marks the lane as open with unsaved deltas. Used for the first delta of a lane, and for the first delta after
+    /// each snapshot.
     Open,
     /// Records the event as the most recent one of the lane, with no other effect.
     #[default]
@@ -99,8 +107,8 @@ pub enum LaneChange {
 pub struct EventOutcome {
     /// Whether the event was applied, and if not, why.
     pub result: EventResult,
-    /// The state of the event's lane. For [`EventResult::DeltasLost`], this is the lane whose deltas were lost, which
-    /// may be another lane.
+    /// The state of the event's lane. For [`EventResult::DeltasLost`], this is the lane whose deltas were lost. If the
+    /// event is a finish event, that is not the event's own lane.
     pub lane: Lane,
     /// The total size of the message's snapshots in bytes.
     pub bytes: usize,
@@ -180,6 +188,7 @@ impl EventCommand {
                     put_bytes32(out, snapshot);
                 }
                 e.hook_params.iter().for_each(|hook_params| hook_params.put(out));
+                // The field is omitted when it is 0. See `RowReader::optional`.
                 if e.restricted_message_id != 0 {
                     out.extend_from_slice(&e.restricted_message_id.to_be_bytes());
                 }
@@ -279,13 +288,14 @@ impl AppendEvent {
             }
         };
         let duplicate = events.applied.iter().find(|a| usize::from(a.lane) == at && a.id == self.event_id);
+        // `Open` stands for a delta, and the ids of deltas are not stored in `applied`.
         if let Some(a) = duplicate.filter(|_| self.change != LaneChange::Open) {
             return (EventResult::Unchanged, Lane { seq: a.seq, ..events.lanes[at].clone() });
         }
         if events.lanes[at].status.is_terminal() {
             return outcome(EventResult::Unchanged, &events.lanes[at]);
         }
-        // The event needs the whole content of each lane that it opens or ends. If such a lane has unsaved deltas and
+        // An event that opens or ends a lane needs the whole content of that lane. If the lane has unsaved deltas and
         // the command has no snapshot for it, the leader has lost those deltas.
         let opens_or_ends = |l: &Lane| match self.change {
             LaneChange::Finish => !l.status.is_terminal() && l.key != self.lane,

@@ -1,10 +1,13 @@
 //! The slot command that changes hook tasks and dead letters (docs/guide/hooks.md).
 //!
-//! A *feed* is one kind of event for one hook receiver, such as stored messages for the webhook. A [`HookTask`] is a
-//! range of *items* that are still pending for a feed. An item is a message, an ended lane of a streamed message, or a
-//! *status line*, which says that a connection went online or offline. Items whose delivery is abandoned become a
-//! [`DeadLetter`]. A user's *reported connections* ([`ReportedConns`]) are those whose last enqueued status line says
-//! "online".
+//! - A *receiver* is a target of hook calls: a webhook, a plugin or the search index.
+//! - A *feed* is one kind of event for one receiver, such as stored messages for the webhook.
+//! - An *item* is one event to deliver: a message, the end of a *lane* (one stream of updates to a message), or a
+//!   *status line*. A status line says that a connection went online or offline.
+//! - A [`HookTask`] holds items that are still pending for a feed, and numbers them with consecutive *positions*.
+//! - A [`DeadLetter`] holds items whose delivery was abandoned.
+//! - A user's *reported connections* ([`ReportedConns`]) are the connections whose last enqueued status line says
+//!   "online". They are stored with the epoch (Raft term) of the slot leader that last updated them.
 //!
 //! One command carries many changes, so that a busy slot needs only a few log entries for its hooks.
 
@@ -29,7 +32,8 @@ use wukong_proto::Text;
 /// A batch of changes to the hook tables (command type 70).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HookCommand {
-    /// The time of the proposal in steady clock milliseconds.
+    /// The time of the proposal in milliseconds of the steady clock, which approximates Unix time but never goes
+    /// backward.
     pub now_ms: u64,
     /// The changes, which are applied in order.
     pub changes: Vec<HookChange>,
@@ -42,14 +46,16 @@ pub enum HookChange {
     Enqueue {
         /// The task to enqueue. Its subject must be [`TaskSubject::Log`].
         task: HookTask,
-        /// Whether to advance the feed cursor. `false` if another change follows with more offline recipients for the
-        /// same seqs, because an advanced cursor would cause that change to be skipped.
+        /// Whether this is the last change for these seqs. Only the last change advances the feed cursor.
+        ///
+        /// The offline recipients of a message can be split across several changes. If an earlier change advanced the
+        /// cursor, the later ones would be skipped.
         last: bool,
     },
     /// Enqueues the task unconditionally, even if its items were enqueued or delivered before.
     Replay(HookTask),
-    /// Enqueues the status lines of a dead letter again, after the user's pending lines. An "online" line is dropped if
-    /// its connection is now offline, and the reverse.
+    /// Enqueues the status lines of a dead letter again, after the user's pending lines. Outdated lines are dropped: an
+    /// "online" line whose connection is now offline, and an "offline" line whose connection is now online.
     ReplayStatus(HookTask),
     /// Removes delivered items from a task, and deletes the task if no items remain.
     MarkDelivered {
@@ -71,7 +77,8 @@ pub enum HookChange {
         /// The error of the last delivery attempt.
         error: Text,
     },
-    /// Deletes a dead letter. The outcome of the command is [`Outcome::Stale`] if the dead letter does not exist.
+    /// Deletes a dead letter. If the dead letter does not exist, the outcome of the command is [`Outcome::Stale`], but
+    /// the command's other changes are still applied.
     RemoveDeadLetter {
         /// The `index` field of the [`DeadLetterId`].
         index: u64,
@@ -82,8 +89,8 @@ pub enum HookChange {
     },
     /// Enqueues the status line for a connection that went online or offline.
     ///
-    /// If the user's reported connections date from another epoch, they are all reported as offline first. This happens
-    /// even if `update` is `None`.
+    /// If the user's reported connections were stored in an epoch other than `epoch`, they are all reported as offline
+    /// first. This happens even if `update` is `None`.
     Status {
         /// The receiver of the status feed.
         receiver: Receiver,
@@ -96,8 +103,8 @@ pub enum HookChange {
     },
     /// Reconciles a user's reported connections with the live connections that a new slot leader found.
     ///
-    /// If the reported connections date from another epoch, those that are not in `conns` are reported as offline.
-    /// Connections in `conns` that were not reported yet are reported as online.
+    /// If the reported connections were stored in an epoch other than `epoch`, each one that is not in `conns` is
+    /// reported as offline. Connections in `conns` that were not reported yet are reported as online.
     ResyncStatus {
         /// The receiver of the status feed.
         receiver: Receiver,
@@ -132,7 +139,7 @@ pub struct ChangedHookTask {
     pub feed: Feed,
     /// The full key of the task in the `meta` column family.
     pub key: Bytes,
-    /// The new value, or `None` if the task is completed and its row was deleted.
+    /// The new value, or `None` if the task has no items left and its row was deleted.
     pub task: Option<HookTask>,
 }
 
@@ -142,6 +149,7 @@ impl HookChange {
     pub fn bytes(&self) -> usize {
         match self {
             Self::Enqueue { task, .. } | Self::Replay(task) | Self::ReplayStatus(task) => task.bytes(),
+            // The other changes contain no task. Use a fixed estimate that allows for the longest error text.
             _ => limits::HOOK_TASK_UNIT_BYTES + limits::HOOK_ERROR_MAX,
         }
     }
@@ -236,8 +244,8 @@ impl HookChange {
                 task: HookTask { feed, subject: TaskSubject::Log { channel, generation, .. }, .. },
                 ..
             } => {
-                // A feed of stored messages has one task per channel log, which new messages extend. Other feeds get a
-                // new task for each change.
+                // A feed of stored messages has one task per channel log, and new messages extend that task. Other
+                // feeds get a new task for each change.
                 let is_extendable = feed.kind == FeedKind::Stored;
                 [
                     is_extendable.then(|| keys::log_task(slot, *feed, channel, *generation)),
@@ -342,7 +350,7 @@ impl StreamHookParams {
             }));
             for receiver in &self.receivers {
                 let feed = Feed { to: *receiver, kind: FeedKind::Stream };
-                // `add` sets `since_ms`.
+                // `since_ms` is a placeholder, which `add` overwrites.
                 applier.add(HookTask { feed, delivered_to: 0, pending_to: 1, since_ms: 0, subject: subject.clone() });
             }
         }
@@ -368,8 +376,8 @@ struct HookApplier {
     /// The index of the slot log entry.
     index: u64,
     now_ms: u64,
-    /// The number of rows (tasks and dead letters) that this log entry has created so far under an `(index, part)` key.
-    /// It is the `part` of the next such row.
+    /// The number of tasks and dead letters that this log entry has created so far under an `(index, part)` key. The
+    /// next such row uses this number as its `part`.
     part_count: u16,
     /// The rows to write, by key. `None` deletes the row.
     written: BTreeMap<Bytes, Option<Bytes>>,
@@ -524,7 +532,7 @@ impl HookApplier {
     }
 
     /// Appends the lines in `new` to the user's status task. If the task then has more than `limits::STATUS_LINES_MAX`
-    /// lines, the oldest lines are dropped.
+    /// lines, the oldest lines are dropped, except for the most recent line of each device flag.
     fn enqueue_lines(
         &mut self,
         feed: Feed,
@@ -555,10 +563,12 @@ impl HookApplier {
     }
 }
 
-/// Applies an update from the slot leader of `epoch` to `reported`, and returns the resulting status lines.
+/// Applies a status update to `reported`, and returns the resulting status lines. `epoch` is the epoch of the slot
+/// leader that proposed the update.
 ///
-/// If the epoch changed, reported connections that are not in `alive` go offline. Then the connections in `alive` go
-/// online, and `update` is applied. A connection that is already in the new state produces no line.
+/// If `epoch` differs from the epoch in `reported`, the reported connections that are not in `alive` go offline. Then,
+/// regardless of the epoch, the connections in `alive` go online and `update` is applied. A connection that is already
+/// in the new state produces no line.
 fn update_reported(
     reported: &mut ReportedConns,
     epoch: Epoch,

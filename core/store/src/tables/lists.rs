@@ -1,16 +1,19 @@
-//! Slot commands that change a channel's record and lists (semantics 6.8, 8.4), and the system accounts in slot 0.
+//! Slot commands that change a channel's record and lists (semantics 6.8, 8.4). This module also changes the *system
+//! accounts*: the users who may send to every channel. They are stored in slot 0.
 //!
-//! A channel has three lists of users: the member list, the deny list and the allow list. Its [`ChannelRecord`] holds
-//! its flags and the current *generation* of each list, which is the log index of the command that started the list. To
-//! replace a list, commands build a *staged* list under a new generation and then make it current. The replaced list is
-//! then *obsolete*, and its entries are deleted in the background.
+//! A channel has three lists of users: the member list, the deny list and the allow list. The channel's
+//! [`ChannelRecord`] holds the channel's flags and the current *generation* of each list. A generation is the log index
+//! of the command that started the list. To replace a list, commands build a *staged* list under a new generation and
+//! then make it current. The replaced list is then *obsolete*, and its entries are deleted in the background.
 //!
 //! The key of a list entry contains the generation. A command contains the generation that its proposer saw, so the
-//! keys that it reads can be computed from the command alone. If the generation has changed when the command is
-//! applied, the outcome is [`Outcome::Stale`], and the proposer reads the record again.
+//! keys that the command reads can be computed from the command alone. If the generation has changed by the time the
+//! command is applied, the outcome is [`Outcome::Stale`]. The proposer must then read the record again before it can
+//! retry.
 //!
-//! A list change can also affect the users' *membership rows*, which put the channel among their conversations. Those
-//! rows are in the users' slots, so the command stores the pending updates in an [`OutboxEntry`].
+//! A list change can also affect the users' *membership rows*. Such a row adds the channel to a user's conversations.
+//! It is stored in the user's slot, which the command cannot write. The command therefore stores the pending updates in
+//! an [`OutboxEntry`], and the slot leader sends them later.
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows};
 use crate::keys;
@@ -87,7 +90,7 @@ pub struct ListEdit {
     /// the staged list.
     pub generation: u64,
     /// The expected generation of the member list, or 0 if the channel has none. It is used only to look up which of
-    /// `uids` are members when they are removed from the deny list or their list was replaced.
+    /// `uids` are members. Two kinds of edit need this: [`ListOp::Remove`] on the deny list, and [`ListOp::Replaced`].
     ///
     /// For [`ListOp::Replaced`] on the member list, this is the generation of the staged member list instead, or 0 if
     /// there is none. The users on a staged list already have their membership rows, and must not lose them.
@@ -119,9 +122,9 @@ pub enum ListOp {
     },
     /// Updates the membership rows of users who were on a list that has been replaced. The lists do not change.
     ///
-    /// Only users who are not on the new list are affected. If the deny list was replaced, the affected users get their
-    /// conversation back, provided that they are members. If the member list was replaced, the membership of the
-    /// affected users ends.
+    /// Only users who are not on the new list are affected. If the deny list was replaced, the channel returns to the
+    /// conversations of the affected users, provided that they are members. If the member list was replaced, the
+    /// membership of the affected users ends.
     Replaced,
 }
 
@@ -362,6 +365,7 @@ impl ListEdit {
         let row = add.then(|| ListEntryRow { since_ms: self.now_ms }.to_bytes());
         let edited = if self.op == ListOp::Replaced { &[][..] } else { &self.uids[..] };
         for (i, uid) in edited.iter().enumerate() {
+            // Write only the entries that change: missing entries when adding, and existing entries when removing.
             if existing.get(i).is_some_and(Option::is_some) != add {
                 changed.push((keys::list_entry(slot, &self.channel, self.list, generation, uid), row.clone()));
             }
@@ -370,9 +374,11 @@ impl ListEdit {
         match self.op {
             ListOp::Add => (head.generation, head.count) = (generation, head.count.saturating_add(n)),
             ListOp::Remove => head.count = head.count.saturating_sub(n),
+            // `Replaced` changes no list. It only writes the outbox entry below.
             ListOp::Replaced => {}
             ListOp::Set { staged_by, first, last } => {
                 let count = if first { n } else { head.staged_count.saturating_add(n) };
+                // Starting a staged list abandons the previous staged list. Completing it replaces the current list.
                 obsolete_generations.extend((first && head.staged != 0).then_some(head.staged));
                 obsolete_generations.extend((last && head.generation != 0).then_some(head.generation));
                 (head.staged, head.staged_by, head.staged_count) = (generation, staged_by, count);
@@ -409,6 +415,7 @@ impl ListEdit {
     /// 6.2.5, 6.2.8).
     fn outbox_uids(&self, rows: &ReadRows) -> Option<Vec<Text>> {
         let is_person = self.channel.kind == channel_type::PERSON;
+        // Live stream channels do not appear in conversation lists, so they need no membership rows.
         if self.channel.kind == channel_type::LIVE || self.uids.is_empty() {
             return None;
         }
@@ -446,7 +453,8 @@ impl ListEdit {
     }
 
     /// Returns `true` if `uids[i]`, who was on the deny list, gets the membership back. The user must no longer be
-    /// denied, and must be a member or one of the channel's fixed participants (see `kind::participants`).
+    /// denied. The user must also be on the member list, or be a participant that the channel id names (see
+    /// `kind::participants`).
     fn rejoins(&self, rows: &ReadRows, i: usize, uid: &Text) -> bool {
         let exists = |at: usize| rows.get(at + i).is_some_and(Option::is_some);
         let members_offset = if self.starts_generation() { 1 } else { 1 + self.uids.len() };
@@ -568,7 +576,7 @@ mod tests {
         );
         rows.apply(6, &ListCommand::CompleteOutbox { indexes: vec![5] });
         assert!(!rows.0.contains_key(&keys::outbox_entry(SLOT, 5)));
-        // After a removal from the deny list, only members get their membership row back.
+        // Users "a" and "s" are removed from the deny list. Only "a" is a member, so only "a" gets the membership back.
         let deny = |op, generation, members_generation| ListEdit {
             list: ListKind::Denied,
             members_generation,
@@ -580,7 +588,8 @@ mod tests {
             OutboxEntry::decode(&rows.0[&keys::outbox_entry(SLOT, 8)]).expect("the outbox entry should decode").uids,
             vec![Text::from("a")]
         );
-        // After the deny list is replaced, a user who is also on the new list stays denied.
+        // The deny list now contains "b". Assume that it replaced a list of "a", "b" and "s". User "b" stays denied and
+        // "s" is not a member, so only "a" gets the membership back.
         rows.edit(9, edit(ListOp::Add, 5, &["b"]));
         let denied = ListEdit { uids: vec!["b".into()], ..deny(ListOp::Add, 7, 0) };
         rows.edit(10, denied);

@@ -1,4 +1,5 @@
-//! The tables of a slot, which hold all metadata, and the commands that change them.
+//! The tables of a slot, and the commands that change them. A *slot* is a Raft group that stores one partition of the
+//! metadata about users and channels.
 //!
 //! Each [`Command`] is a pure function from the rows that it reads to the rows that it writes, so all replicas of a
 //! slot reach the same state.

@@ -3,8 +3,8 @@
 //! A *table* is a set of rows of one kind in a column family. A key starts with a two-byte slot id, usually followed by
 //! a one-byte table id.
 //!
-//! `wukongim check-data`, the fuzz target `stored` and the generated table in docs/internals/storage.md all use this
-//! catalog.
+//! `wukongim check-data`, backups and the fuzz target `stored` use this catalog to validate rows. The table of keys in
+//! docs/internals/storage.md is generated from the catalog.
 
 use super::Command;
 use crate::cluster::ClusterState;
@@ -33,9 +33,10 @@ pub struct Table {
     pub is_node_scoped: bool,
     /// The name under which `check-data` reports the number of rows.
     pub name: &'static str,
-    /// The layout of the key after the slot id and the table id, for the documentation.
+    /// The layout of the key after the slot id and the table id, as shown in docs/internals/storage.md. Empty if the
+    /// key has no further parts.
     pub key: &'static str,
-    /// The type of the values and, where needed, their purpose, for the documentation.
+    /// The type of the values and, where needed, their purpose, as shown in docs/internals/storage.md.
     pub row: &'static str,
     /// The function that validates a row of this table by decoding it and encoding it again.
     pub reencode: ReencodeFn,
@@ -64,7 +65,7 @@ fn reencode_entry(_: &[u8], row: &Bytes) -> Option<Bytes> {
 }
 
 /// Re-encodes a row of a staged Raft snapshot (one that is not installed yet). Such a row is a copy of a `meta` row, so
-/// this calls the function of the original table.
+/// this function calls `reencode` of the `meta` table that the row was copied from.
 fn reencode_snapshot_row(key: &[u8], row: &Bytes) -> Option<Bytes> {
     // The original table id follows the slot id (two bytes) and the id of the snapshot table (one byte).
     let table_id = Some(*key.get(3)?);
@@ -73,9 +74,10 @@ fn reencode_snapshot_row(key: &[u8], row: &Bytes) -> Option<Bytes> {
 
 /// A function that takes the key and the value of a row, decodes the value and encodes it again.
 ///
-/// It returns `None` if the format or the checksum is invalid.
+/// It returns the encoded value, or `None` if the format or the checksum is invalid.
 pub type ReencodeFn = fn(&[u8], &Bytes) -> Option<Bytes>;
 
+/// Describes a table that has a table id and whose rows belong to a slot.
 const fn slot_table(
     family: Family,
     table_id: u8,
@@ -88,6 +90,7 @@ const fn slot_table(
 }
 
 impl Table {
+    /// Describes a table that is the only one in its column family, so its keys contain no table id.
     const fn whole_family(
         family: Family,
         name: &'static str,
@@ -98,6 +101,7 @@ impl Table {
         Self { table_id: None, ..slot_table(family, 0, name, key, row, reencode) }
     }
 
+    /// Marks the rows of the table as belonging to the node rather than to a slot.
     const fn node_scoped(self) -> Self {
         Self { is_node_scoped: true, ..self }
     }
@@ -116,6 +120,10 @@ impl Table {
 use Family::{EpochMarkers, Index, Log, Meta, Raft};
 
 /// All tables, in the order in which docs/internals/storage.md lists them.
+///
+/// The string arguments of each entry are [`Table::name`], [`Table::key`] and [`Table::row`], in this order. In a key
+/// layout, `text16` is a string that is preceded by its `u16` length, and `channel` is a `text16` id followed by a `u8`
+/// channel type. `channel_no` is the number that identifies a channel's log in the local store.
 pub const TABLES: &[Table] = &[
     slot_table(Meta, table::APPLIED, "applied", "", "AppliedIndex", reencode_row::<AppliedIndex>),
     slot_table(Meta, table::DEVICE, "devices", "text16(uid) u8 flag", "Device", reencode_row::<Device>),

@@ -28,21 +28,24 @@ pub enum RetentionCommand {
         rule: Option<RetentionRule>,
     },
     /// Marks committed messages as deleted, and deletes their message events, such as streamed text (type 81).
+    ///
+    /// The command is refused with `RATE_LIMIT` if the channel would then have too many separate ranges of deleted seqs
+    /// (see [`limits::DELETED_RANGES_MAX`]).
     Delete {
-        /// The expected generation of the channel. If the channel was deleted or has another generation, the outcome is
-        /// [`Outcome::Stale`].
+        /// The expected generation of the channel. The generation changes when a deleted channel is recreated. If the
+        /// channel is deleted or has another generation, the outcome is [`Outcome::Stale`].
         generation: u64,
         /// The deletions to merge into the channel's stored [`Deletions`] row.
         deletions: Deletions,
-        /// The messages whose events are deleted.
+        /// The `client_msg_no` (the id given by the sender) of each message whose events are deleted.
         client_msg_nos: Vec<Text>,
     },
     /// Deletes a user's devices, membership rows, command cursors and list of unacknowledged command messages (type
-    /// 82).
+    /// 82). The [`user`](super::user) module describes these rows.
     EraseUser {
         /// The user to erase.
         uid: Text,
-        /// The device flags of the devices to delete.
+        /// The device flags (device types) of the devices to delete.
         flags: Vec<u8>,
         /// The channels whose membership rows and command cursors are deleted.
         channels: Vec<ChannelKey>,
@@ -89,6 +92,7 @@ impl RetentionCommand {
                 deletions: Deletions::decode_body(r)?,
                 client_msg_nos: get_vec(r, RowReader::text)?,
             },
+            // The caller passes only the types 80 to 82, so this is type 82.
             _ => Self::EraseUser { uid: r.text()?, flags: r.bytes16()?, channels: get_vec(r, get_channel)? },
         })
     }
@@ -97,6 +101,8 @@ impl RetentionCommand {
         match self {
             Self::SetRule { scope, .. } => vec![keys::retention_rule(slot, scope)],
             Self::Delete { generation, deletions, client_msg_nos } => {
+                // Message events are stored under the base channel, which is the channel without the command suffix in
+                // its id.
                 let base_channel = channel::base_key(&deletions.channel);
                 let fixed_keys = [keys::assignment(slot, &deletions.channel), keys::deletions(slot, *generation)];
                 fixed_keys
@@ -118,7 +124,7 @@ impl RetentionCommand {
 
     pub(super) fn apply(&self, slot: SlotId, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let keys = self.read_keys(slot);
-        // Returns a deletion for each existing row among `keys[from..]`.
+        // Returns one `(key, None)` write for each existing row among `keys[from..]`. Such a write deletes the row.
         let delete_existing = |from: usize| {
             let existing = keys.iter().zip(rows).skip(from).filter(|(_, row)| row.is_some());
             let mut written: Vec<_> = existing.map(|(key, _)| (key.clone(), None)).collect();
@@ -141,8 +147,8 @@ impl RetentionCommand {
                         (old.seqs.union(&deletions.seqs), old.non_expiring_to.max(deletions.non_expiring_to));
                 }
                 // The number of runs (ranges of consecutive deleted seqs) is limited, but the run that starts at seq 1
-                // does not count. Deleting the oldest messages only extends that run, so it is always possible, and it
-                // can absorb other runs.
+                // does not count. Deleting the oldest messages only creates or extends that run, so such a deletion
+                // never exceeds the limit. It can even lower the count, because the growing run merges with later runs.
                 if merged.seqs.runs().len() - usize::from(merged.seqs.prefix_end() > 0) > limits::DELETED_RANGES_MAX {
                     return unchanged(Outcome::Refused(ReasonCode::RATE_LIMIT));
                 }

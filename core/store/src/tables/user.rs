@@ -1,10 +1,12 @@
 //! Slot commands that change the rows in a user's slot: memberships and read positions (semantics 6.2, 6.3), command
 //! cursors (semantics 6.5) and devices (semantics 3.3).
 //!
-//! A [`Membership`] row puts a channel among the user's conversations and holds the read position. The row is *live*
-//! until the membership ends. A *command message* is a chat message for the client application (`sync_once`), and is
-//! unrelated to slot commands. A [`CommandCursor`] is the seq up to which the user has acknowledged the command
-//! messages of a channel.
+//! A [`Membership`] row adds a channel to the user's conversations and holds the user's read position in that channel.
+//! The row is *live* until the membership ends.
+//!
+//! A *command message* is a message with the `sync_once` flag. It is meant for the client application rather than for
+//! the user, and it is unrelated to slot commands. A [`CommandCursor`] is the seq up to which the user has acknowledged
+//! the command messages of a channel.
 
 use super::command::{ApplyResult, ReadRows};
 use crate::keys;
@@ -32,13 +34,14 @@ pub enum UserCommand {
     UpdateMemberships {
         /// The channel whose list changed.
         channel: ChannelKey,
-        /// The log index of the list command in the channel's slot. Rows with the same or a higher version are skipped.
+        /// The version of this change: the log index of the command that changed the list, in the channel's slot. Rows
+        /// with the same or a higher version are skipped.
         version: u64,
         /// The update to apply to each row.
         membership_change: MembershipChange,
         /// The time of the proposal in Unix milliseconds.
         now_ms: u64,
-        /// The affected users. All of them belong to this slot.
+        /// The affected users. All of them belong to the slot that applies this command.
         uids: Vec<Text>,
     },
     /// Sets a user's read position in a channel (type 44). Creates the membership row if it does not exist, and does
@@ -67,7 +70,7 @@ pub enum UserCommand {
         /// The time of the proposal in Unix milliseconds.
         now_ms: u64,
     },
-    /// Advances a user's command cursors (type 65). A cursor never moves back.
+    /// Advances a user's command cursors, and creates those that do not exist (type 65). A cursor never moves back.
     AckCommands {
         /// The user who acknowledges the command messages.
         uid: Text,
@@ -76,8 +79,8 @@ pub enum UserCommand {
         /// Whether to also delete the user's [`UnackedCommands`] row.
         clear_unacked: bool,
     },
-    /// Records which command messages a sync request returned to the user, so that a later request can acknowledge
-    /// them. This replaces the row of the previous sync (type 67).
+    /// Records which command messages a sync request returned to the user, so that a later request can acknowledge them
+    /// (type 67). The new [`UnackedCommands`] row replaces the row of the previous sync.
     SetUnackedCommands {
         /// The user who synced.
         uid: Text,
@@ -168,8 +171,8 @@ impl UserCommand {
         match self {
             Self::ClearTokens { uid, flags } => flags.iter().map(|f| keys::device(slot, uid, *f)).collect(),
             Self::UpdateMemberships { channel, uids, .. } => {
-                let row = |u: &Text| [keys::membership(slot, u, channel), keys::command_cursor(slot, u, channel)];
-                uids.iter().flat_map(row).collect()
+                let user_keys = |u: &Text| [keys::membership(slot, u, channel), keys::command_cursor(slot, u, channel)];
+                uids.iter().flat_map(user_keys).collect()
             }
             Self::SetReadSeq { uid, channel, .. } | Self::Hide { uid, channel, .. } => {
                 vec![keys::membership(slot, uid, channel)]
@@ -202,6 +205,7 @@ impl UserCommand {
             Self::UpdateMemberships { channel, version, membership_change, now_ms, uids } => {
                 let mut written = Vec::new();
                 for (i, uid) in uids.iter().enumerate() {
+                    // `read_keys` returns two keys for each user: the membership row, then the command cursor.
                     let old = row(2 * i).map(Membership::decode).transpose()?;
                     let is_joining = membership_change.live && old.as_ref().is_none_or(|m| !m.live);
                     let Some(m) = reduce_membership(old, *version, *membership_change, *now_ms) else { continue };
@@ -221,6 +225,7 @@ impl UserCommand {
                     // The membership has ended. Marking messages as read must not restore it.
                     return Ok(ApplyResult::done(Vec::new()));
                 }
+                // A rewind must not mark messages as unread if they are hidden or were sent before the user joined.
                 let floor = m.join_seq.saturating_sub(1).max(m.deleted_to);
                 let read_seq = if *allow_rewind { (*to).max(floor) } else { m.read_seq.max(*to) };
                 write_membership(key, Some(Membership { read_seq, updated_ms: *now_ms, ..m }))
@@ -262,18 +267,18 @@ pub(super) fn reduce_membership(
 ) -> Option<Membership> {
     match old {
         Some(m) if version <= m.version => None,
-        // A live row that stays live keeps its positions, except that the read position advances if the user was newly
-        // added to the member list.
+        // A live row that stays live keeps `join_seq`, `deleted_to` and `read_seq`. As an exception, `read_seq`
+        // advances if the user was newly added to the member list.
         Some(m) if m.live && membership_change.live => {
             let read_seq =
                 if membership_change.newly_added { m.read_seq.max(membership_change.last_seq) } else { m.read_seq };
             Some(Membership { read_seq, version, updated_ms: now_ms, ..m })
         }
         Some(m) if !membership_change.live => Some(Membership { live: false, version, updated_ms: now_ms, ..m }),
-        // A rejoining user gets the same row as a new member and can see the whole history.
+        // A new member and a rejoining user get the same row, and can see the whole history.
         //
-        // This arm also handles the end of a membership that has no row. The ended row is written anyway, so that its
-        // version blocks an older join that may still be in flight.
+        // This arm also handles the end of a membership that has no row. A row with `live: false` is written in that
+        // case, so that its version blocks an older join that may still be in flight.
         _ => Some(Membership {
             live: membership_change.live,
             join_seq: 1,
@@ -320,10 +325,10 @@ mod tests {
         let rejoined = reduce_membership(Some(removed), 9, live(20), 5).expect("the user should rejoin");
         assert_eq!((rejoined.live, rejoined.join_seq, rejoined.read_seq), (true, 1, 20));
         assert!(!reduce_membership(None, 4, ended, 1).expect("an ended row should be created").live);
-        let fresh = MembershipChange { unread: true, ..live(7) };
-        assert_eq!(reduce_membership(None, 4, fresh, 1).expect("a new row should be created").read_seq, 0);
+        let unread_join = MembershipChange { unread: true, ..live(7) };
+        assert_eq!(reduce_membership(None, 4, unread_join, 1).expect("a new row should be created").read_seq, 0);
         let denied = Membership { live: false, read_seq: 5, deleted_to: 6, version: 3, ..Membership::default() };
-        let allowed = reduce_membership(Some(denied), 4, fresh, 1).expect("the user should rejoin");
+        let allowed = reduce_membership(Some(denied), 4, unread_join, 1).expect("the user should rejoin");
         assert_eq!((allowed.live, allowed.read_seq, allowed.deleted_to), (true, 0, 0));
     }
 

@@ -21,7 +21,7 @@ use tonic::codegen::{BoxFuture, Service, StdError};
 pub type Client = legacy::Client<Connector, Full<Bytes>>;
 
 /// Builds the TLS configuration. It trusts the certificates in `webhook.caFile` if that is set, and otherwise the
-/// system's root certificates.
+/// system's root certificates. The system's roots are not loaded if no backend uses TLS.
 pub fn tls_config(settings: &Settings) -> Result<ClientConfig, String> {
     #[allow(deprecated, reason = "ring has no post-quantum key exchange, but other providers build too slowly")]
     let provider = rustls::crypto::ring::default_provider();
@@ -51,8 +51,8 @@ fn load_root_certs(path: &Path) -> Result<RootCertStore, StdError> {
     if roots.is_empty() { Err("the file contains no certificate".into()) } else { Ok(roots) }
 }
 
-/// Builds a client for up to `concurrency` concurrent calls. `timeout` is the timeout of one call. The client does not
-/// enforce it, but allows at most half of it for connecting.
+/// Builds a client. `concurrency` only caps the number of idle connections, not the number of calls. `timeout` is the
+/// timeout of one call. The client does not enforce it, but allows at most half of it for connecting.
 pub fn build_client(address: &Address, mut tls: ClientConfig, concurrency: usize, timeout: Duration) -> Client {
     let is_grpc = address.protocol == Protocol::Grpc;
     let connect_timeout = CONNECT_TIMEOUT.min(timeout / 2);

@@ -166,7 +166,7 @@ impl<'a> Fields<'a> {
     /// Returns an array of at most `limit` objects.
     pub fn objects(&self, name: &str, limit: usize) -> Result<Vec<LazyObject<'a>>, HttpError> {
         let parse_element = |value: Json<'a>| (value.is_object() || value.is_null()).then_some(LazyObject(value));
-        self.array(name, limit, "a JSON object", parse_element)
+        self.array(name, limit, "an array of objects", parse_element)
     }
 
     /// Returns an array of at most `limit` strings.

@@ -181,7 +181,7 @@ fn first_fragment(len: usize) -> Vec<u8> {
 }
 
 #[test]
-fn mid_wal_corruption_fails_open_and_leaves_file_unchanged() {
+fn mid_wal_corruption_prevents_opening_and_leaves_file_unchanged() {
     let scratch = ScratchDir::new();
     let wal = fill_store(&scratch);
     let good = fs::read(&wal).unwrap();

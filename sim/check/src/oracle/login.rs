@@ -1,3 +1,6 @@
+//! Checks INV-29: a CONNECT gets at most one CONNACK. The server writes nothing before the CONNACK or after a close,
+//! and writes no malformed frame.
+//!
 //! A login is accepted only if its token is valid and the user is not banned. It is rejected with AuthFail (2) only if
 //! the token is invalid, and with Ban (19) only if the user is banned.
 

@@ -1,5 +1,5 @@
 //! Checks INV-38 for lookups of specific messages and of the last message: an acknowledged message is found, and every
-//! returned message matches the log.
+//! returned message matches the log. Messages with an expiry, and messages looked up by id, need not be found.
 
 use super::audience::is_visible_to;
 use super::{Logs, violation};

@@ -1,3 +1,6 @@
+//! Checks INV-44: a message from a system account, or sent through the API without `check`, is never rejected because
+//! of a member, allow or deny list.
+//!
 //! Such a message can still be rejected because of a ban, or because its channel is disbanded.
 
 use super::{Logs, observed_sends, violation};

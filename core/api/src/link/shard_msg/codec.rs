@@ -1,8 +1,8 @@
 //! Encodes and decodes batches: sequences of shard messages in postcard format.
 //!
-//! Several shard messages often share one [`Delivery`], which holds a chat message for its recipients. If the batch
-//! already contains the delivery among its recent ones, the encoder writes an empty placeholder instead. Each shard
-//! message is followed by a list of *back references*, which map its placeholders to the original deliveries.
+//! Several shard messages often share one [`Delivery`], which holds a chat message for its recipients. If the encoder
+//! has recently written the same delivery to the batch, it writes an empty placeholder instead of a second copy. Each
+//! shard message is followed by a list of *back references*, which map its placeholders to the original deliveries.
 
 use super::reader::{Clocks, take};
 use crate::link::FrameError;
@@ -27,7 +27,7 @@ const TYPICAL_MSG_BYTES: usize = 256;
 pub struct Batch {
     bytes: Vec<u8>,
     /// The deliveries that were written in full, which back references point to.
-    bodies: Vec<Arc<Delivery>>,
+    originals: Vec<Arc<Delivery>>,
     /// The empty delivery that is written in place of a repeated one. It is created on first use.
     placeholder: Option<Arc<Delivery>>,
 }
@@ -45,13 +45,13 @@ impl Batch {
     pub fn put(&mut self, mut msg: ShardMsg) -> usize {
         let mut back_refs = BackRefs::new();
         for (at, delivery) in msg.deliveries_mut().iter_mut().enumerate() {
-            let mut recent = self.bodies.iter().enumerate().rev().take(limits::SHARD_LINK_DEDUP_WINDOW);
-            if let Some((body, _)) = recent.find(|(_, body)| Arc::ptr_eq(body, delivery)) {
+            let mut recent = self.originals.iter().enumerate().rev().take(limits::SHARD_LINK_DEDUP_WINDOW);
+            if let Some((index, _)) = recent.find(|(_, original)| Arc::ptr_eq(original, delivery)) {
                 let new_placeholder = || Arc::new(Delivery::message(ChannelKey::default(), Record::default(), None));
                 *delivery = self.placeholder.get_or_insert_with(new_placeholder).clone();
-                back_refs.push((at, body));
+                back_refs.push((at, index));
             } else {
-                self.bodies.push(delivery.clone());
+                self.originals.push(delivery.clone());
             }
         }
         append(&(&msg, &back_refs), &mut self.bytes);
@@ -78,15 +78,15 @@ impl Batch {
 /// # Errors
 /// Returns [`FrameError::Malformed`] if the bytes are not a valid [`Batch`].
 pub fn decode(mut batch: &[u8], clocks: Clocks) -> Result<Vec<ShardMsg>, FrameError> {
-    let (mut msgs, mut bodies) = (Vec::new(), Vec::<Arc<Delivery>>::new());
+    let (mut msgs, mut originals) = (Vec::new(), Vec::<Arc<Delivery>>::new());
     while !batch.is_empty() {
         let ((mut msg, back_refs), rest) =
             take::<(ShardMsg, BackRefs)>(batch, clocks).map_err(|_| FrameError::Malformed)?;
         let mut back_refs = back_refs.into_iter().peekable();
         for (at, delivery) in msg.deliveries_mut().iter_mut().enumerate() {
             match back_refs.next_if(|(position, _)| *position == at) {
-                Some((_, body)) => *delivery = bodies.get(body).ok_or(FrameError::Malformed)?.clone(),
-                None => bodies.push(delivery.clone()),
+                Some((_, index)) => *delivery = originals.get(index).ok_or(FrameError::Malformed)?.clone(),
+                None => originals.push(delivery.clone()),
             }
         }
         if back_refs.next().is_some() {
@@ -98,6 +98,7 @@ pub fn decode(mut batch: &[u8], clocks: Clocks) -> Result<Vec<ShardMsg>, FrameEr
     Ok(msgs)
 }
 
+/// Appends the postcard encoding of `value` to `to`.
 pub(super) fn append(value: &impl Serialize, to: &mut Vec<u8>) {
     postcard::serialize_with_flavor(value, Append(to))
         .expect("shard messages always serialize: no variant is skipped and all sequence lengths are known");

@@ -2,9 +2,12 @@
 //!
 //! Messages are encoded into a [`Batch`], and a batch is split into *fragments* that each fit in one frame.
 //!
-//! While a link is open, messages between two shards arrive exactly once and in order. There is no retransmission: any
-//! [`ShardLinkFault`] resets the link. Each frame carries the id of its link, so that the receiver can ignore frames
-//! that were written for a previous link.
+//! A *link* is the connection to one other node. While a link is open, messages between two shards arrive exactly once
+//! and in order. There is no retransmission: any [`ShardLinkFault`] resets the link. Each frame carries the id of its
+//! link, so that the receiver can ignore frames that were written for a previous link.
+//!
+//! A *work message* carries a login or a chat message to its next processing stage, which is its [`WorkClass`]. A shard
+//! needs *credit* to send a work message, and has none while too many bytes of that class are queued.
 
 mod codec;
 mod reader;
@@ -28,13 +31,14 @@ use wukong_base::time::Instant;
 // of:
 // - the work messages of each class, up to the byte limit of the class;
 // - one more work message per class and remote shard, because the last message may exceed that limit;
-// - all large requests and responses.
+// - requests and responses, up to `SHARD_LINK_REQUEST_BYTES`.
 const _: () = {
-    let last_credit_bytes = wukong_proto::hello::SHARDS_MAX as usize * limits::SHARD_LINK_FRAGMENT_BYTES;
+    let overshoot_bytes = wukong_proto::hello::SHARDS_MAX as usize * limits::SHARD_LINK_FRAGMENT_BYTES;
     let response = limits::CONVERSATION_NEWEST_BYTES + limits::CONVERSATION_BYTES_MAX;
+    // `has_capacity` relies on this: the largest response fits if at most one fragment is queued.
     assert!(limits::SHARD_LINK_FRAGMENT_BYTES + response < limits::SHARD_LINK_REQUEST_BYTES);
     assert!(
-        WorkClass::ALL.len() * (limits::SHARD_LINK_WORK_BYTES + last_credit_bytes) + limits::SHARD_LINK_REQUEST_BYTES
+        WorkClass::ALL.len() * (limits::SHARD_LINK_WORK_BYTES + overshoot_bytes) + limits::SHARD_LINK_REQUEST_BYTES
             < limits::SHARD_LINK_QUEUE_MAX
     );
 };
@@ -191,7 +195,7 @@ impl ShardLinks {
     pub fn has_capacity(&self, to: ShardAddr, content: &impl Serialize) -> bool {
         let queued_bytes = self.find(to).map_or(0, |(peer, _)| peer.queued_bytes());
         let capacity = limits::SHARD_LINK_REQUEST_BYTES.saturating_sub(queued_bytes).max(limits::SHARD_MSG_SMALL_BYTES);
-        // Skip computing the encoded size if the queue is nearly empty.
+        // If the queue is nearly empty, any content fits, so the encoded size need not be computed.
         queued_bytes <= limits::SHARD_LINK_FRAGMENT_BYTES || codec::encoded_len(content) <= capacity
     }
 
@@ -210,8 +214,8 @@ impl ShardLinks {
         }
     }
 
-    /// Marks stalled links as failed, and appends the frames that are due to `out`. Data that exceeds the flow control
-    /// window stays queued. The shard calls this at the end of each step.
+    /// Marks stalled links as failed, and appends to `out` the frames that can be sent now. Data that exceeds the flow
+    /// control window stays queued. The shard calls this after it has processed its inputs.
     pub fn flush(&mut self, now: Instant, out: &mut Vec<Output>) {
         while let Some(peer) = self.peers.iter().find(|p| p.links.iter().any(|link| link.is_stalled(now))) {
             self.fail(peer.process.node(), ShardLinkFault::Stall);
@@ -276,8 +280,7 @@ counters! {
     remote_msgs_out,
     /// Messages dropped because no link to the target process was open.
     remote_msgs_dropped,
-    /// Deliveries (chat messages for recipients) that were not encoded again because their batch already contained
-    /// them.
+    /// Chat messages that were not encoded again, because their batch already contained them for other recipients.
     remote_msgs_bodies_shared,
     /// Frames sent.
     remote_msgs_frames_out,

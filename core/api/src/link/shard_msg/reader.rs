@@ -56,7 +56,8 @@ impl<'de> Reader<'de> {
 
 type Names = &'static [&'static str];
 
-macro_rules! inner {
+/// Implements the listed `Deserializer` methods by delegating to postcard.
+macro_rules! delegate_to_postcard {
     ($($method:ident)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
             self.inner.$method(visitor)
@@ -67,7 +68,7 @@ macro_rules! inner {
 impl<'de> Deserializer<'de> for &mut Reader<'de> {
     type Error = Error;
 
-    inner! {
+    delegate_to_postcard! {
         deserialize_any deserialize_ignored_any deserialize_identifier
         deserialize_unit deserialize_bool deserialize_char
         deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128 deserialize_f32 deserialize_f64
@@ -80,6 +81,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> Result<V::Value> {
+        // serde identifies a newtype only by its name.
         if name != "Instant" {
             return visitor.visit_newtype_struct(self);
         }

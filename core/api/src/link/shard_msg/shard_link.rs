@@ -1,4 +1,5 @@
-//! The stream of shard messages between one local shard and one remote shard, for the lifetime of one link.
+//! The stream of shard messages between one local shard and one remote shard. It exists as long as the link
+//! (connection) between their nodes.
 //!
 //! Messages are encoded into batches, and a batch is split into fragments that each fit in a frame. A sliding window
 //! limits the unacknowledged bytes.
@@ -50,7 +51,8 @@ impl FrameHeader {
 /// Both directions of the shard message stream between one local shard and one remote shard.
 #[derive(Clone, Debug)]
 pub(super) struct ShardLink {
-    /// The header of the next outgoing frame.
+    /// The header of the next outgoing frame. Its `offset` and `received` are the running totals of sent and received
+    /// bytes.
     head: FrameHeader,
     /// The maximum number of unacknowledged bytes.
     window: u64,
@@ -62,11 +64,11 @@ pub(super) struct ShardLink {
     pub queued_bytes: usize,
     /// The bytes of work messages in `open` and `closed`.
     pub work_bytes: WorkBytes,
-    /// The newest acknowledgment from the peer.
+    /// The total number of sent bytes that the peer has acknowledged.
     acked: u64,
     /// The time at which the link counts as stalled unless a newer acknowledgment arrives.
     stalled_at: Instant,
-    /// The newest acknowledgment sent to the peer.
+    /// The total number of received bytes that this side has acknowledged to the peer.
     reported: u64,
     /// The time at which the next acknowledgment must be sent, or `Instant::NEVER` if none is pending.
     report_at: Instant,
@@ -91,6 +93,7 @@ impl ShardLink {
         }
     }
 
+    /// Encodes a message into the open batch. Closes the batch once it has reached the maximum size of a fragment.
     pub fn put(&mut self, msg: ShardMsg, counters: &mut ShardLinkCounters) {
         let class = if let ShardMsg::Work(work) = &msg { Some(work.class() as usize) } else { None };
         let before = self.open.0.bytes().len();
@@ -134,6 +137,7 @@ impl ShardLink {
         if now < self.next_frame_at() {
             return None;
         }
+        // If no data can be sent, the fragment is empty and the frame carries only an acknowledgment.
         let (fragment, more) = self.next_fragment(fragment_max.min(self.window_available())).unwrap_or_default();
         let mut frame = Vec::with_capacity(FRAME_OVERHEAD + fragment.len());
         frame.extend_from_slice(&[FRAME_FORMAT, LinkClass::ShardMsg as u8, self.head.to.id().0]);
@@ -150,7 +154,8 @@ impl ShardLink {
         Some(frame.into())
     }
 
-    /// Takes up to `len_max` bytes of the oldest batch. The flag is `true` if the batch has more bytes.
+    /// Takes up to `len_max` bytes of the oldest batch, with a flag that is `true` if the batch has more bytes. Returns
+    /// `None` if nothing is queued or `len_max` is 0.
     fn next_fragment(&mut self, len_max: usize) -> Option<(Bytes, bool)> {
         if self.queued_bytes == 0 || len_max == 0 {
             return None;
@@ -180,6 +185,7 @@ impl ShardLink {
             return Err(ShardLinkFault::Gap);
         }
         if head.received > self.head.offset {
+            // The peer acknowledges more bytes than were sent.
             return Err(ShardLinkFault::Unreadable);
         }
         if head.received > self.acked {
@@ -191,6 +197,7 @@ impl ShardLink {
             return Ok(None);
         }
         self.head.received += (FRAME_OVERHEAD + fragment.len()) as u64;
+        // Once a quarter of the window is unacknowledged, acknowledge immediately so that the peer can keep sending.
         let urgent = self.head.received - self.reported >= self.window / 4;
         self.report_at = self.report_at.min(if urgent { now } else { now + limits::SHARD_LINK_ACK_DELAY });
         if !head.more && self.reassembly.is_empty() {

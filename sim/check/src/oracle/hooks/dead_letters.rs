@@ -1,9 +1,10 @@
 //! Checks DEAD-LETTER: every dead letter is justified, and it remains until the operator retries or drops it.
 //!
-//! An *item* is one event in a hook call, and a *fact* is the smallest part of an item that the oracles track. A dead
-//! letter is justified if its item exceeded the max retry age, or failed five times in single-item calls while the
-//! receiver accepted other items. Conversely, a *poison item*, which the simulated receiver always rejects, must not be
-//! retried forever.
+//! A *dead letter* holds hook events that the server has stopped retrying. An *item* is one event in a hook call, and a
+//! *fact* is the smallest part of an item that the oracles track. A dead letter is justified if its item exceeded the
+//! max retry age, or failed five times in single-item calls while the receiver accepted other items. Conversely, a
+//! *poison item*, which the simulated receiver rejects on purpose, must not be retried forever. The oracle checks this
+//! last rule only for stored messages.
 //!
 //! The oracles of the individual feeds check that no item is abandoned without a dead letter.
 
@@ -19,6 +20,8 @@ use wukong_api::store::hooks::DeadLetterCause;
 
 const INVARIANT: &str = "DEAD-LETTER";
 
+/// Checks the dead letters of a run. Returns their number, or 0 if the run stopped before the operator's final listing
+/// of dead letters.
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let Some(end) = h.hooks.final_listing_at else { return Ok(0) };
     for (id, record) in &h.hooks.dead_letters {
@@ -66,8 +69,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
                 // corruption.
                 DeadLetterCause::Unreadable => false,
             };
-            // If a channel was deleted, the oracle cannot tell which of its generations the task belongs to. `facts`
-            // then covers all generations, so one justified fact is enough.
+            // A deleted and recreated channel has several generations, and the oracle cannot tell which one the task
+            // belongs to. `facts` covers all generations, so in a run with deletions one justified fact is enough.
             if let Some(fact) = facts.iter().find(|f| !is_justified(f))
                 && !(h.has_deletes && facts.iter().any(is_justified))
             {
@@ -82,7 +85,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     Ok(h.hooks.dead_letters.len() as u64)
 }
 
-/// Counts the failed single-item calls for a fact that were made no later than the time `created_by`.
+/// Counts the failed single-item calls for a fact that were made no later than `created_by`, the latest time at which
+/// the dead letter may have been created.
 ///
 /// A failure counts only if the receiver has accepted another call from the same process since the previous counted
 /// failure.
@@ -143,7 +147,8 @@ fn is_overdue(h: &History, feed: &Feed, outcome: &FactOutcome<'_>) -> bool {
     failures.count() > usize::from(HOOK_POISON_FAILURES_MAX)
 }
 
-/// Returns a lower bound on the time at which `fact` became pending.
+/// Returns a lower bound on the time at which `fact` started to wait for delivery, or 0 if no bound is known.
+/// `first_read_at` holds the time at which the server first received each message.
 fn earliest_pending_time(h: &History, first_read_at: &[u64], fact: Fact<'_>) -> u64 {
     match fact {
         Fact::Stored(id) | Fact::Offline(id, _) => {
@@ -160,11 +165,11 @@ fn earliest_pending_time(h: &History, first_read_at: &[u64], fact: Fact<'_>) -> 
     }
 }
 
-/// Returns whether the max retry age justifies a dead letter. Two conditions must hold at the time of its creation: the
-/// task may have been old enough, and at least one call of the feed had not succeeded.
+/// Returns whether the max retry age justifies a dead letter. Two conditions must hold at the latest time at which the
+/// dead letter may have been created: its facts were old enough, and at least one call of the feed had not succeeded.
 fn exceeds_max_retry_age(h: &History, feed: &Feed, record: &DeadLetterRecord, pending_since: u64) -> bool {
-    // Across a restart the server measures age by the wall clock. After a clock jump, allow any age up to the length of
-    // the run.
+    // Across a restart, the server measures age by the wall clock. If the run had a clock jump, that age can be wrong,
+    // so assume that the facts have been pending since the start of the run.
     let has_clock_jump = h.faults.iter().any(|(kind, ..)| *kind == FaultKind::ClockJump);
     let age = if has_clock_jump { record.created_by } else { record.created_by.saturating_sub(pending_since) };
     // Allow 1% for clock drift.

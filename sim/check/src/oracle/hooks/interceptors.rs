@@ -1,9 +1,13 @@
 //! Checks INV-52: a message is stored or delivered only if its interceptors allowed that same message, and the message
 //! has the payload that the interceptors produced.
 //!
-//! A *verdict* is an interceptor's decision to allow or deny a message. If an interceptor gives no verdict in time, its
-//! failure policy applies: *fail-open* accepts the message, and *fail-closed* rejects it. The server may skip an
-//! interceptor only if the interceptor's circuit breaker may be open or the message's time budget is used up.
+//! An *interceptor* is a hook that the server calls before it accepts a message. A *verdict* is an interceptor's
+//! decision to allow or deny the message. If an interceptor gives no verdict in time, its failure policy applies:
+//! *fail-open* accepts the message, and *fail-closed* rejects it. The server may skip an interceptor only if the
+//! interceptor's circuit breaker may be open or the message's time budget is used up. Messages of system accounts, and
+//! API sends that request no permission check, are not intercepted at all.
+//!
+//! An *intent* is a message that a client or backend wanted to send, together with all its retries.
 //!
 //! The `send_order`, `send_refusals` and `idempotent_acks` oracles check order and resends, with or without
 //! interceptors.
@@ -25,7 +29,7 @@ use wukong_api::limits::{BREAKER_COOLDOWN, BREAKER_FAILURES, INTERCEPT_TIMEOUT, 
 use wukong_proto::{ReasonCode, Text};
 
 const INVARIANT: &str = "INV-52";
-/// Total time that all interceptors have for one message.
+/// Total time that all interceptors have for one message. Like all times in this file, it is in nanoseconds.
 const TIME_BUDGET: u64 = INTERCEPT_TIMEOUT.as_nanos() as u64;
 /// Time for which an open circuit breaker blocks calls before it allows a single trial call (a probe).
 const COOLDOWN: u64 = BREAKER_COOLDOWN.as_nanos() as u64;
@@ -99,7 +103,8 @@ impl<'a> InterceptorCalls<'a> {
             .any(|exchange| exchange.result.as_ref().is_some_and(|(_, a)| *a == HookResult::Denied(reason)))
     }
 
-    /// Returns whether the message may have failed because a required verdict was missing.
+    /// Returns whether the message may have been rejected between the times `from` and `to` because a required verdict
+    /// was missing.
     ///
     /// This happens if a fail-closed interceptor gave no verdict, or if the message waited too long behind other
     /// messages from the same sender.
@@ -127,7 +132,8 @@ impl<'a> InterceptorCalls<'a> {
     }
 
     /// Checks that the interceptor calls justify a message that was stored or delivered. `from` is the time at which
-    /// the server first received the message, and `intercepted` is whether the message is subject to interceptors.
+    /// the server first received the message. `intercepted` says whether the message is subject to interceptors; if the
+    /// oracle cannot tell, both `yes` and `no` are set.
     ///
     /// A cluster calls the interceptors again each time it retries a SEND (semantics 4.4.7), so it is enough that the
     /// calls of one attempt justify the message.
@@ -155,6 +161,7 @@ impl<'a> InterceptorCalls<'a> {
         // The payloads that the message may have at this point in the chain. Empty if the message must be rejected.
         let mut payloads = vec![Bytes::from(payload(passed.intent, self.h.intents[passed.intent as usize].bytes))];
         let mut remaining = calls.iter().peekable();
+        // Expect no calls if the message is exempt from interceptors, or if it may be exempt and has no calls.
         for interceptor in
             self.interceptors(passed.intent).filter(|_| intercepted.yes && !(intercepted.no && calls.is_empty()))
         {
@@ -216,8 +223,8 @@ fn possible_open_spans(fault_windows: &FaultWindows, calls: &[&HookExchange]) ->
             ));
         }
         if exchange.succeeded() && failures >= usize::from(BREAKER_FAILURES) {
-            // A breaker can be open for one sender only. A verdict for another sender then ends the series of failures,
-            // but the blocked sender's probe may still be in flight.
+            // A breaker can be open for a single sender. A verdict for another sender then ends the series of failures.
+            // The first sender may still have a probe in flight at that time, and was blocked since that probe started.
             let opened = by_end[n - failures + usize::from(BREAKER_FAILURES) - 1].finished_at();
             let probes = by_end[n + 1..].iter().filter(|probe| (opened..exchange.finished_at()).contains(&probe.at));
             spans.extend(probes.map(|probe| (exchange.call.to, probe.at, exchange.finished_at())));
@@ -234,9 +241,13 @@ fn possible_open_spans(fault_windows: &FaultWindows, calls: &[&HookExchange]) ->
 ///
 /// If all timeouts are for one sender, the breaker needs to open only for that sender.
 fn check_breaker_opens(fault_windows: &FaultWindows, calls: &[&HookExchange]) -> Result<(), Violation> {
+    // `timed_out` holds the calls that have timed out since the last response, each with the latest time at which the
+    // shard noticed the timeout.
     let (mut last_result_at, mut timed_out) = (0, Vec::<(&HookExchange, u64)>::new());
     for exchange in calls {
         let is_other = |o: &HookExchange| timed_out.first().is_some_and(|(first, _)| sender(first) != sender(o));
+        // The index of the timeout from which the breaker can apply to the sender of this call: the first timeout of a
+        // second sender, or 0 if this call and all timeouts have the same sender.
         let other_sender_index = timed_out.iter().position(|(o, _)| is_other(o)).or((!is_other(exchange)).then_some(0));
         let opened_at = other_sender_index
             .and_then(|n| timed_out.get(n.max(usize::from(BREAKER_FAILURES) - 1)))
@@ -289,6 +300,8 @@ fn is_valid_call(h: &History, exchange: &HookExchange, first_call_at: u64) -> Op
     )
 }
 
+/// Checks all interceptor calls, the circuit breakers, and every message that was stored or delivered. Returns the
+/// number of these messages, or 0 if the run has no interceptors.
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     if h.hooks.interceptors.is_empty() {
         return Ok(0);

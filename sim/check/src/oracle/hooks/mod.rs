@@ -1,6 +1,9 @@
 //! Oracles for hooks: the notifications that receivers get (INV-22, INV-23, ONLINE-STATUS, STREAM-END, DEAD-LETTER) and
 //! the calls to interceptors (INV-52).
 //!
+//! A *feed* is the sequence of events of one kind for one hook receiver. A *hook task* is the server's stored record of
+//! events that it still has to deliver. If the server stops retrying them, they become a *dead letter*.
+//!
 //! This file has the code that the oracles of all feeds share. A hook call contains *items* (events), and each item
 //! consists of one or more *facts*, such as "this user was offline for this message". The code splits hook calls and
 //! dead letters into facts and tracks the outcome of each fact. It also checks that an accepted fact is not delivered
@@ -42,8 +45,8 @@ enum Fact<'a> {
 
 /// Returns whether the oracles track `uid`.
 ///
-/// Large groups have thousands of members who never connect. The oracles track a fixed 1% sample of these members, and
-/// all simulated users.
+/// Large groups have thousands of members who never connect. The oracles track a fixed sample of these members (10 in
+/// 1,000), and all simulated users.
 fn is_sampled(h: &History, uid: &Text) -> bool {
     Rng::fork(0, uid, 0).chance(10) || h.users.contains(uid)
 }
@@ -70,7 +73,8 @@ fn key_of(item: &HookItem) -> &Text {
     }
 }
 
-/// Returns the facts that a hook task covers. For a deleted channel, returns the facts of all its generations.
+/// Returns the facts that a hook task covers. If the task's channel was deleted, returns the facts in the task's seq
+/// range from every generation of the channel.
 fn task_facts<'a>(h: &History, logs: &Logs, task: &'a HookTask) -> Vec<Fact<'a>> {
     match &task.subject {
         TaskSubject::Log { channel, offline, .. } => {
@@ -147,12 +151,14 @@ fn fact_outcomes<'a>(h: &'a History, logs: &Logs, feed: &'a Feed) -> FactOutcome
     all
 }
 
-/// Returns the feeds of one kind. Returns nothing if the run stopped before the final listing of dead letters.
+/// Returns the feeds of one kind. Returns nothing if the run stopped before the operator's final listing of dead
+/// letters, because the outcomes of the facts are then incomplete.
 fn feeds(h: &History, kind: FeedKind) -> impl Iterator<Item = &Feed> {
     h.hooks.feeds.iter().filter(move |f| f.kind == kind && h.hooks.final_listing_at.is_some())
 }
 
-/// Returns whether the feed's filters (excluded channel type, commands) let the messages of `channel` through.
+/// Returns whether the feed reports the messages of `channel`. A feed can exclude one channel type, and it can exclude
+/// command channels (those with an `origin`).
 fn includes_channel(h: &History, feed: &Feed, channel: ChannelIx) -> bool {
     let c = &h.channels[channel as usize];
     c.key.kind != feed.exclude_type && (feed.commands || c.origin.is_none())
@@ -162,7 +168,7 @@ fn includes_channel(h: &History, feed: &Feed, channel: ChannelIx) -> bool {
 struct StateLosses {
     fault_windows: FaultWindows,
     /// Process exits (standalone only) and leader changes, as `(time, start time of the shutdown)`. The second element
-    /// is `Some` only for a graceful shutdown that finished all its work.
+    /// is `Some` only for the exit after a graceful shutdown that finished all its work.
     all: Vec<(u64, Option<u64>)>,
 }
 
@@ -184,7 +190,8 @@ impl StateLosses {
     /// Counts the state losses that may have discarded the result of an operation before that result was durable.
     ///
     /// The operation started at `from`, the server knew the result at `known_at`, and persisting the result takes up to
-    /// `within` nanoseconds.
+    /// `within` nanoseconds. A graceful shutdown that started after `known_at` does not count, because it persists the
+    /// result.
     fn count(&self, from: u64, known_at: u64, within: u64) -> usize {
         let span = from..=self.fault_windows.deadline(known_at, within);
         self.all.iter().filter(|(at, stop)| span.contains(at) && stop.is_none_or(|started| started <= known_at)).count()
@@ -223,7 +230,10 @@ impl StateLosses {
                     ),
                 );
             }
+            // Stop at the last call, because no duplicate can follow it.
             let Some(last) = calls.peek().and(outcome.calls.last()) else { break };
+            // The server may forget an acceptance only if it lost state before the acceptance was durable. To explain a
+            // duplicate, a state loss must also lie between this call and the last one.
             let lost = |(at, _): &(u64, _)| (exchange.at..=last.at).contains(at);
             if exchange.succeeded()
                 && !(self.count(exchange.at, exchange.finished_at(), h.hooks.durable_within) > 0

@@ -1,5 +1,12 @@
-//! Checks INV-22: every recipient who was certainly offline for a message is reported once to each offline feed. A user
-//! who was certainly online, or who is not a recipient, is never reported.
+//! Checks INV-22: every recipient who was certainly offline for a message is reported to each offline feed, or is in a
+//! dead letter. A user who was certainly online, or who is not a recipient, is never reported. A report is repeated
+//! only with a cause, such as a lost response.
+//!
+//! By default, a user counts as online only with a connection of the master device level. No report is required for a
+//! message that can expire, that the feed's filters exclude, or whose channel was deleted.
+//!
+//! An *intent* is a message that a client or backend wanted to send, together with all its retries. The exact time at
+//! which the server checked a recipient is unknown, so conditions have the three-valued type `Maybe`.
 
 use super::{Fact, FactOutcomes, StateLosses, fact_outcomes, feeds, includes_channel, is_sampled};
 use crate::clock::SEC;
@@ -19,7 +26,8 @@ use wukong_api::store::Record;
 use wukong_proto::Text;
 
 const INVARIANT: &str = "INV-22";
-/// Maximum time to distribute a message in a run with low latencies and default page sizes (`normal_speed`).
+/// Maximum time from storing a message until the server has determined its offline recipients. It applies only to runs
+/// with low latencies and default page sizes (`normal_speed`).
 const DISTRIBUTE_TIMEOUT: u64 = 5 * SEC;
 
 /// The data needed to check one offline feed.
@@ -30,10 +38,13 @@ struct OfflineOracle<'a> {
     bots: Option<Vec<Text>>,
     outcomes: FactOutcomes<'a>,
     losses: StateLosses,
+    /// The time at which the server first received each intent.
     first_read_at: Vec<u64>,
+    /// By uid, the periods in which the user's connections may have counted as online.
     presences: BTreeMap<&'a Text, Vec<Presence>>,
 }
 
+/// Checks every offline feed. Returns the number of reported recipients plus the number of messages that it checked.
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut checked = 0;
     for feed in feeds(h, FeedKind::Offline) {
@@ -85,11 +96,13 @@ impl OfflineOracle<'_> {
         if receives.is_impossible() {
             return Maybe::NO;
         }
+        // A feed that is restricted to bots reports only those bots, and not for messages from system accounts.
         let is_selected = self.bots.as_ref().map_or(Maybe::YES, |bots| {
             Maybe::from_bool(bots.contains(uid)).and(h.model().is_system(sender, from, u64::MAX).not())
         });
         let online = self.presences.get(uid).into_iter().flatten().fold(Maybe::NO, |online, p| {
             let mut is_present = p.is_present_within(from, to);
+            // During an outage, the cluster may not know about a connection that is open.
             is_present.no |= self.losses.fault_windows.has_outage(from, to);
             online.or(is_present.and(p.master.or(Maybe::from_bool(self.feed.any_connection))))
         });
@@ -155,14 +168,16 @@ impl OfflineOracle<'_> {
         let stored = stored.filter_map(|(channel, r)| {
             Some((h.hooks.passed.get(&r.message_id)?.at, self.intent(Some(channel), r)?, r.message_id, Some(r)))
         });
-        // A report for a `no_persist` message is lost if the process ends, so these messages are checked only in the
-        // absence of faults. The server must then either deliver the report or count it as lost.
+        // The server keeps the report for a `no_persist` message only in memory, and loses it if the process ends.
+        // These messages are therefore checked only in the absence of faults, and only if the server has not counted
+        // any report of this feed as lost.
         let has_counted_losses = h.hooks.lost.get(&self.feed.id()).is_some_and(|n| *n > 0);
         let is_fault_free =
             |at: u64| h.fault_free && !self.losses.fault_windows.is_disrupted(at, at + DISTRIBUTE_TIMEOUT);
         let no_persist =
             h.events.iter().filter(|(at, _)| !has_counted_losses && is_fault_free(*at)).filter_map(|(at, event)| {
                 match *event {
+                    // A successful SENDACK (reason 1) with seq 0 identifies a `no_persist` message.
                     Event::AckOut { intent, id, seq: 0, reason: 1, .. } => Some((*at, intent, id, None)),
                     _ => None,
                 }

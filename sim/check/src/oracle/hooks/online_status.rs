@@ -1,9 +1,13 @@
 //! Checks ONLINE-STATUS (INV-31): the status lines of a user match real logins and disconnects, arrive in order, and
 //! have correct connection counts.
 //!
-//! A *status line* tells a receiver that one connection went online or offline. Every online line is followed by the
-//! offline line of the same connection. After a crash, the offline lines of the lost connections arrive before the
-//! user's newer lines. At the end of a run, a receiver therefore knows which users are online.
+//! A *status line* tells a hook receiver that one connection went online or offline. Every online line is followed by
+//! the offline line of the same connection when that connection ends. After a crash, the offline lines of the lost
+//! connections arrive before the user's newer lines. At the end of a run, a receiver therefore knows which users are
+//! online.
+//!
+//! The lines describe changes of the *registry*, which is the list of connections that the leader of the user's slot
+//! keeps. Some checks are skipped for a user whose lines may be incomplete, for example because of a dead letter.
 
 use super::{Fact, FactOutcomes, StateLosses, fact_outcomes, feeds};
 use crate::history::{ConnInfo, ConnIx, History, Violation};
@@ -20,6 +24,7 @@ use wukong_proto::Text;
 
 const INVARIANT: &str = "ONLINE-STATUS";
 
+/// Checks every status feed. Returns the number of distinct status lines that it checked.
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut checked = 0;
     for feed in feeds(h, FeedKind::Status) {
@@ -30,6 +35,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         for p in presences.values().filter(|all| 2 * all.len() < STATUS_LINES_MAX).flatten() {
             check_complete(h, &outcomes, &losses, p)?;
             for (fact, outcome) in outcomes.range(Fact::Status(p.conn, false)..=Fact::Status(p.conn, true)) {
+                // Each time that the registry drops an open connection, the server may create the connection's lines
+                // again.
                 losses.check_no_duplicates(h, INVARIANT, *fact, outcome, 1 + p.possible_drops.len())?;
             }
         }
@@ -38,7 +45,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
 }
 
 /// Processes the accepted status lines as a receiver would, ignoring duplicates, and checks their order and their
-/// connection counts.
+/// connection counts. Returns the number of distinct lines that it checked.
 fn check_order(
     h: &History,
     feed: &Feed,
@@ -65,7 +72,7 @@ fn check_order(
         if !line.online && exchange.at < p.removed_between.0 && !p.may_have_dropped(exchange.at) {
             return fail("offline line for a connection that is still open");
         }
-        // The server may have dropped lines of this user to stay within the limit.
+        // The server may have dropped lines of this user to stay within `STATUS_LINES_MAX`.
         if 2 * all.len() >= STATUS_LINES_MAX {
             continue;
         }
@@ -97,7 +104,8 @@ fn check_order(
             return fail(&format!("wrong online counts; the lines so far leave {online_conns:?} online"));
         }
     }
-    // The last line of each connection must match the connection's final state.
+    // The last line of each connection must match the connection's final state. `p.ended` is `u64::MAX` if the
+    // connection stayed open.
     for (p, online) in last_line_by_conn.into_values().filter(|(p, _)| !has_dead_letter(outcomes, p.conn)) {
         let is_open = p.ended == u64::MAX;
         if if online { had_time_to_report(h, p.ended) } else { is_open } {

@@ -1,5 +1,6 @@
-//! Checks the timing part of INV-52: the receiver of a feed never delays a SENDACK, and an interceptor call delays only
-//! the SENDACKs of the user whose message it checks.
+//! Checks the timing part of INV-52: a slow receiver of event notifications (a feed) never delays a SENDACK. A call to
+//! an interceptor, the hook that checks a message before it is accepted, delays only the SENDACKs of that message's
+//! sender.
 
 use super::interceptors::InterceptorCalls;
 use crate::clock::SEC;
@@ -11,10 +12,12 @@ use wukong_api::config::UserLimits;
 
 /// Maximum SENDACK latency in a run with low latencies and default page sizes (`normal_speed`).
 ///
-/// Many generated feeds and interceptors have a longer timeout than this. The oracle therefore detects a SENDACK that
-/// wrongly waits for such a call to time out.
+/// In generated scenarios, many feeds and interceptors have a call timeout that is longer than this limit. If a SENDACK
+/// wrongly waits for such a call to time out, it exceeds the limit and the oracle detects it.
 const ACK_TIMEOUT: u64 = 3 * SEC / 2;
 
+/// Returns the number of SENDACKs that it checked. Skips runs without hooks, and runs in which high latencies, small
+/// pages or changed rate limits could explain a delay.
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     if !h.hooks.is_enabled() || !h.hooks.normal_speed || h.rate_limits != UserLimits::default() {
         return Ok(0);
@@ -24,7 +27,9 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let mut send_counts = BTreeMap::<_, u32>::new();
     sends.iter().for_each(|send| *send_counts.entry((send.conn, send.intent)).or_default() += 1);
     let mut checked = 0;
+    // Check only SENDs that got a SENDACK and were sent once on their connection.
     for send in sends.iter().filter(|send| send.reason.is_some() && send_counts[&(send.conn, send.intent)] == 1) {
+        // Skip a connection whose client stopped reading (`frozen`) or may have read too slowly.
         let Some(conn) = send.conn.filter(|conn| !lifetimes.frozen[*conn as usize] && !h.may_have_lagged(*conn)) else {
             continue;
         };

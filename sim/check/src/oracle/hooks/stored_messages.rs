@@ -1,5 +1,6 @@
-//! Checks INV-23: each feed of stored messages delivers every message once and in channel order, or turns the message
-//! into a dead letter.
+//! Checks INV-23: each feed of stored messages delivers every message to its hook receiver in channel order, or turns
+//! the message into a dead letter. A message is delivered again only with a cause, such as a lost response. Messages of
+//! deleted channels need not be delivered, and messages of channels that the feed excludes must not be.
 //!
 //! A *poison item* is a message that the simulated receiver rejects until the receiver is repaired at the end of the
 //! run. It may block only the later messages of its own channel.
@@ -18,11 +19,13 @@ const INVARIANT: &str = "INV-23";
 /// Maximum delay before a healthy receiver with pending items is called, even if other receivers are failing.
 const CALL_DELAY_MAX: u64 = 3 * SEC;
 
+/// Checks every feed of stored messages. Returns the number of messages that it checked, summed over the feeds.
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut checked = 0;
     for feed in feeds(h, FeedKind::Stored) {
         let (outcomes, losses) = (fact_outcomes(h, logs, feed), StateLosses::new(h));
         for (fact, outcome) in &outcomes {
+            // The server enqueues each message once.
             losses.check_no_duplicates(h, INVARIANT, *fact, outcome, 1)?;
         }
         for (channel, log) in (0..).zip(logs) {
@@ -79,18 +82,21 @@ fn check_channel(
     Ok(())
 }
 
-/// Returns whether the feed had poison items, and the acceptance time `accepted_at` is after the receiver was repaired.
+/// Returns whether a message that was accepted at `accepted_at` had to wait for a poison item. This is the case if the
+/// feed had poison items and the message was accepted only after the repair. The operator repairs the receiver only
+/// when it has been sent nothing but poison items for a long time.
 fn was_blocked_by_poison(h: &History, feed: &Feed, accepted_at: u64) -> bool {
     h.hooks.repaired_at.is_some_and(|at| at <= accepted_at)
         && h.hooks.calls_of(feed).any(|exchange| !exchange.poison.is_empty())
 }
 
-/// Checks that a feed with pending items never goes without a call for longer than `CALL_DELAY_MAX`. The check ends at
-/// the feed's first failed call.
+/// Checks that a feed with pending items never goes without a call for longer than `CALL_DELAY_MAX`. The check applies
+/// only to runs with low latencies and default page sizes (`normal_speed`), and ends at the feed's first failed call.
 fn check_latency(h: &History, feed: &Feed, outcomes: &FactOutcomes<'_>, losses: &StateLosses) -> Result<(), Violation> {
     let mut busy_until = 0;
     for exchange in h.hooks.calls_of(feed).take_while(|exchange| h.hooks.normal_speed && exchange.succeeded()) {
         for fact in exchange.items().iter().flat_map(|item| super::item_facts(h, item)) {
+            // Check only messages that were sent in exactly one call.
             let (Fact::Stored(id), 1) = (fact, outcomes[&fact].calls.len()) else { continue };
             let stored = h.hooks.passed.get(&id).map_or(exchange.at, |p| p.at);
             if losses.fault_windows.deadline(stored.max(busy_until), CALL_DELAY_MAX) < exchange.at {

@@ -1,7 +1,12 @@
-//! Checks STREAM-END: every lane that has ended is reported once to each stream feed, with the status and text that
-//! readers see. A lane that is still open is never reported.
+//! Checks STREAM-END: every lane that has ended is reported to each stream feed, or is in a dead letter. A lane that is
+//! still open is never reported, and a report is repeated only with a cause, such as a lost response.
 //!
-//! A *lane* is one stream of updates to a message, such as the text of an AI reply.
+//! A *lane* is one stream of updates to a message, such as the text of an AI reply. A *stream feed* reports the ends of
+//! lanes to one hook receiver. A report must have the same status and text as the lane that the message sync API
+//! returns at the end of the run.
+//!
+//! No report is required for a lane that those final syncs do not return, nor for the reserved `FINISH_LANE`, which
+//! only marks the whole message as finished. Lanes in the channel type that a feed excludes must not be reported.
 
 use super::{Fact, StateLosses, fact_outcomes, feeds};
 use crate::history::{History, Violation};
@@ -31,11 +36,13 @@ fn final_lanes(h: &History) -> BTreeMap<Fact<'_>, (&Lane, &Record, u8)> {
     all
 }
 
+/// Checks every stream feed. Returns the number of lanes that had to be reported, summed over the feeds.
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut checked = 0;
     for feed in feeds(h, FeedKind::Stream) {
         let (outcomes, losses, lanes) = (fact_outcomes(h, logs, feed), StateLosses::new(h), final_lanes(h));
         for (fact, outcome) in &outcomes {
+            // The server enqueues the end of each lane once.
             losses.check_no_duplicates(h, INVARIANT, *fact, outcome, 1)?;
         }
         for (exchange, item) in
@@ -44,24 +51,27 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             let HookItem::Stream(e) = item else {
                 return violation(INVARIANT, exchange.at, format!("stream feed got an item of another kind: {item:?}"));
             };
-            let read = lanes.get(&Fact::StreamEnded(&e.client_msg_no, &e.event_key));
-            let matches_final_read = read.is_none_or(|(lane, r, _)| {
+            let final_lane = lanes.get(&Fact::StreamEnded(&e.client_msg_no, &e.event_key));
+            // The reported message id may be 0, which means that the server did not know the id.
+            let matches_final_lane = final_lane.is_none_or(|(lane, r, _)| {
                 (lane.status, &lane.snapshot, &r.from_uid) == (e.status, &e.snapshot, &e.from_uid)
                     && [0, r.message_id].contains(&e.message_id)
                     && e.audience == r.audience()
             });
-            if !matches_final_read || !e.status.is_terminal() || e.channel.kind == feed.exclude_type {
+            if !matches_final_lane || !e.status.is_terminal() || e.channel.kind == feed.exclude_type {
                 return violation(
                     INVARIANT,
                     exchange.at,
-                    format!("reported {e:?}, but the final read returned {read:?}"),
+                    format!("reported {e:?}, but the final read returned {final_lane:?}"),
                 );
             }
         }
-        for (fact, (lane, _, kind)) in &lanes {
-            let is_required = lane.status.is_terminal() && lane.key != *FINISH_LANE && *kind != feed.exclude_type;
+        for (fact, (lane, _, channel_type)) in &lanes {
+            let is_required =
+                lane.status.is_terminal() && lane.key != *FINISH_LANE && *channel_type != feed.exclude_type;
             checked += u64::from(is_required);
-            if is_required && !outcomes.get(fact).is_some_and(|f| f.is_complete()) {
+            if is_required && !outcomes.get(fact).is_some_and(|outcome| outcome.is_complete()) {
+                // The time `u64::MAX` marks a violation in the final state of the run.
                 return violation(INVARIANT, u64::MAX, format!("receiver {} was not notified of {fact:?}", feed.to));
             }
         }

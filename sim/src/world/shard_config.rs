@@ -1,0 +1,120 @@
+//! Derives the configuration and the random seed of each shard from the scenario.
+
+use super::World;
+use super::process::{ANTI_ENTROPY_INTERVAL, CLUSTER_ID};
+use crate::state_machine::SimStateMachine;
+use core::time::Duration;
+use wukong_check::scenario::Size;
+use wukong_core::ShardConfig;
+use wukong_core::ids::ShardId;
+use wukong_core::rng::Seed;
+use wukong_proto::Text;
+
+/// Delay before an anti-entropy round after a leader change or a peer's reconnection.
+const ANTI_ENTROPY_DELAY: Duration = Duration::from_secs(2);
+/// A duration longer than any run, used to disable a timer.
+const NEVER: Duration = Duration::from_secs(1_000_000);
+
+/// Extra space in a connection's output buffer, in bytes, for the responses to all requests that the client sends in
+/// one turn.
+const TURN_RESPONSE_BYTES: usize = 24 * 1024;
+
+impl<M: SimStateMachine> World<M> {
+    pub(super) fn shard_seed(&self, n: usize, shard: u8, incarnation: u64) -> Seed {
+        let mut keys = wukong_check::rng::Rng::fork(
+            self.scenario.seed,
+            "keys",
+            (n as u64) << 48 | incarnation << 8 | u64::from(shard),
+        );
+        let mut jitter = wukong_check::rng::Rng::fork(
+            self.scenario.seed,
+            "jitter",
+            (n as u64) << 48 | incarnation << 8 | u64::from(shard),
+        );
+        Seed { keys: keys.bytes32(), jitter: jitter.bytes32() }
+    }
+
+    /// Builds the configuration of one shard of node `n` from the scenario.
+    pub fn shard_config(&self, n: usize, shard: u8) -> ShardConfig {
+        let node = &self.scenario.node;
+        let mut config = ShardConfig {
+            node: self.node_replica(n).node,
+            shard: ShardId(shard),
+            shards: node.shards,
+            slots: node.slots,
+            token_auth: node.token_auth,
+            prune_delay: (self.scenario.retention.channels > 0)
+                .then(|| std::time::Duration::from_nanos(self.scenario.retention.delay.0)),
+            manager_token: node.manager_token.then(|| Text::from_static(wukong_check::history::MANAGER_TOKEN)),
+            person_whitelist: node.person_whitelist,
+            user_limits: node.user_limits(),
+            output_buffer_max: node.shard_output_buffer_max(),
+            page_sizes: node.page_sizes(),
+            hooks: self.scenario.hook_config(),
+            hash_salt: node.hash_seed,
+            shard_msg_encode_every: if node.nodes == 1 { node.wire } else { 0 },
+            ..ShardConfig::default()
+        };
+        if node.nodes > 1 {
+            self.add_cluster_config(&mut config);
+        }
+        match node.overlay {
+            Size::Zero => config.overlay_rows_max = 0,
+            Size::Small => config.overlay_rows_max = 3,
+            Size::Large => {}
+        }
+        match node.dedup {
+            Size::Zero => config.dedup_bytes_max = 0,
+            Size::Small => config.dedup_bytes_max = 512,
+            Size::Large => {}
+        }
+        match node.credit {
+            Size::Zero => config.shard_msg_credit = wukong_core::limits::CONNS_PER_UID,
+            Size::Small => config.shard_msg_credit = 200,
+            Size::Large => {}
+        }
+        match node.conversations {
+            Size::Zero => (config.page_sizes.rows, config.conversations_max) = (2, 3),
+            Size::Small => config.page_sizes.rows = 3,
+            Size::Large => {}
+        }
+        if let Some(lag_threshold) = node.lag_threshold() {
+            // `outbound_max` leaves space for the responses to a burst of requests. A client that keeps reading must be
+            // able to catch up before it reaches this limit, even if the server reads only one message at a time from
+            // the log.
+            (config.outbound_lagging, config.outbound_max) = (lag_threshold, 8 * lag_threshold + TURN_RESPONSE_BYTES);
+            // Reduce the number of messages that a lagging connection may miss, unless a single payload can exceed
+            // `lag_threshold`. With such payloads, even a client that keeps reading may fall far behind.
+            if self.scenario.populations.iter().all(|p| p.payload as usize <= lag_threshold) {
+                config.missed_max = (lag_threshold / 64).max(256);
+            }
+        }
+        #[cfg(feature = "mutants")]
+        {
+            config.mutant = self.options.mutant;
+        }
+        config
+    }
+
+    /// Adds the settings that apply only to a cluster of several nodes.
+    fn add_cluster_config(&self, config: &mut ShardConfig) {
+        let node = &self.scenario.node;
+        config.replicas = (0..self.nodes.len()).map(|n| self.node_replica(n)).collect();
+        config.cluster = CLUSTER_ID;
+        config.state = self.initial_cluster_state();
+        (config.anti_entropy_interval, config.anti_entropy_delay) =
+            if node.anti_entropy { (ANTI_ENTROPY_INTERVAL, ANTI_ENTROPY_DELAY) } else { (NEVER, NEVER) };
+        config.trace_shard_msgs = true;
+        if node.wire > 0 {
+            config.fragment_bytes_max = 256 * node.wire as usize;
+        }
+        if node.overlay != Size::Large {
+            config.link_pause_bytes = 200;
+        }
+        if node.log_entries > 0 {
+            (config.slot_log_suffix, config.slot_log_max) = (node.log_entries, 2 * node.log_entries);
+            // Tiny snapshot chunks would take too long for groups with thousands of offline members.
+            config.page_sizes.snapshot = if self.scenario.groups.iter().any(|g| g.offline > 0) { 100 } else { 3 };
+        }
+    }
+}

@@ -1,0 +1,269 @@
+//! Runs the turns of a shard: delivers its inputs and executes its outputs.
+//!
+//! A *turn* is one iteration of a shard's event loop. If `World::runtime` is `Some`, the production runtime runs the
+//! turns instead of this module.
+
+use super::cluster::node_index;
+use super::net::global_shard_id;
+use super::process::{conn_of, is_deferrable, trigger_of};
+use super::{Event, World};
+use crate::state_machine::SimStateMachine;
+use wukong_check::history::{ConnIx, Event as HistoryEvent};
+use wukong_core::ids::ShardId;
+use wukong_core::shard_msg::ShardMsg;
+use wukong_core::time::Instant;
+use wukong_core::{Completion, Effect, Input, Output};
+
+impl<M: SimStateMachine> World<M> {
+    /// Queues `input` for the next turn of a shard, or forwards it to the production runtime.
+    pub(crate) fn deliver_input(&mut self, n: usize, shard: u8, input: Input) {
+        if self.forward_input_to_runtime(n, shard, &input) {
+            return;
+        }
+        if let Some(sim_shard) = self.nodes[n].process.shards.get_mut(usize::from(shard)) {
+            sim_shard.inbox.push_back((self.now, input));
+            self.schedule_turn(n, shard);
+        }
+    }
+
+    /// Schedules a turn of the shard after a random delay, unless one is already scheduled.
+    pub(super) fn schedule_turn(&mut self, n: usize, shard: u8) {
+        if self.runtime.is_some() {
+            return;
+        }
+        let (from, to) = self.scenario.time.turn;
+        let delay = if to == 0 { 0 } else { self.rng.turn.between(from, to) };
+        let incarnation = self.nodes[n].process.incarnation;
+        let sim_shard = &mut self.nodes[n].process.shards[usize::from(shard)];
+        if !sim_shard.turn_scheduled {
+            sim_shard.turn_scheduled = true;
+            let at = (self.now + delay).max(sim_shard.paused_until);
+            self.heap.push(at, Event::Turn { node: n, shard, incarnation });
+        }
+    }
+
+    pub(super) fn wake(&mut self, n: usize, shard: u8) {
+        self.nodes[n].process.shards[usize::from(shard)].wake_at = u64::MAX;
+        self.schedule_turn(n, shard);
+    }
+
+    /// Runs one turn of a shard: handles a random number of inputs, then executes all outputs.
+    pub(super) fn run_turn(&mut self, n: usize, shard: u8) {
+        let ix = usize::from(shard);
+        let paused_until = self.nodes[n].process.shards[ix].paused_until;
+        if paused_until > self.now {
+            let incarnation = self.nodes[n].process.incarnation;
+            self.heap.push(paused_until, Event::Turn { node: n, shard, incarnation });
+            return;
+        }
+        self.nodes[n].process.shards[ix].turn_scheduled = false;
+        let now = self.nodes[n].clock.now(self.now);
+        let deadline_due =
+            self.nodes[n].process.shards[ix].machine.poll_timeout().is_some_and(|(at, _)| at <= now.mono);
+        let inputs_max = u64::from(self.scenario.time.inputs);
+        let mut remaining = if inputs_max > 1 { self.rng.turn.between(1, inputs_max) } else { 1 };
+        // If the shard's deadline has passed, `Input::Deadline` comes randomly before or after the other inputs. In 1
+        // of 64 turns, the shard also gets this input spuriously.
+        let choice = self.rng.turn.below(64);
+        let deadline_first = deadline_due && choice & 1 == 0;
+        if deadline_first || choice == 63 {
+            self.handle_input(n, shard, Input::Deadline);
+        }
+        while remaining > 0 {
+            let Some(input) = self.next_input(n, shard) else { break };
+            self.handle_input(n, shard, input);
+            remaining -= 1;
+        }
+        if deadline_due && !deadline_first {
+            self.handle_input(n, shard, Input::Deadline);
+        }
+        self.drain_outputs(n, shard);
+    }
+
+    /// Returns the next input for a shard: a deferred input that it now accepts, or else one from its inbox. Inbox
+    /// inputs that it does not accept are deferred.
+    fn next_input(&mut self, n: usize, shard: u8) -> Option<Input> {
+        let ix = usize::from(shard);
+        if let Some(key) = self.nodes[n].process.shards[ix].next_deferred() {
+            let input = self.nodes[n].process.shards[ix].deferred.pop(key)?;
+            if let Some(conn_id) = key {
+                self.conns[conn_id.0 as usize].deferred_inputs -= 1;
+            }
+            return Some(input);
+        }
+        loop {
+            let sim_shard = &mut self.nodes[n].process.shards[ix];
+            let (arrived_at, input) = sim_shard.inbox.pop_front()?;
+            self.history.record_input_delay(arrived_at, self.now);
+            if !is_deferrable(&input) {
+                return Some(input);
+            }
+            let conn = conn_of(&input).map(|c| c.0 as usize);
+            let has_deferred = conn.is_some_and(|index| self.conns[index].deferred_inputs > 0);
+            if sim_shard.accepts(&input) && !has_deferred {
+                return Some(input);
+            }
+            sim_shard.deferred.push(input);
+            if let Some(index) = conn {
+                self.conns[index].deferred_inputs += 1;
+            }
+            self.coverage.deferred_inputs += 1;
+        }
+    }
+
+    /// Passes one input to the shard's state machine. The size of a run is measured in these inputs.
+    fn handle_input(&mut self, n: usize, shard: u8, input: Input) {
+        self.inputs += 1;
+        self.trace.add_u64(self.now);
+        self.trace.add_u64(u64::from(shard));
+        self.trace.add_input(&input);
+        if let Some((from, to)) = self.options.print
+            && (from..=to).contains(&self.inputs)
+        {
+            println!("{} {} n{n} shard {shard} <- {input:?}", self.inputs, self.now);
+        }
+        if self.options.checkpoint_interval > 0 && self.inputs.is_multiple_of(self.options.checkpoint_interval) {
+            self.checkpoints.push(self.trace.value());
+        }
+        let conn = conn_of(&input).map(|conn_id| conn_id.0 as ConnIx);
+        self.observe_input(n, shard, conn, &input);
+        self.observe_hook_input(n, shard, &input);
+        let now = self.nodes[n].clock.now(self.now);
+        let sim_shard = &mut self.nodes[n].process.shards[usize::from(shard)];
+        if matches!(input, Input::Completed { completion: Completion::Loaded(_), .. }) {
+            sim_shard.loads_in_flight -= 1;
+        }
+        sim_shard.machine.handle(now, input);
+    }
+
+    /// Executes all outputs of a shard. An armed crash can fire between any two outputs.
+    fn drain_outputs(&mut self, n: usize, shard: u8) {
+        let ix = usize::from(shard);
+        let incarnation = self.nodes[n].process.incarnation;
+        while let Some(output) = self.nodes[n].process.shards[ix].machine.poll_output() {
+            self.trace.add_output(&output);
+            if let Some((from, to)) = self.options.print
+                && (from..=to).contains(&self.inputs)
+            {
+                println!("{} {} n{n} shard {shard} -> {output:?}", self.inputs, self.now);
+            }
+            if matches!(output, Output::Start { effect: Effect::Load(_), .. }) {
+                self.nodes[n].process.shards[ix].loads_in_flight += 1;
+            }
+            let trigger = trigger_of(&output);
+            self.execute_output(n, shard, output);
+            self.count_down_crash(n, trigger);
+            if !self.is_alive(n, incarnation) {
+                return;
+            }
+        }
+        self.record_throttling(n, shard);
+        self.after_turn(n, shard);
+        let sim_shard = &self.nodes[n].process.shards[ix];
+        if !sim_shard.inbox.is_empty() || sim_shard.next_deferred().is_some() {
+            self.schedule_turn(n, shard);
+        }
+        self.schedule_wake(n, shard);
+    }
+
+    /// Records the periods in which the shard has the maximum number of loads in flight.
+    fn record_throttling(&mut self, n: usize, shard: u8) {
+        let sim_shard = &mut self.nodes[n].process.shards[usize::from(shard)];
+        if sim_shard.loads_in_flight >= self.history.page_sizes.loads {
+            sim_shard.throttled_since.get_or_insert(self.now);
+        } else if let Some(since) = sim_shard.throttled_since.take() {
+            self.history.record_throttled(since, self.now);
+        }
+    }
+
+    /// Checks and records the status of a shard after a turn, and schedules the process exit if the shard has halted or
+    /// all shards have stopped.
+    pub(super) fn after_turn(&mut self, n: usize, shard: u8) {
+        self.record_leadership_changes(n);
+        self.check_replicas(n, shard);
+        let ix = usize::from(shard);
+        let status = self.nodes[n].process.shards[ix].machine.status();
+        if std::mem::replace(&mut self.nodes[n].process.shards[ix].ready, status.ready) != status.ready {
+            self.record_cluster_status();
+        }
+        let output_buffer_max = self.scenario.node.shard_output_buffer_max();
+        // The shard compares buffer sizes in coarse units (1/65,536 of the limit), so allow an error of one unit per
+        // connection.
+        if status.output_buffer_bytes > output_buffer_max + status.connections * (output_buffer_max >> 16).max(1)
+            && !status.halted
+        {
+            self.report_violation(
+                "OUTPUT-BUFFER",
+                format!(
+                    "the output buffers of shard {shard} hold {} bytes, which exceeds the limit",
+                    status.output_buffer_bytes
+                ),
+            );
+        }
+        let sim_shard = &mut self.nodes[n].process.shards[ix];
+        let recvs_caught_up = sim_shard.machine.counters().recvs_caught_up;
+        if let messages @ 1.. =
+            recvs_caught_up.saturating_sub(std::mem::replace(&mut sim_shard.recvs_caught_up, recvs_caught_up))
+        {
+            self.record_event(HistoryEvent::CaughtUp { shard: global_shard_id(n, shard), messages });
+        }
+        let sim_shard = &mut self.nodes[n].process.shards[ix];
+        if status.halted && !sim_shard.halted {
+            sim_shard.halted = true;
+            self.record_event(HistoryEvent::Halted { shard: global_shard_id(n, shard) });
+            self.schedule_exit(n);
+        }
+        if self.nodes[n].process.stopping && self.nodes[n].process.shards.iter().all(|s| s.machine.status().stopped) {
+            self.schedule_exit(n);
+        }
+    }
+
+    fn schedule_wake(&mut self, n: usize, shard: u8) {
+        let node = &mut self.nodes[n];
+        let sim_shard = &mut node.process.shards[usize::from(shard)];
+        let Some((at, _)) = sim_shard.machine.poll_timeout() else { return };
+        if at == Instant::NEVER {
+            return;
+        }
+        let at = node.clock.simulation_time_at(at).max(self.now);
+        if at < sim_shard.wake_at {
+            sim_shard.wake_at = at;
+            let incarnation = node.process.incarnation;
+            self.heap.push(at, Event::Wake { node: n, shard, incarnation });
+        }
+    }
+
+    fn execute_output(&mut self, n: usize, shard: u8, output: Output) {
+        match output {
+            Output::Write { conn, frames } => self.on_write_output(conn, &frames),
+            Output::Close { conn, reason } => self.on_close_output(conn, reason),
+            Output::ShardMsg { to, msg } => self.send_shard_msg(n, shard, to, msg),
+            Output::Start { op, effect: Effect::Persist { batch, class } } => self.persist(n, shard, op, &batch, class),
+            Output::Start { op, effect: Effect::Load(load) } => self.start_load(n, shard, op, load),
+            Output::ApiResponse { call, response } => self.on_api_response(call, response),
+            Output::PeerFrame { to, class, frame } => self.send_peer_frame(n, node_index(to), class, frame),
+            Output::Hook { id, call } => self.on_hook_call(n, shard, id, *call),
+            Output::PeerReset { to, incarnation } => self.on_peer_reset(n, node_index(to), incarnation),
+            Output::Observation(observation) => self.on_observation(n, &observation),
+        }
+    }
+
+    fn send_shard_msg(&mut self, n: usize, from: u8, to: ShardId, msg: ShardMsg) {
+        let (low, high) = self.scenario.time.shard_msg;
+        let at = self.now + self.rng.shard_msg.between(low, high);
+        let pair = usize::from(from) * self.nodes[n].process.shards.len() + usize::from(to.0);
+        let Some(last) = self.nodes[n].process.last_msg_arrivals.get_mut(pair) else {
+            self.report_violation(
+                "SHARD-MSG",
+                format!("shard {from} sent a message to shard {to}, which does not exist"),
+            );
+            return;
+        };
+        *last = (*last).max(at);
+        let at = *last;
+        self.on_push_sent(n, &msg);
+        let incarnation = self.nodes[n].process.incarnation;
+        let input = Input::ShardMsg { from: ShardId(from), msg };
+        self.heap.push(at, Event::Arrive { node: n, shard: to.0, incarnation, input });
+    }
+}
