@@ -125,7 +125,8 @@ enum Command {
         /// Test only the mutant with this name
         #[arg(long)]
         only: Option<String>,
-        /// Number of nodes. 1 tests the single-node mutants; more tests the cluster and retention mutants
+        /// Number of nodes. With 1, the single-node mutants are tested. With more, the cluster and retention mutants
+        /// are tested
         #[arg(long, default_value_t = 1)]
         nodes: u8,
         /// Maximum number of generated scenarios per mutant. With 0, only the mutant's handwritten scenarios run

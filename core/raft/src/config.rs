@@ -21,10 +21,12 @@ pub struct Config {
     pub learners: Vec<Replica>,
 }
 
-/// One membership change of a group that elects its own leader. Only one change can be in progress at a time.
+/// One membership change of a slot's group. Only one change can be in progress at a time.
+///
+/// A channel's group does not use this type, because its slot assigns its members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConfChange {
-    /// Adds a replica that is not yet a member as a learner.
+    /// Adds a learner. The replica must not already be a member.
     AddLearner(Replica),
     /// Removes a learner from the group.
     RemoveLearner(Replica),
@@ -153,7 +155,7 @@ impl Config {
     }
 }
 
-/// The configurations of a group that elects its own leader, from the last committed one to the latest.
+/// The configurations in the log of a slot's group, from the last committed one to the latest.
 ///
 /// A configuration takes effect as soon as it is appended. The earlier ones are kept because a log truncation can
 /// remove the latest configuration, and an earlier one then becomes active again.

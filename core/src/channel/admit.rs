@@ -107,8 +107,11 @@ impl Channels {
         AdmittedSend { event, key, payload_hash }
     }
 
-    /// Checks whether a SEND is a duplicate. A new SEND continues to the interceptors, unless it must be parked. If the
-    /// check needs a disk lookup, parks the SEND and adds the lookup to `queries`.
+    /// Checks whether a SEND is a duplicate. If the check needs a disk lookup, parks the SEND and adds the lookup to
+    /// `queries`.
+    ///
+    /// A SEND that is known to be new continues to the interceptors. However, if an earlier SEND from the same sender
+    /// is parked, the new SEND is parked behind it.
     fn deduplicate(&mut self, ctx: &mut Ctx, index: u32, admitted: AdmittedSend, queries: &mut Vec<Query>) {
         match self.check_dedup(ctx, index, admitted) {
             DedupDecision::Append(admitted) => {

@@ -18,10 +18,9 @@ use std::path::{Path, PathBuf};
 
 /// The file that is read from the working directory, if it exists and no other file is specified.
 pub const DEFAULT_FILE: &str = "wukongim.yaml";
-/// The options that have an environment variable but no key in the file, as pairs of variable name and clap ID. They
-/// apply to a single start of the server.
+/// The options that have an environment variable but no key in the file, as pairs of variable name and clap ID.
 const ENV_ONLY_OPTIONS: &[(&str, &str)] = &[("WK_CONFIG", "config"), ("WK_READY_FILE", "ready_file")];
-/// Substrings of the variables that Kubernetes and Docker generate for a service or container named `wk`. These
+/// Substrings of the variable names that Kubernetes and Docker generate for a service or container named `wk`. These
 /// variables are not reported as unknown.
 const CONTAINER_ENV_PATTERNS: &[&str] = &["_SERVICE_HOST", "_SERVICE_PORT", "_PORT"];
 

@@ -13,7 +13,8 @@ fn poison_messages_become_dead_letters_managed_by_cli() {
         w.send(json!({"channel_id": to, "client_msg_no": format!("bad-{to}")}));
     }
     let mut good_ids = vec![w.send(json!({}))["message_id"].take()];
-    // A message becomes a dead letter only if the backend accepts other messages between its failures, so keep sending.
+    // Before the max retry age, a message becomes a dead letter only if the backend accepts other messages between its
+    // failures, so keep sending.
     let dead_letters = wait_for("four dead letters", HOOK_TIMEOUT, || {
         good_ids.push(w.send(json!({"channel_id": "flo"}))["message_id"].take());
         w.wait_for_items(NOTIFY, good_ids.len() - 1);

@@ -1,7 +1,8 @@
 //! Tests how the server starts, restarts and stops plugins, and how it handles plugins that fail.
 //!
-//! The tests use the probe plugin in `probe.py`. It runs certain message payloads, such as `crash`, as commands. To any
-//! other payload it appends `+` and its plugin number (its id), so the stored payload shows which plugins ran.
+//! The tests use the probe plugin in `probe.py`. The probe treats certain message payloads, such as `crash`, as
+//! commands. It appends `+` and its *plugin number* to any other payload, so the stored payload shows which plugins
+//! ran. A plugin number is upstream's term for a plugin's ID. It is a string, such as `a`.
 //!
 //! `send_to_bob` returns the reason code of the SENDACK: 1 is `Success` and 15 is `SystemError`. `processes` returns
 //! how many processes of a plugin were started, and how many are still alive.
@@ -221,7 +222,8 @@ fn each_server_has_private_socket_for_any_data_dir() {
 }
 
 /// Acts as a plugin that the server did not start. Connects to `socket` with the uid `wk.demo`, and sends
-/// `/plugin/start` with `plugin_no`. The frames are the test vectors of backend-integration 3.2.
+/// `/plugin/start` with `plugin_no`. The connect, connack and heartbeat frames are the test vectors in section 3.2 of
+/// `docs/spec/backend-integration.md`.
 fn connect_manually(socket: &Path, plugin_no: &[u8; 7]) -> UnixStream {
     let mut stream = UnixStream::connect(socket).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();

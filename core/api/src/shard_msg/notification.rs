@@ -22,8 +22,8 @@ use wukong_store::presence::LoginSeq;
 
 /// A one-way shard message.
 ///
-/// Notifications use no credit (backpressure). Their number is bounded by the open connections or by the work that
-/// causes them.
+/// Sending a notification consumes no credit, so there is no backpressure. The number of notifications is still
+/// bounded, because it depends on the number of open connections or on the amount of work in progress.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Notification {
     /// Announces that the sender now leads and serves some slots. Sent to all shards of all nodes to which a link is
@@ -91,7 +91,8 @@ pub enum Notification {
         /// The payload bytes sent since the last report.
         bytes: u32,
     },
-    /// Reports that a user has exceeded a rate limit. Sent by the user authority to the owner.
+    /// Reports that a user has exceeded a rate limit. Sent by the user authority to the owner. The owner also sends it
+    /// to itself if the traffic of one connection alone exceeds the limit.
     Throttle {
         /// The connection to throttle.
         conn: ConnRef,
@@ -119,8 +120,8 @@ pub enum Notification {
     },
     /// Asks an owner to confirm that all earlier `Work::Deliver` messages have arrived. Sent by the user authority.
     DeliveryBarrier {
-        /// The number that the user authority assigned to the newest push (batch of messages from a channel) that the
-        /// barrier covers. The deliveries of this push and of all earlier ones were sent before the barrier.
+        /// The sequence number of the last push that was sent to the owner before this barrier. A *push* is a batch of
+        /// messages from a channel. The user authority numbers the pushes.
         push_seq: u64,
     },
     /// Confirms that all deliveries before a barrier have arrived. Sent by the owner to the user authority.
@@ -131,8 +132,8 @@ pub enum Notification {
         /// epochs, so the user authority needs these values to tell whether a delivery may have been dropped.
         epochs: Vec<Epoch>,
     },
-    /// Reports the offline recipients of a message that is not stored. Sent by the channel authority to a hook feed on
-    /// the same node.
+    /// Reports the offline recipients of a message that is not stored. Sent by the channel authority to a hook feed of
+    /// its own shard.
     Transient {
         /// The feed that must deliver the item.
         feed: Feed,

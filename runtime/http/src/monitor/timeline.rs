@@ -20,7 +20,9 @@ use wukong_net::shards::connection_id;
 use wukong_proto::ReasonCode;
 use wukong_util::clock::Clock;
 
-/// Selects timeline steps by message, by user, or by both. Empty fields do not restrict the result.
+/// Selects timeline steps by message, by user, or by both.
+///
+/// At least one of `message_id`, `client_msg_no` and `uid` must be set. An empty field does not restrict the result.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct TimelineQuery {
     /// The message ID that the server assigned.
@@ -186,8 +188,8 @@ impl TimelineReader {
         let (mut newest, mut omitted) = (VecDeque::new(), 0);
         for (at, step) in snapshot.steps() {
             if matches(&cache.fill_in(step)) {
-                // An ID of 0 means that no ID was assigned. Such SENDs are unrelated, so they must not share a cache
-                // entry.
+                // Every SEND that was not assigned a message ID has ID 0. Do not cache these SENDs, because different
+                // messages would share one cache entry.
                 if step.message_id != 0 {
                     cache.insert(&step);
                 }

@@ -1,4 +1,5 @@
-//! A fake server for testing the load generator. It handles CONNECT, SEND and PING in memory and can inject a fault.
+//! A fake server for testing the load generator and the chat client. It handles CONNECT, SEND and PING in memory and
+//! can inject a fault.
 
 use std::collections::HashMap;
 use std::io::{Read, Write};

@@ -1,4 +1,4 @@
-//! Fetches earlier messages from the HTTP API, tracks which seqs the chat has seen, and formats messages for the
+//! Fetches earlier messages from the HTTP API, tracks which seqs the chat client has seen, and formats messages for the
 //! terminal.
 
 use serde_json::Value;
@@ -16,8 +16,8 @@ pub async fn fetch_page(args: &Args, channel: &Channel, range: HistoryRange, lim
     api.history(&args.uid, channel, range, limit).await
 }
 
-/// The seqs of the conversation that the chat has already shown or skipped. They prevent duplicate output, and
-/// determine where to start fetching missed messages.
+/// The seqs of the messages that the chat client has already shown or skipped. The client uses them to avoid showing a
+/// message twice, and to determine where to start fetching missed messages.
 #[derive(Debug, Default)]
 pub struct SeenSeqs {
     /// All seqs up to and including this one have been seen.

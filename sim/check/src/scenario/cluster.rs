@@ -7,8 +7,8 @@ use super::{Backend, Groups, Node, Population, Run, Scenario};
 use crate::clock::{MS, SEC};
 use crate::rng::Rng;
 
-/// Chooses the number of slots. Runs with only a few slots find almost all bugs that runs with 64 slots find, and they
-/// are faster.
+/// Chooses the number of slots. Most scenarios get only a few slots, because such a simulation is faster than one with
+/// 64 slots and finds almost all of the same bugs.
 pub(super) fn slot_count(seed: u64) -> u16 {
     let mut rng = Rng::fork(seed, "slots of a cluster", 0);
     if rng.chance(20) { 64 } else { *rng.pick(&[1, 2, 3, 3, 4, 6, 6]) }

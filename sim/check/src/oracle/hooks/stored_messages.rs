@@ -1,6 +1,7 @@
 //! Checks INV-23: each feed of stored messages delivers every message to its hook receiver in channel order, or turns
-//! the message into a dead letter. A message is delivered again only with a cause, such as a lost response. Messages of
-//! deleted channels need not be delivered, and messages of channels that the feed excludes must not be.
+//! the message into a dead letter. An accepted message may be delivered again only if the server could not know or
+//! record that it was accepted, or if the simulated operator retries a dead letter. A feed may skip the messages of
+//! deleted channels. It must skip the messages of channels that its configuration excludes.
 //!
 //! A *poison item* is a message that the simulated receiver rejects until the receiver is repaired at the end of the
 //! run. It may block only the later messages of its own channel.
@@ -83,8 +84,8 @@ fn check_channel(
 }
 
 /// Returns whether a message that was accepted at `accepted_at` had to wait for a poison item. This is the case if the
-/// feed had poison items and the message was accepted only after the repair. The operator repairs the receiver only
-/// when it has been sent nothing but poison items for a long time.
+/// feed had poison items and the message was accepted only after the repair. The simulator delays the repair until the
+/// receivers have been sent only poison items for a long time, so a message that is not blocked is accepted earlier.
 fn was_blocked_by_poison(h: &History, feed: &Feed, accepted_at: u64) -> bool {
     h.hooks.repaired_at.is_some_and(|at| at <= accepted_at)
         && h.hooks.calls_of(feed).any(|exchange| !exchange.poison.is_empty())
