@@ -18,7 +18,7 @@ const MESSAGES: usize = 20_000;
 const COUNTED_FUNCTION: &str = "*run_in_shard*";
 
 /// Warms up, then sends `messages` messages of 256 bytes while instructions are counted. The shard receives `per_round`
-/// messages per turn, and the senders cycle through all pairs.
+/// messages per turn (one iteration of its event loop), and the senders cycle through all pairs.
 fn run_workload(per_round: usize, messages: usize) {
     let mut world = World::new();
     let pairs = connect_pairs(&mut world, PAIRS);

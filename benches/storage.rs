@@ -9,7 +9,8 @@
 //!
 //! - `STORED`: messages written before the measurement starts (default 1,000,000).
 //! - `COUNTED`: messages measured (default 300,000).
-//! - `BATCH`: messages per turn of the shard (default 30).
+//! - `BATCH`: messages per *round* (default 30). The shard receives the messages of a round in one turn of its event
+//!   loop.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,8 +1,8 @@
 //! A benchmark harness that runs one shard with an in-memory store and scripted clients.
 //!
 //! The harness drives the shard as the real runtime does: it delivers all inputs of a turn (one iteration of the event
-//! loop), executes the outputs, and then completes all pending writes with a single sync. A *round* is one call of
-//! [`World::run_round`].
+//! loop), executes the outputs, and then completes all pending storage writes with a single sync (a simulated fsync). A
+//! *round* is one call of [`World::run_round`].
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -34,7 +34,8 @@ pub struct ShardStats {
     pub delivered: u64,
     /// Simulated syncs. Each one completes all writes that were waiting for a sync.
     pub syncs: u64,
-    /// The number of syncs between the start of a round and a SENDACK in that round, summed over all SENDACKs.
+    /// The number of syncs that each SENDACK waited for, counted from the start of its round and summed over all
+    /// SENDACKs.
     pub syncs_before_acks: u64,
     /// Write batches submitted to storage.
     pub batches: u64,
@@ -79,7 +80,8 @@ pub struct World {
     captured_batches: Option<Vec<WriteBatch>>,
 }
 
-/// Runs `work` in a named stack frame. `instructions.rs` makes valgrind count only inside this function.
+/// Runs `work` in a function that is never inlined, so that valgrind can find it by name. `instructions.rs` makes
+/// valgrind count only the instructions inside this function.
 #[inline(never)]
 fn run_in_shard<T>(shard: &mut Shard, work: impl FnOnce(&mut Shard) -> T) -> T {
     work(shard)
@@ -130,8 +132,8 @@ impl World {
 
     /// Returns the write batches captured since the previous call.
     ///
-    /// The first call enables capturing. From then on, batches are not written to the in-memory store, so the shard
-    /// must not read their data back.
+    /// The first call enables capturing. From then on, batches are not written to the in-memory store. The workload
+    /// must therefore not make the shard read data that was written after the first call.
     pub fn take_batches(&mut self) -> Vec<WriteBatch> {
         self.captured_batches.replace(Vec::new()).unwrap_or_default()
     }
@@ -293,7 +295,8 @@ impl World {
                 }
                 match class {
                     PersistClass::Sync => self.awaiting_sync.push(op),
-                    // A lazy write needs no sync of its own, so complete it immediately.
+                    // In the real storage layer, a lazy write waits to share the sync of other writes. The harness
+                    // counts no sync for it and completes it immediately.
                     PersistClass::Lazy => self.completions.push_back((op, Completion::Persisted(Ok(())))),
                 }
             }

@@ -1,4 +1,7 @@
 //! Upper bounds on the bytes, frames and allocations of the Raft link between two nodes (cluster-and-raft 4.20).
+//!
+//! A *slot* is a partition of the users and channels, and each slot is a Raft group. Replication is pull-based: a
+//! follower sends a *fetch* to request entries and to report its position.
 
 use bytes::Bytes;
 use wukong_benches::counting::{AllocStats, count_allocs};
@@ -115,6 +118,7 @@ fn idle_link_uses_little_bandwidth() {
         pair.frames / 100,
         bytes / pair.frames as u64
     );
+    // Each of the ten ticks per second has four frames: both nodes send one frame of heartbeats and one of fetches.
     assert_eq!(pair.frames, 100 * 40);
     assert!(pair.bytes / 100 < 3_000, "idle link uses {} B/s in both directions combined", pair.bytes / 100);
     // Frames are split off shared 8 KiB buffers, so most frames need no allocation.
@@ -136,6 +140,7 @@ fn received_entries_are_not_copied() {
             Message::Items { prev, items: items.clone(), hw: 0, distributed: 0, leader_last_index: 64, fetch_seq: 1 };
         pair.send(1, 3, items);
         cost = count_allocs(|| assert_eq!(pair.exchange(1), 1)).1;
+        // The frames from node 2 acknowledge the received bytes, so node 1 does not run out of flow control credit.
         pair.exchange_heartbeats(2, 1);
     }
     println!("64 entries of 300 bytes: {} allocations, {} bytes in total", cost.allocations, cost.bytes);

@@ -1,7 +1,10 @@
 //! Upper bounds on the syncs, allocations, socket writes and bytes per message, and on idle memory use.
 //!
+//! The tests run one *shard* (the part of a server that runs on one thread) with an in-memory store. A *sync* is a
+//! simulated fsync, a *batch* is a storage write batch, and a *load* is a storage read.
+//!
 //! A *pair* is two users, one of whom sends messages to the other. In a *round*, the shard receives a set of messages
-//! in one turn of its event loop, and then runs until it is idle.
+//! in one *turn* (one iteration of its event loop), and then runs until it is idle.
 //!
 //! The bounds on allocations and bytes were set about 25% above the values measured at the time. If you raise a bound,
 //! document the reason.
@@ -138,8 +141,8 @@ fn idle_channel_is_evicted_from_memory() {
     let burst =
         |world: &mut World| targets.iter().for_each(|target| world.run_round(std::slice::from_ref(target), &PAYLOAD));
     let idle = |world: &mut World| world.idle_for(Duration::from_secs(100));
-    // Create the channels before measuring. Creating a channel also adds rows to its slot's cache, which has a separate
-    // size limit and should not be counted here.
+    // Create the channels before measuring. Creating a channel also adds rows to the cache of its slot (the partition
+    // that stores the channel's metadata). That cache has a separate size limit and should not be counted here.
     burst(&mut world);
     idle(&mut world);
 
@@ -149,6 +152,8 @@ fn idle_channel_is_evicted_from_memory() {
         (allocs.live_bytes - (world.store_memory() - store_before)) / CHANNELS as i64
     };
     let active = bytes_per_channel(&burst);
+    // While it is idle, a channel first quiesces (stops its timers) and is then evicted from memory. `quiesced` is the
+    // memory that remains allocated after both steps.
     let quiesced = active + bytes_per_channel(&idle);
     println!("shard memory per channel: {active} bytes when active, {quiesced} bytes when quiesced");
     assert!(

@@ -22,8 +22,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     while let Some(message) = inbox.next_message().await {
         // Skip the bot's own messages. The bot receives those if the same uid also sends from another device.
         let Some(text) = message.text().filter(|_| message.from != name) else { continue };
-        // The reply's `client_msg_no` is derived from the message ID. If the bot crashes here and receives the message
-        // again, the server discards the duplicate reply.
+        // The reply's `client_msg_no` (its idempotency key) is derived from the message ID. If the bot receives the
+        // same message again, for example after a crash, the second reply has the same key, and the server does not
+        // store it.
         let reply =
             Draft { client_msg_no: format!("echo-{}", message.message_id), ..Draft::text(&message.channel, &text) };
         if let Err(error) = bot.send(reply).await {

@@ -92,7 +92,7 @@ impl std::error::Error for EndReason {}
 pub enum Notification {
     /// A message was received.
     Message(Message),
-    /// A text that was streamed in parts, such as a bot's reply, has ended.
+    /// A text that was streamed in parts, such as a bot's reply, has ended. Holds the complete text.
     Streamed(StreamedText),
     /// The connection was lost. The string describes the reason. The client reconnects automatically.
     Disconnected(String),
@@ -128,7 +128,7 @@ impl SharedState {
 #[derive(Clone, Debug)]
 pub struct Client {
     commands: mpsc::UnboundedSender<Command>,
-    /// Limits the number of sent messages that wait for a SENDACK to `UNACKED_SENDS_MAX`.
+    /// Holds `UNACKED_SENDS_MAX` permits. Each sent message takes one permit until its SENDACK arrives.
     permits: Arc<Semaphore>,
     /// Keeps the messages in order. `send` holds this lock while it waits for a permit and queues its message.
     send_lock: Arc<Mutex<()>>,
@@ -208,8 +208,8 @@ impl Client {
 
 /// The receiving half of a logged-in user's client.
 ///
-/// A message is acknowledged when the application requests the next notification. Until then, the server may redeliver
-/// the message on this connection.
+/// The client acknowledges a message when the application requests the next notification. Until then, the server may
+/// deliver the message again on the same connection. The client filters out such duplicates.
 #[derive(Debug)]
 pub struct Inbox {
     items: mpsc::Receiver<InboxItem>,

@@ -9,8 +9,10 @@ pub const PING_INTERVAL: Duration = Duration::from_secs(60);
 /// The time to wait for any frame after a ping before the connection is considered lost. The timeout is long because,
 /// on a slow uplink, the ping may be queued behind a large message.
 pub const PONG_TIMEOUT: Duration = Duration::from_secs(30);
-/// The delay before the second reconnect attempt. The first attempt is immediate. The delay doubles with each further
+/// The delay before the second reconnect attempt; the first attempt is immediate. The delay doubles with each further
 /// attempt, up to [`BACKOFF_MAX`].
+///
+/// The delay starts at zero again only after a connection has lasted longer than [`BACKOFF_MAX`].
 pub const BACKOFF_MIN: Duration = Duration::from_millis(500);
 /// The maximum delay between reconnect attempts, before up to 25% of random jitter is added.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(8);

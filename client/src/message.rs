@@ -31,7 +31,7 @@ impl Channel {
 
 /// A message to send.
 ///
-/// The server deduplicates stored messages by `client_msg_no`, without a time limit, so it is safe to resend a draft
+/// The server deduplicates stored messages by `client_msg_no` until they are deleted, so it is safe to resend a draft
 /// after any failure. An application that must not lose a message should keep the draft until it has the [`Receipt`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Draft {
@@ -42,7 +42,7 @@ pub struct Draft {
     /// The idempotency key, at most 255 bytes. [`new`](Draft::new) generates a random one, which the caller may
     /// replace.
     pub client_msg_no: String,
-    /// The header flags. The default, [`Flags::RED_DOT`], makes the message count as unread. With
+    /// The header flags. [`new`](Draft::new) sets [`Flags::RED_DOT`], which makes the message count as unread. With
     /// [`Flags::NO_PERSIST`], the message is delivered to online users but not stored.
     pub flags: Flags,
 }
@@ -67,7 +67,8 @@ impl Draft {
 pub struct Receipt {
     /// The message ID that the server assigned.
     pub message_id: i64,
-    /// The message's sequence number in its channel, starting at 1 without gaps. 0 if the message is not stored.
+    /// The message's sequence number in its channel, or 0 if the message is not stored. The server assigns consecutive
+    /// numbers, starting at 1.
     pub message_seq: u64,
     /// The `client_msg_no` of the [`Draft`].
     pub client_msg_no: String,
@@ -82,7 +83,9 @@ pub struct Message {
     pub from: String,
     /// The message ID that the server assigned.
     pub message_id: i64,
-    /// The message's sequence number in its channel, starting at 1 without gaps. 0 if the message is not stored.
+    /// The message's sequence number in its channel, or 0 if the message is not stored. The server assigns consecutive
+    /// numbers, starting at 1. A user still sees gaps where messages were deleted, have expired or are hidden from that
+    /// user.
     pub message_seq: u64,
     /// Whether this is a command message, which is meant for the application and is not part of the history. Stored
     /// commands have their own sequence numbers.

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 pub const ROUTE: &str = "/plugins/wk.plugin.search/usersearch";
 /// The number of messages per page if the request specifies no `limit`, or one that is out of range.
 pub const PAGE_SIZE_DEFAULT: usize = 20;
-/// The number of matches at which a search stops counting. If the requested page ends beyond this number, counting
-/// continues up to the first match after that page.
+/// The number of matches at which a search stops counting its `total`. If the requested page ends beyond this number,
+/// counting continues up to the first match after that page.
 pub const MATCH_COUNT_MAX: usize = 1_000;
 
 /// The state of the search index, as returned by `GET /search/status`.
@@ -15,7 +15,8 @@ pub const MATCH_COUNT_MAX: usize = 1_000;
 pub struct Status {
     /// Whether the index is being rebuilt. If so, searches may not find older messages yet.
     pub rebuilding: bool,
-    /// The number of slots (hash partitions of the channels) whose messages are all indexed or queued for indexing.
+    /// The progress of a rebuild: the number of slots (hash partitions of the channels) whose messages are all indexed
+    /// or queued for indexing. Equals `slots` if no rebuild is running.
     pub slots_done: u16,
     /// The total number of slots.
     pub slots: u16,

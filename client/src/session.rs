@@ -318,7 +318,7 @@ impl Session {
     }
 
     /// Appends the RECVACK for `recv` to `out`. As in the WuKongIM SDK, the RECVACK has all flags of the RECV except
-    /// DUP.
+    /// DUP, which marks a redelivery.
     ///
     /// # Errors
     ///

@@ -78,8 +78,8 @@ pub struct Wire {
     session: Session,
     /// The WebSocket layer, or `None` for plain TCP.
     websocket: Option<WebSocket>,
-    /// The encoded frames. With TCP, this is the output buffer. With WebSocket, each frame is moved to `websocket`
-    /// immediately.
+    /// The encoded frames. With TCP, this is the output buffer. With WebSocket, it is only a temporary buffer: each
+    /// frame is moved to `websocket` immediately.
     out: BytesMut,
 }
 

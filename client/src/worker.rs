@@ -19,8 +19,8 @@ use crate::message::{Draft, Receipt, StreamedText};
 use crate::session::{Event, Login, OutgoingMessage};
 use crate::sys::random;
 
-/// The result channel of a caller that waits in `Client::send`, and the permit that counts its message toward
-/// `UNACKED_SENDS_MAX`.
+/// A caller that waits in `Client::send`. Holds the channel for the result, and the permit that counts the caller's
+/// message toward `UNACKED_SENDS_MAX`.
 #[derive(Debug)]
 pub(crate) struct SendWaiter {
     pub result_tx: oneshot::Sender<Result<Receipt, SendError>>,
@@ -110,7 +110,8 @@ impl Worker {
                 }
             }
             if let CloseReason::Ended(end_reason) = close_reason {
-                // Set the reason before the channels close, so that a task that sees a closed channel can read it.
+                // Set the reason before this task returns and closes its tokio channels. The `Client` and the `Inbox`
+                // read the reason when they see a closed channel.
                 let _ = self.shared.end_reason.set(end_reason);
             }
             return;
@@ -127,7 +128,8 @@ impl Worker {
         loop {
             tokio::select! {
                 event = connection.next() => {
-                    // Any frame shows that the server is alive. The pong may be queued behind many other frames.
+                    // Any frame shows that the server is alive. Do not wait for the pong itself, because it may be
+                    // queued behind many other frames.
                     pong_deadline = None;
                     match event {
                         Ok(Event::SendAck(ack)) => self.on_send_ack(ack),
@@ -260,6 +262,8 @@ impl Worker {
                     ..Recv::default()
                 };
                 if self.notify(Notification::Message(recv.into()), Some(ack)) {
+                    // Cache the ID only if the inbox accepted the message. A dropped message is not acknowledged, so
+                    // the server may redeliver it, and that copy must count as new.
                     self.dedup.add(recv.message_id);
                 }
             }

@@ -1,4 +1,4 @@
-//! A sans-IO WebSocket client, which runs tungstenite over two in-memory buffers.
+//! A sans-IO WebSocket client, which runs the `tungstenite` library over two in-memory buffers.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -178,7 +178,7 @@ impl WebSocket {
             };
             match read {
                 Ok(message @ (Message::Binary(_) | Message::Text(_))) => return Ok(Some(message.into_data())),
-                // tungstenite itself responds to a ping, during the next read.
+                // These frames carry no application data. tungstenite itself responds to a ping, during the next read.
                 Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_)) => {}
                 Ok(Message::Close(frame)) => self.close(frame.map_or(1005, |frame| frame.code.into())),
                 Err(Error::Io(e)) if e.kind() == io::ErrorKind::WouldBlock => return Ok(None),

@@ -117,7 +117,7 @@ fn list_kind(f: &mut FuzzInput<'_>) -> ListKind {
     ListKind::ALL[usize::from(f.below(3))]
 }
 
-/// Generates an API request without validating it. The HTTP layer validates only some fields, so the core must validate
+/// Generates an API request that may be invalid. The HTTP layer validates only some fields, so the core must validate
 /// all of them.
 pub fn api_request(f: &mut FuzzInput<'_>) -> ApiRequest {
     match f.below(25) {

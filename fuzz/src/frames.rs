@@ -85,14 +85,14 @@ pub fn encode_frame(frame: &Frame, protocol: ClientProtocol) -> Bytes {
         Frame::RecvAck(ack) if protocol.json => jsonrpc::put_recv_ack(ack, &mut out),
         Frame::Disconnect(disconnect) if protocol.json => jsonrpc::put_disconnect_request(&id, disconnect, &mut out),
         _ if protocol.json => jsonrpc::put_ping(&id, &mut out),
-        // Encoding fails if a string is too long for the wire format. Such a frame is useless here, so ignore the
-        // error.
+        // Encoding fails if the frame exceeds a limit or cannot be represented in this version. The error is ignored,
+        // and the result is then empty.
         frame => drop(encode(frame, protocol.version.clamp(1, MAX_VERSION), &mut out)),
     }
     out.freeze()
 }
 
-/// Returns a copy of `bytes` with one byte replaced.
+/// Returns a copy of `bytes` with one byte overwritten. An empty `bytes` is returned unchanged.
 pub fn corrupt_byte(bytes: &Bytes, f: &mut FuzzInput<'_>) -> Bytes {
     let mut bytes = bytes.to_vec();
     let at = usize::from(f.u16());

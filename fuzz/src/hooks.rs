@@ -1,5 +1,9 @@
 //! Generates hook configurations, results of hook calls, and requests to the hook admin API, for the `shard` fuzz
 //! target.
+//!
+//! A *hook receiver* is an external service that the server calls, such as a webhook or a plugin. A *feed* sends one
+//! kind of event to one receiver. An *interceptor* is a receiver that can reject or change a message before the message
+//! is stored.
 
 use crate::input::FuzzInput;
 use bytes::Bytes;

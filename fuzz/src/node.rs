@@ -1,8 +1,8 @@
 //! An in-memory cluster for the `shard` fuzz target. It takes the place of the runtime: it executes each shard output
 //! and passes the result back to the shard.
 //!
-//! This normally happens immediately. The fuzz input can also *hold* some kinds of operations (see [`HoldFlags`]) and
-//! complete them later.
+//! Operations normally complete immediately. The fuzz input can also *hold* some kinds of operations (see
+//! [`HoldFlags`]) and complete them later. A *persist* is a storage write, and a *load* is a storage read.
 
 use crate::frames::ClientProtocol;
 use crate::hooks;
@@ -37,7 +37,7 @@ pub struct ClusterSetup {
     pub token_auth: bool,
     /// Enforces allow lists in person channels.
     pub person_whitelist: bool,
-    /// Disables the caches and keeps only a very short slot log.
+    /// Disables the row cache and the deduplication cache, and keeps only a very short Raft log for each slot.
     pub minimal_caches: bool,
     /// Configures a webhook and an interceptor from the start.
     pub hooks_enabled: bool,
@@ -141,8 +141,8 @@ impl Cluster {
         self.processes.iter().flat_map(|p| &p.shards)
     }
 
-    /// Starts `node`, or restarts it if it is running. All its writes survive a restart, even those that have not
-    /// completed.
+    /// Starts `node`, or restarts it if it is running. All of the node's writes survive a restart, even those that have
+    /// not completed. Its connections and its other pending operations are dropped.
     pub fn start(&mut self, node: usize) {
         let previous_incarnation = self.processes[node].incarnation;
         self.persists.retain(|(at, _)| at.0 != node);
@@ -224,8 +224,9 @@ impl Cluster {
         }
     }
 
-    /// Passes `input` to a shard without polling its outputs. Returns `false`, and drops the input, if it is new work
-    /// and the shard is applying backpressure.
+    /// Passes `input` to a shard without polling the shard's outputs. Returns `false`, and drops the input, if the
+    /// input is new work (a new connection, bytes from a client or an API call) and the shard does not accept new work
+    /// at the moment.
     pub fn handle_input(&mut self, (node, shard): ShardIndex, input: Input) -> bool {
         let shard = &mut self.processes[node].shards[shard];
         if input.is_new_work() && !shard.wants_input() {
@@ -297,7 +298,7 @@ impl Cluster {
     }
 
     /// Advances the monotonic clock by `ns` nanoseconds, moves the wall clock forward or backward by `wall_ms`, and
-    /// fires the timers that are due.
+    /// fires the expired timers.
     pub fn advance_time(&mut self, ns: u64, wall_ms: i64) {
         self.now.mono.0 += ns;
         // The wall clock is capped at 2^42 ms, which is in the year 2109.
@@ -308,7 +309,7 @@ impl Cluster {
         self.run_unless_held();
     }
 
-    /// Runs all operations that are not held until none is left.
+    /// Runs the cluster until only held operations are left. Panics if that takes more than `STEPS_MAX` steps.
     pub fn run_until_idle(&mut self) {
         for _ in 0..STEPS_MAX {
             if !self.step() {
@@ -318,7 +319,7 @@ impl Cluster {
         panic!("the shards never become idle");
     }
 
-    /// Handles all outputs, at most one pending operation of each kind that is not held, and the timers that are due.
+    /// Handles all outputs, then at most one pending operation of each kind that is not held, then the expired timers.
     /// Returns `false` if there was nothing to do.
     fn step(&mut self) -> bool {
         let mut progressed = false;
@@ -459,7 +460,8 @@ impl Cluster {
     /// Releases all held operations. Checks that every call gets a response, that the numbers of channels, connections
     /// and users are bounded, and that a graceful shutdown completes.
     ///
-    /// If a storage fault has halted a shard, calls may stay without a response, and that shard need not shut down.
+    /// If a storage fault has halted any shard, the check for responses is skipped. A halted shard does not have to
+    /// complete the shutdown.
     pub fn finish(mut self) {
         self.hold = HoldFlags::default();
         let nodes = self.processes.len();

@@ -23,7 +23,7 @@ fn has_expire(version: u8) -> bool {
     version >= 3
 }
 
-/// Returns `true` if a message seq takes eight bytes instead of four.
+/// Returns `true` if a message seq (the message's sequence number in its channel) takes eight bytes instead of four.
 fn has_wide_seq(version: u8) -> bool {
     version >= 6
 }
@@ -119,9 +119,11 @@ fn read_send(flags: Flags, version: u8, reader: &mut Reader<'_>) -> Result<Send,
 
 /// Returns `true` if `bytes` starts with a MsgKey field that holds a signature, which is a string of 32 hex digits.
 ///
-/// The Expire field normally precedes MsgKey, so a match means that the SEND omits Expire (see `Send::before_connack`).
-/// A valid SEND with Expire cannot match by accident. Two of the hex digits would be the length prefix of its MsgKey,
-/// and no real MsgKey is that long (over 12,000 bytes).
+/// The caller passes the bytes at which the Expire field of a SEND should start. MsgKey follows Expire, so a match
+/// means that the SEND omits Expire (see `Send::before_connack`).
+///
+/// A valid SEND that has Expire cannot match by accident. In such a SEND, the third and fourth hex digits would be the
+/// length prefix of MsgKey. That length would be over 12,000 bytes, and no real MsgKey is that long.
 fn starts_with_signature(bytes: &[u8]) -> bool {
     matches!(bytes.split_first_chunk::<34>(), Some(([0, 32, key @ ..], _)) if key.iter().all(u8::is_ascii_hexdigit))
 }

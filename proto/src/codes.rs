@@ -144,8 +144,8 @@ bits! { Setting:
 impl Setting {
     /// Returns the setting to send in a RECV to a client that uses `version` (wire-protocol 4.5 and 7.4).
     ///
-    /// `NO_ENCRYPT` is always cleared. Up to version 4, `STREAM` and `LEGACY_STREAM` are also cleared, because clients
-    /// of those versions expect different layouts of the stream fields.
+    /// `NO_ENCRYPT` is always cleared. Up to version 4, `STREAM` and `LEGACY_STREAM` are also cleared. Clients of those
+    /// versions disagree with each other about the layout of the stream fields, so the server sends none.
     #[must_use]
     pub const fn for_recv(self, version: u8) -> Setting {
         let masked = self.without(Setting::NO_ENCRYPT);

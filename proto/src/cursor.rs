@@ -1,7 +1,8 @@
 //! Reads and writes big-endian integers and length-prefixed strings (wire-protocol 2.4). Client frames and the messages
 //! on disk are both encoded with these primitives.
 //!
-//! Reading never panics on invalid input, and returns byte fields as slices of the source buffer.
+//! Reading never panics on invalid input. Strings and byte fields are returned as slices of the source buffer, without
+//! copying.
 
 use core::fmt;
 

@@ -287,8 +287,9 @@ impl Decoder {
         if len == self.chunk.len() { core::mem::take(&mut self.chunk) } else { self.chunk.split_to(len) }
     }
 
-    /// Moves `len` bytes from the chunk to the end of `partial`. The capacity of `partial` grows to at most twice its
-    /// length, so a large declared length alone cannot cause a large allocation.
+    /// Moves `len` bytes from the chunk to the end of `partial`. The capacity of `partial` grows to at most twice the
+    /// number of bytes that it holds. A header that declares a large frame therefore cannot cause a large allocation by
+    /// itself.
     fn buffer_partial(&mut self, len: usize, header: Option<Header>) {
         let bytes = self.take_chunk(len);
         let needed = self.partial.len() + bytes.len();

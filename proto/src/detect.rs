@@ -1,6 +1,7 @@
 //! Detects the protocol of a client connection from its first bytes (wire-protocol 1.2).
 //!
-//! This module does not recognize the PROXY protocol header that a load balancer may send first.
+//! A load balancer may send a PROXY protocol header first. This module does not recognize that header, so the caller
+//! must remove it.
 
 /// A protocol that a client connection can use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -25,7 +25,8 @@ fn fields_or_absent<'a, const N: usize>(json: &'a Bytes, names: &'static [&'stat
     read_fields(json, text, names).unwrap_or([RawField { document: json, json: None }; N])
 }
 
-/// Returns the string field `names[1]` if the field `names[0]` has the value `"text"`.
+/// Returns the string field `names[1]` of `json` if the field `names[0]` has the value `"text"`. Returns `None`
+/// otherwise, or if `names[1]` is not a string.
 fn text_field(json: &Bytes, names: &'static [&'static str; 2]) -> Option<Text> {
     let [kind, text] = fields_or_absent(json, names);
     if !kind.string().is_ok_and(|kind| kind == "text") {
@@ -46,8 +47,8 @@ pub fn parse_text(snapshot: &Bytes) -> Option<Text> {
     text_field(snapshot, &["kind", "text"])
 }
 
-/// Returns the name of a command, which backends put in the string field `cmd` of the payload of a command message
-/// (`sync_once`). Returns `None` if there is no such field.
+/// Returns the name of a command message, which is a message with the `sync_once` flag. Backends put the name in the
+/// string field `cmd` of the payload. Returns `None` if there is no such field.
 #[must_use]
 pub fn command_name(payload: &Bytes) -> Option<Text> {
     let [name] = fields_or_absent(payload, &["cmd"]);
@@ -70,7 +71,7 @@ pub fn text_snapshot(text: &str) -> Bytes {
 pub struct SnapshotBuilder {
     /// The JSON of the snapshot. A text snapshot lacks `TEXT_SUFFIX` here, so that deltas can be appended in place.
     json: BytesMut,
-    /// Whether the snapshot is a text snapshot.
+    /// Whether `json` holds a text snapshot to which deltas can be appended.
     is_text: bool,
 }
 
@@ -86,8 +87,12 @@ impl SnapshotBuilder {
         builder
     }
 
-    /// Applies a payload. A text delta is appended to the snapshot if that is a text snapshot, and otherwise replaces
-    /// it with a new text snapshot. Any other payload replaces the snapshot.
+    /// Applies a payload:
+    ///
+    /// - A text delta is appended to the current text. If there is no current text, the delta replaces the snapshot
+    ///   with a new text snapshot.
+    /// - Any other payload replaces the snapshot and is treated as opaque, even if it has the form of a text snapshot.
+    ///   There is then no current text.
     ///
     /// Returns `false` and leaves the snapshot unchanged if the result would exceed `bytes_max` bytes.
     pub fn add(&mut self, payload: &Bytes, bytes_max: usize) -> bool {
@@ -190,9 +195,10 @@ pub struct EventData {
     pub from_uid: Text,
     /// The ID of the message that the event updates.
     pub message_id: i64,
-    /// The name of the lane, which is one of the message's independent event streams.
+    /// The name of the event's *lane*. A message can have several lanes, and each is an independent stream of events.
     pub event_key: Text,
-    /// The sequence number of the message's events. Only events that are stored on disk advance it.
+    /// The sequence number of the event, from a counter that all lanes of the message share. Only events that are
+    /// stored on disk get a new number. A delta repeats the number of its lane's last stored event.
     pub msg_event_seq: u64,
     /// The status of the lane after this event, such as `open`.
     pub stream_status: &'static str,

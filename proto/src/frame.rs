@@ -117,10 +117,12 @@ pub struct Send {
     pub channel_type: u8,
     /// The lifetime of the message in seconds, or 0 if it never expires. Present since version 3.
     pub expire: u32,
-    /// Whether the frame omits `expire` although the negotiated version has that field.
+    /// Whether the frame omits `expire` although the negotiated version has that field. This is not a field on the
+    /// wire.
     ///
-    /// A client learns the version from CONNACK, so a SEND that it writes before reading CONNACK can have the older
-    /// layout. The server ignores such a frame, because the client resends the message after it has read CONNACK.
+    /// A client learns the version from CONNACK. A SEND that the client writes before it reads CONNACK can therefore
+    /// have the older layout without `expire`. The server ignores such a frame, because the client resends the message
+    /// after it has read CONNACK.
     pub before_connack: bool,
     /// The signature of the message (wire-protocol 7.3). Empty if the message is not encrypted.
     pub msg_key: Text,

@@ -14,9 +14,9 @@
 //! ```
 //!
 //! An authenticator is the HMAC-SHA256 of the [`transcript`], keyed with the cluster secret. The transcript holds a
-//! label for the side and the exact bytes of both hellos. Each hello has a fresh nonce, which prevents replay. The
-//! dialer authenticates first, so an attacker who can only connect to the port never receives an HMAC to use for
-//! guessing the secret offline.
+//! label ("dial" or "accept") and the exact bytes of both hellos. Each hello has a fresh nonce, which prevents replay.
+//! An attacker who has an HMAC could use it to guess the secret offline. The dialer therefore authenticates first, so
+//! that merely connecting to the port does not reveal an HMAC.
 //!
 //! After the welcome, each message is either a *link frame*, which carries the traffic of the stream's class, or a
 //! *transport message*, which manages the link itself (such as a ping).
@@ -42,16 +42,16 @@ pub const SHARDS_MAX: u8 = 16;
 pub const LINK_CLASSES: u8 = 4;
 /// The maximum size of a handshake message in bytes.
 pub const HANDSHAKE_MAX: usize = 1024;
-/// The first byte of a transport message, such as a ping. A link frame starts with its format byte, which never has
-/// this value.
+/// The first byte of a transport message, such as a ping. The first byte of a link frame identifies the frame's format
+/// and never has this value.
 pub const TRANSPORT_PREFIX: u8 = 0xFF;
 /// Asks the peer to replace the link with a new one. Sent on the stream of the control class. The peer responds with
 /// [`RESET_ACK`], so both sides know that the link closes on purpose and that neither process has crashed.
 pub const RESET_REQUEST: &[u8] = &[TRANSPORT_PREFIX, 0x10, 1];
 /// The response to [`RESET_REQUEST`]. The node that receives it closes the link.
 pub const RESET_ACK: &[u8] = &[TRANSPORT_PREFIX, 0x10, 2];
-/// Announces that this process is shutting down. Sent on the stream of the control class. Its only effect is on the
-/// reason that the peer reports when the link closes.
+/// Announces that this process is shutting down. Sent on the stream of the control class. The only effect is that the
+/// peer reports the shutdown as the reason when the link closes.
 pub const STOPPING: &[u8] = &[TRANSPORT_PREFIX, 0x10, 3];
 
 /// The highest valid node ID.
@@ -81,8 +81,9 @@ pub struct Hello {
     /// The number that the dialing process assigned to the link. A newer link has a higher number, and all streams of a
     /// link have the same number.
     pub link: u64,
-    /// A fingerprint of the settings that must be equal on all nodes. The acceptor sends 0 instead. The fingerprint is
-    /// keyed with the cluster secret, so an unauthenticated dialer could use it to guess the secret.
+    /// A fingerprint of the settings that must be equal on all nodes. The acceptor sends 0 instead, because it sends
+    /// its hello before the dialer has authenticated. The fingerprint is keyed with the cluster secret, so an attacker
+    /// could use it to guess the secret.
     pub settings: u64,
     /// Random bytes, generated for each stream.
     pub nonce: [u8; 32],

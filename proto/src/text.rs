@@ -235,8 +235,8 @@ impl<'de> Deserialize<'de> for Text {
     }
 }
 
-/// Builds a `Text` directly from `&str`, so that a short text uses a `ShortBuffer`. A text that is built from a
-/// `String` can need a second allocation for the reference count when it is first cloned.
+/// Builds a `Text` directly from `&str`, so that a short text uses a `ShortBuffer`. Going through a `String` would be
+/// slower: the first clone of such a text can need a second allocation, for the reference count.
 struct TextVisitor;
 
 impl Visitor<'_> for TextVisitor {

@@ -1,7 +1,7 @@
 //! Writers for the log (standard error) and for startup and shutdown messages (standard output).
 //!
-//! An output may be a file on a full disk, or a pipe whose reader has exited or stalled. Neither case may crash or
-//! block the server. A line that cannot be written is therefore dropped and counted, and the next successful write
+//! An output may be a file on a full disk, or a pipe whose reader has exited or stalled. Such an output must not crash
+//! or block the server. A line that cannot be written is therefore dropped and counted, and the next successful write
 //! reports the number of dropped lines.
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -176,7 +176,8 @@ mod tests {
             for n in 0..1_000 {
                 output.write_lines(line(n).as_bytes());
                 if *output.dropped.get_mut() > 0 {
-                    // After the first drop, writes must not wait. With this timeout, one that does hangs the test.
+                    // After the first drop, writes must not wait. With this long timeout, a write that does wait makes
+                    // the test fail.
                     output.timeout.tv_sec = 3_600;
                 }
             }

@@ -1,8 +1,8 @@
 //! The simulated disk of a node, modeled as one write-ahead log that all shards share.
 //!
 //! A write batch is visible immediately and is durable after a sync. Batches are atomic. After a crash, all synced
-//! batches remain, followed by any prefix of the unsynced batches. This is the contract of the storage thread in
-//! docs/internals/storage.md.
+//! batches remain. The oldest unsynced batches may also remain, but never a batch without the ones before it. This is
+//! the contract of the storage thread in docs/internals/storage.md.
 
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -159,7 +159,8 @@ fn range<'a>(
     from: &[u8],
     to: &[u8],
 ) -> impl DoubleEndedIterator<Item = (&'a Bytes, &'a Row)> + use<'a> {
-    // `BTreeMap::range` panics if the start is after the end, so an empty range needs other bounds.
+    // `BTreeMap::range` panics if the start is after the end. For an empty range, use the valid bounds `from..=from`
+    // instead, and filter out the row that they may match.
     let empty = from >= to;
     let (from, to) = if empty { (from, from) } else { (from, to) };
     let (lo, hi) = (Bound::Included(from), if empty { Bound::Included(from) } else { Bound::Excluded(to) });

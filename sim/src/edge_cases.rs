@@ -1,5 +1,8 @@
 //! Counts how often a run reached the edge cases that the scenario generator aims for (see
 //! `sim/check/src/scenario/edge_cases.rs`). The counts are computed from the run's history.
+//!
+//! In the history, an *intent* is one message that a client or backend wants to send. A resend has the same intent as
+//! the first SEND.
 
 use crate::sometimes::Coverage;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,13 +21,14 @@ pub fn count_edge_cases(coverage: &mut Coverage, h: &History) {
     count_long_streams(coverage, h);
     let has_crash =
         |from: u64, to: u64| h.events.iter().any(|(at, e)| matches!(e, Event::Crash { .. }) && (from..to).contains(at));
-    // 10 s is the length of the request timeouts.
+    // Count the pauses that outlast the request timeouts (10 s) and are followed by a crash within one second.
     let is_long_pause = |(kind, from, to): &&(FaultKind, u64, u64)| *kind == FaultKind::Pause && to - from > 10 * SEC;
     coverage.long_pauses_then_crash +=
         h.faults.iter().filter(is_long_pause).filter(|(_, _, to)| has_crash(*to, to + SEC)).count() as u64;
 }
 
-/// Counts SENDs that exceeded a connection's limits on pending SENDs, or a channel's byte limit for one append.
+/// Counts the SENDs that arrived while too many SENDs were pending, which means that they had no SENDACK yet. Three
+/// limits are compared: the count and the bytes per connection, and, per channel, the size of one Raft append batch.
 fn count_pending_acks(coverage: &mut Coverage, h: &History) {
     let mut pending_by_conn: BTreeMap<u32, (usize, usize)> = BTreeMap::new();
     let mut bytes_by_channel: BTreeMap<u32, usize> = BTreeMap::new();
@@ -125,8 +129,8 @@ fn count_pages(coverage: &mut Coverage, h: &History) {
     }
 }
 
-/// Counts the stream events of long streams. An event counts if it was appended more than `STREAM_IDLE_TIMEOUT` after
-/// the first event of its message.
+/// Counts the updates to long-lived streamed messages. An update (`AppendEvent`) counts if it was sent more than
+/// `STREAM_IDLE_TIMEOUT` after the first update to the same message.
 fn count_long_streams(coverage: &mut Coverage, h: &History) {
     let mut first_event_at: BTreeMap<&str, u64> = BTreeMap::new();
     let idle_timeout_ns = STREAM_IDLE_TIMEOUT.as_nanos() as u64;

@@ -1,7 +1,7 @@
 //! The trace hash: a rolling hash of all inputs and outputs of the simulated shards.
 //!
-//! Equal hashes show that two runs were identical. The value does not depend on the build profile. The small integer
-//! constants in this file are arbitrary tags that distinguish enum variants.
+//! Two runs with equal hashes are considered identical, although some fields are not hashed. The value does not depend
+//! on the build profile. The small integer constants in this file are arbitrary tags that distinguish enum variants.
 
 use wukong_core::api::hooks::{HookCall, HookItem, HookPayload};
 use wukong_core::api::{ApiRequest, ApiResponse, Conversation};
@@ -207,7 +207,8 @@ impl TraceHash {
         }
     }
 
-    /// Adds only the fields that identify a shard message. Payloads are hashed where they enter and leave the node.
+    /// Adds only the fields that identify a shard message, or only a tag for some kinds. Payloads are left out because
+    /// they are hashed where they enter and leave the node.
     fn add_shard_msg(&mut self, msg: &ShardMsg) {
         match msg {
             ShardMsg::Work(Work::Connect(c)) => self.add_pair(41, c.conn.id.0),

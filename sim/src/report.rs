@@ -14,8 +14,8 @@ pub fn format_seconds(ns: u64) -> String {
     if ns == u64::MAX { "the end".into() } else { format!("{}.{:03}s", ns / 1_000_000_000, ns / 1_000_000 % 1_000) }
 }
 
-/// Formats a short report of a failed run. The report has the first violations, the faults that preceded the first
-/// violation, and the commands to replay and shrink the scenario file `file`.
+/// Formats a short report of a failed run. The report has the first five violations, up to three faults that preceded
+/// the first violation, and the commands to replay and shrink the scenario file `file`.
 #[must_use]
 pub fn format_failure(scenario: &Scenario, outcome: &Outcome, file: &Path) -> String {
     let mut out = String::new();
@@ -44,7 +44,8 @@ pub fn format_failure(scenario: &Scenario, outcome: &Outcome, file: &Path) -> St
     out
 }
 
-/// Formats a table of the number of failed seeds per invariant and oracle, most frequent first.
+/// Formats a table of the number of failed seeds per invariant and oracle, most frequent first. The oracle `(world)`
+/// stands for the checks that the simulator makes during the run.
 ///
 /// Each row lists up to five of its seeds, choosing those whose runs had the fewest inputs.
 #[must_use]
@@ -90,8 +91,8 @@ pub fn save_scenario(folder: &Path, scenario: &Scenario, outcome: &Outcome) -> s
     Ok(path)
 }
 
-/// Lists the coverage counters that stayed at zero, in two groups: required states and rare states. If `all_counters`
-/// is `true`, also lists every counter with its value.
+/// Lists the coverage counters that stayed at zero, in two groups: states that the runs are required to reach, and rare
+/// states that they may miss. If `all_counters` is `true`, also lists every counter with its value.
 #[must_use]
 pub fn format_coverage(coverage: &Coverage, all_counters: bool) -> String {
     let mut out = String::new();

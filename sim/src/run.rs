@@ -1,5 +1,8 @@
 //! Runs one scenario, checks its history with the oracles, and computes the coverage counters that depend on the
 //! history.
+//!
+//! The *history* is the record of all events and API calls of a run. In the history, an *intent* is one message that a
+//! user wants to send. All resends of the message have the same intent.
 
 use crate::sometimes::Coverage;
 use crate::state_machine::SimStateMachine;

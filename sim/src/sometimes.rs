@@ -1,9 +1,16 @@
-//! Coverage counters and "sometimes" assertions: states that a sweep over many seeds must reach at least once.
+//! Coverage counters and "sometimes" assertions: states that a sweep (a series of runs with many seeds) must reach at
+//! least once.
 //!
 //! If a required state is never reached, the workload has a gap and the sweep fails.
 //!
-//! In the counter descriptions, a *population* is a set of simulated users with the same behavior, and a *backend* is a
-//! simulated client of the HTTP API. A *stream event* is an update to a message that was already sent.
+//! The counter descriptions use these terms:
+//!
+//! - A *population* is a set of simulated users with the same behavior.
+//! - A *backend* is a simulated client of the HTTP API.
+//! - A *load* is a read from storage.
+//! - A *command* is a message with the `sync_once` flag.
+//! - A *stream event* is an update to a message that was already sent. The events of a message are grouped in *lanes*.
+//! - A *dead letter* is a hook event that the server has stopped retrying.
 
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_check::scenario::PopulationKind;
@@ -122,8 +129,8 @@ coverage_counters! {
     oversized,
     /// Changes that a backend reverted.
     changes_undone,
-    /// Member list replacements that were too large for one slot command, so that the server had to stage them in
-    /// parts.
+    /// Member list replacements that were too large for one entry of the slot's log, so that the server had to stage
+    /// them in parts.
     staged_sets,
     /// Messages that a backend sent again with the same `client_msg_no`.
     api_resends,
@@ -133,7 +140,7 @@ coverage_counters! {
     disconnects,
     /// Pushes sent from one shard to another.
     pushes_between_shards,
-    /// Runs that completed a long recovery phase.
+    /// Runs that ended with an idle period long enough for all channels to be unloaded from memory.
     long_idle,
     /// Runs in which the text of unfinished streams was evicted from memory after the idle timeout.
     stream_text_evicted,
@@ -196,7 +203,7 @@ coverage_counters! {
     commands_acked,
     /// Successful SENDACKs for commands.
     command_send_acked,
-    /// Batch sends that failed for at least one recipient.
+    /// Batch send calls that failed for at least one recipient.
     batch_partly_refused,
     /// Accepted `stream.delta` events.
     deltas_accepted,
@@ -245,11 +252,11 @@ coverage_counters! {
     recv_of_system,
     /// API send calls that repeated an earlier call's message, where both calls returned a seq.
     api_deduplicated,
-    /// Hook calls to which the receiver responded twice.
+    /// Hook calls to which the hook receiver responded twice.
     hook_responded_twice,
-    /// Hook calls to which the receiver responded after the timeout.
+    /// Hook calls to which the hook receiver responded after the timeout.
     hook_responded_late,
-    /// Hook calls that the receiver accepted without responding.
+    /// Hook calls that the hook receiver accepted without responding.
     hook_accepted_without_response,
     /// Events in `offline` hook feeds that are about `no_persist` messages.
     offline_not_stored,
@@ -257,7 +264,7 @@ coverage_counters! {
     interceptor_denied,
     /// Interceptor calls that replaced the payload.
     interceptor_rewrote,
-    /// Dead letters created because the receiver kept rejecting a hook event.
+    /// Dead letters created because the hook receiver kept rejecting a hook event.
     dead_letter_rejected,
     /// Dead letters created because a hook event exceeded the maximum retry age.
     dead_letter_max_retry_age,

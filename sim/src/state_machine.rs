@@ -15,8 +15,8 @@ pub struct ShardStatus {
     pub ready: bool,
     /// Whether a graceful shutdown has completed.
     pub stopped: bool,
-    /// Whether the shutdown has written the distribution progress of all channels to disk, so that nothing needs to be
-    /// redelivered after a restart.
+    /// Whether the shutdown has written `distributed` (see [`ChannelStatus::distributed`]) of all channels to disk, so
+    /// that nothing needs to be redelivered after a restart.
     pub flushed: bool,
     /// Whether the shard has halted after a storage failure.
     pub halted: bool,
@@ -37,7 +37,8 @@ pub struct ChannelStatus {
     pub generation: u64,
     /// The last committed seq.
     pub committed: u64,
-    /// The last distributed seq.
+    /// The seq up to which the channel's messages have been distributed to their recipients. After a crash, the
+    /// messages above it are redelivered.
     pub distributed: u64,
     /// Whether this replica is the leader of the channel.
     pub is_leader: bool,
@@ -74,7 +75,7 @@ pub trait SimStateMachine: Sized {
     fn in_flight(&self) -> InFlightCounts {
         InFlightCounts::new()
     }
-    /// Returns the connections in the presence registries of the shard's slots.
+    /// Returns the connections that the shard's slots have registered as online.
     fn registered_conns(&self) -> Vec<ConnId> {
         Vec::new()
     }

@@ -185,6 +185,7 @@ impl SimStateMachine for StubShard {
     }
 
     fn wants_input(&self) -> bool {
+        // Apply backpressure while 8 disk writes are in flight.
         self.acks_by_op.len() < 8
     }
 

@@ -1,5 +1,8 @@
 //! Runs a few seeds in `sim-runtime`, the simulator that runs the server's runtime under madsim. Also verifies that the
-//! checks of this simulator detect mutants.
+//! checks of this simulator detect mutants (deliberate bugs).
+//!
+//! A `Plan` determines a run. It is either generated from a seed, or built from a scenario of the core simulator,
+//! `sim`.
 //!
 //! This file is empty without `--cfg madsim`. `make sim-runtime` runs more seeds.
 #![cfg(madsim)]
@@ -29,7 +32,8 @@ fn stopped_channel_does_not_spin_on_expired_deadline() {
     assert!(result.failed_seeds.is_empty(), "{:?}", result.sum.violations);
 }
 
-/// Regression: a shard message was dropped because its stream had just broken, but the metrics blamed a full queue.
+/// Regression: a shard message was dropped because its stream between two nodes had just broken, but the metrics
+/// attributed the drop to a full queue.
 #[test]
 fn broken_shard_msg_stream_is_not_counted_as_full_queue() {
     let result = sweep(1_917_804_368, 1, 1);
@@ -95,7 +99,8 @@ fn cluster_scenarios_pass_and_are_deterministic() {
     }
 }
 
-/// Fault injection in `sim-runtime` must reach the same states as in the core simulator, `sim`.
+/// Fault injection in `sim-runtime` must hit the coverage points in `required`, such as crashes that lose writes. The
+/// core simulator, `sim`, uses the same coverage points.
 #[test]
 #[ignore = "slow: 30 generated scenarios"]
 fn generated_scenarios_reach_fault_states() {
@@ -138,6 +143,7 @@ fn mutants_are_detected_in_scenarios() {
     assert!(is_detected_in_scenarios(RuntimeMutant::LoseWrite, &["STREAM"]));
 }
 
+/// The *external view* is the part of a run's result that clients can observe.
 #[test]
 fn sim_and_sim_runtime_have_same_external_view() {
     for seed in 0..8 {

@@ -91,8 +91,8 @@ fn nodes_must_restore_same_backup_and_keep_only_their_slots() {
     restore_all(&repository, &cluster.nodes[3..]);
     cluster.launch();
     repository.back_up(&cluster.nodes[3]);
-    // Each slot has replicas on three of the four nodes. The node therefore keeps 48 of the 64 slots, plus the cluster
-    // slot.
+    // Each slot has replicas on three of the four nodes. A node therefore keeps 48 of the 64 slots, plus the extra slot
+    // that stores the cluster state. Each of these slots has one Raft hard state.
     assert_contains(&check_data(&mut cluster.nodes[0]), " 49 hard states");
     drop(cluster);
     expected.check(&repository.restore());
@@ -142,8 +142,8 @@ fn deleted_messages_are_removed_from_backups() {
         &json!({"channel_id": "g0", "channel_type": 2, "message_seqs": [1, 2, 4, 6]}),
     );
     post(&server.api(), "/message/delete", &json!({"channel_id": "g1", "channel_type": 2, "to_seq": 1}));
-    // Restart cleanly, so that the server records all messages as distributed. The rows of the deleted messages are not
-    // pruned yet, so the backup itself must leave them out.
+    // Restart cleanly, so that the server records all messages as distributed (pushed to their recipients). The rows of
+    // the deleted messages are still on disk, so the backup itself must leave them out.
     server.sigterm();
     server.launch();
     repository.run_ok(&(backup_command(&server) + " --keep 1"), None);
@@ -183,6 +183,7 @@ fn restored_server_assigns_ids_above_reserved_range() {
     let (repository, expected, server) = setup();
     repository.back_up(&server);
     let ((file, mut manifest), hour_ms) = (repository.manifest(), 3_600_000);
+    // Move the end of the reserved message ID range one hour ahead, and rewrite the manifest with a valid checksum.
     manifest["reserved_ms"] = json!(manifest["reserved_ms"].as_i64().unwrap() + hour_ms);
     let (text, mut crc) = (format!("{manifest}\n"), flate2::Crc::new());
     crc.update(text.as_bytes());
@@ -266,8 +267,8 @@ fn killed_restore_blocks_startup_and_resumes() {
     repository.back_up(&server);
     repository.assert_fails("restore", Some(&server.data_dir()), "is not empty");
     let (mut partial, manifest) = (Server::new(options()), repository.manifest().1);
-    // The restore must block halfway, so find a catalog that only the second half of the slots uses. Not every catalog
-    // qualifies, because all empty slots share the same one.
+    // The restore must block in the second half of the slots, so find a catalog that no slot in the first half uses.
+    // Not every catalog qualifies, because all empty slots share the same one.
     let slots = manifest["slots"].as_array().unwrap();
     let late_catalog = slots[32..].iter().find(|catalog| !slots[..32].contains(catalog)).unwrap();
     let (dir, file) = (partial.data_dir(), repository.path("objects").join(late_catalog["name"].as_str().unwrap()));
@@ -321,7 +322,7 @@ fn verify_detects_corruption_and_full_backup_repairs_it() {
 fn new_server_does_not_prune_backups_of_old_server() {
     let ((repository, _, old_server), (.., new_server)) = (setup(), setup());
     repository.back_up(&old_server);
-    repository.assert_fails(&(backup_command(&new_server) + " --keep 1"), None, "another server");
+    repository.assert_fails(&(backup_command(&new_server) + " --keep 1"), None, "a different server");
     repository.run_ok("verify --backup 1", None);
     assert_contains(&repository.run_ok("backup prune --keep 1 --force", None), "Pruned 1 backup(s)");
 }

@@ -134,8 +134,8 @@ fn restart_workload_fills_store_once_and_reuses_it() {
     std::fs::remove_dir_all(&store).expect("the store must be kept");
 }
 
-/// The workload uses more groups than fit in one SQL statement, and produces more matches than a search counts for its
-/// `total`.
+/// The workload uses more groups than fit in one SQL statement of the search index. It also produces more matches than
+/// the limit at which a search stops counting its `total`.
 #[test]
 fn search_workload_finds_exactly_written_messages() {
     let json = run_self_hosted("--workload search --channels 150 --messages 6000 --repeat 20");

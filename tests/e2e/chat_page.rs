@@ -1,5 +1,5 @@
-//! Tests the port that serves the chat page, which the settings call `demo`. The page itself is tested in
-//! `external/browser`.
+//! Tests the port that serves the chat page. In the settings, the chat page is called `demo`. The page itself is tested
+//! in `external/browser`.
 
 use serde_json::json;
 use std::net::TcpStream;

@@ -433,8 +433,9 @@ fn two_users_chat_in_terminals_across_server_crash() {
     assert!(bob.wait_for_line("hello ann").contains("seq 2 ✓"), "{:?}", bob.screen);
     ann.wait_for_line("bob (seq 2): hello ann");
 
-    // Stored commands have their own sequence of seqs. The client must not treat commands 1 and 2 as duplicates of
-    // messages 1 and 2. It also must not treat the later message 3 as a duplicate of command 3.
+    // Stored commands (messages with `sync_once`) are numbered separately from ordinary messages. The client must not
+    // treat commands 1 and 2 as duplicates of messages 1 and 2. It also must not treat the later message 3 as a
+    // duplicate of command 3.
     for payload in ["Y21kIDE=", "Y21kIDI=", "Y21kIDM="] {
         let command = serde_json::json!({
             "header": {"sync_once": 1}, "from_uid": "ann", "channel_id": "bob", "channel_type": 1, "payload": payload,
@@ -484,7 +485,8 @@ fn chat_without_server_reports_error() {
 }
 
 /// RocksDB 11.8 aborts with "pthread lock: Invalid argument" if a compaction is still running when `exit` destroys its
-/// static mutexes. That race is rare, so this test preloads a destructor that always aborts.
+/// static mutexes. The server must therefore exit without running static destructors. That race is rare, so this test
+/// preloads a destructor that always aborts.
 #[test]
 fn server_exits_without_running_static_destructors() {
     let dir = TempDir::new();
@@ -492,7 +494,8 @@ fn server_exits_without_running_static_destructors() {
     std::fs::write(&source, "#include <stdlib.h>\n__attribute__((destructor)) void fail(void) { abort(); }\n").unwrap();
     let compiled = Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source).status();
     assert!(compiled.expect("failed to run the C compiler").success());
-    // Other commands exit normally, which shows that the destructor works.
+    // `--version` does run static destructors, so it must abort and have no exit code. This shows that the preloaded
+    // destructor works.
     assert_eq!(wukongim(&["--version"]).env("LD_PRELOAD", &library).output().unwrap().status.code(), None);
 
     let mut server = Server::start(Options::default().env("LD_PRELOAD", &library));

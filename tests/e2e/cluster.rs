@@ -79,8 +79,8 @@ fn node_list_bootstraps_one_cluster_once_all_nodes_are_up() {
         cluster.nodes[0].log().lines().any(|line| line.contains("failed to open link") && line.contains("cannot reach"))
     });
 
-    // Changing a cluster-wide setting requires a new settings revision. No other node is running, so the node must
-    // detect the change by comparing with its stored settings.
+    // Changing a cluster-wide setting requires a higher `--settings-revision`. No other node is running, so the node
+    // must detect the change by comparing its options with its stored settings.
     assert_eq!(cluster.nodes[0].sigterm().code(), Some(0));
     let old_options = cluster.nodes[0].options.clone();
     assert_start_fails(&mut cluster.nodes[0], old_options.clone().arg("--token-auth"), "--settings-revision 1");
@@ -380,6 +380,7 @@ fn message_ids_are_not_ahead_of_clock_after_quick_restart() {
         let batch = json!({"from_uid": "system_bot", "subscribers": [to], "payload": "eA=="});
         assert_eq!(cluster.nodes[0].api().post("/message/sendbatch", &batch).json()["fail_uids"], json!([]));
         let now = wukong_client::sys::wall_ms();
+        // The bits of a message id above the lowest 22 are its timestamp, in milliseconds since `ID_EPOCH_MS`.
         let ahead_ms = (cluster.nodes[1].api().person_messages(to, "system_bot", 1)[0].id >> 22) + ID_EPOCH_MS - now;
         assert!(
             ahead_ms <= 10,

@@ -64,13 +64,13 @@ fn concurrent_large_responses_share_memory_limit() {
     let all_clients_mib = memory_mib(&server, "VmHWM:") - before;
     println!("{before} MiB at the start, +{one_client_mib} MiB for one client, +{all_clients_mib} MiB for {CLIENTS}");
     assert!(one_client_mib < 256, "{one_client_mib} MiB used for one response");
-    // The server's memory limit for responses is 256 MiB per CPU, and counts at least two CPUs. Allow 256 MiB more for
-    // the allocator and the database.
+    // The server's memory limit for responses is 256 MiB per CPU, and at least 512 MiB. Allow 256 MiB more for the
+    // allocator and the database.
     let cpus = std::thread::available_parallelism().map_or(1, usize::from).max(2);
     assert!(all_clients_mib < 256 * cpus + 256, "{all_clients_mib} MiB used for {CLIENTS} responses");
 
-    // Clients that request large responses and never read them keep memory in use. They must not block the small
-    // requests of other clients.
+    // The server must keep a large response in memory while its client does not read it. Such stalled clients must not
+    // block the small requests of other clients.
     let body = json!({"uid": "me", "msg_count": 10}).to_string();
     let head = format!("POST /conversation/sync HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", body.len());
     let stalled_clients = (0..4 * cpus).map(|_| {

@@ -1,5 +1,5 @@
-//! Tests a user who has more conversations than fit in one response. A sync must return the newest conversations, and a
-//! command sync (`/message/sync`) must return the commands of those conversations.
+//! Tests a user who has more conversations than fit in one response. A sync must return the newest conversations. A
+//! command sync (`/message/sync`) must return the *commands* (messages with `sync_once`) of those conversations.
 
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -31,8 +31,8 @@ fn channel_ids(list: &[Value]) -> Vec<String> {
 fn sync_returns_newest_conversations_when_over_limit() {
     let server = Server::start(Options::default());
     let api = Api::new(&server.http());
-    // A user's membership rows are ordered by the length of the channel id, so the row of this group comes last. A
-    // server that read only the first rows would miss it.
+    // The server stores one *membership row* for each channel of a user. These rows are ordered by the length of the
+    // channel id, so the row of this group comes last. A server that read only the first rows would miss it.
     let group_id = "the-longest-id-of-all-comes-last".to_owned();
     let join = json!({"channel_id": group_id, "channel_type": 2, "subscribers": ["big"]});
     assert_eq!(api.post("/channel/subscriber_add", &join).json()["status"], 200);

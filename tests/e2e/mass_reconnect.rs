@@ -193,7 +193,7 @@ fn restart_under_load(stop_server: fn(&mut Server)) -> Vec<ReaderLog> {
         .map(|(r, w)| server.api().person_messages(r, &w, 1).len())
         .sum::<usize>()
         + server.api().channel_messages("reader0", "g", GROUP, 1).len();
-    // `acked` does not count the last message, so more messages must be stored than it says.
+    // `stored` includes the final message (`last`), which `acked` does not count. So `stored` must be strictly greater.
     assert!(stored > acked.load(SeqCst) as usize, "{stored} stored, {acked:?} acknowledged");
     assert_eq!(server.sigterm().code(), Some(0));
     let logs: Vec<ReaderLog> = logs.into_iter().map(|t| t.into_inner().unwrap()).collect();

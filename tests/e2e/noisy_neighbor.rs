@@ -76,8 +76,9 @@ fn sender_above_message_rate_is_throttled_without_rejections() {
 #[test]
 fn sender_above_new_chat_rate_is_throttled_without_rejections() {
     let server = Server::start(Options::default().env("WK_LIMITS_NEWCHATSPERUSER", "100"));
-    // The rate limit allows a burst of 500 new chats. A new chat is counted only when it is stored, so the 512 SENDs
-    // that a connection may have in flight pass too. The remaining chats pass at 100 per second.
+    // A *new chat* is a channel whose first message is from this user. The rate limit allows a burst of 500 new chats.
+    // A new chat is counted only when it is stored, so the 512 SENDs that a connection may have in flight pass too. The
+    // remaining chats pass at 100 per second, which takes more than 3 s.
     let (_, elapsed) = flood_while_others_chat(&server, |i| format!("peer {i}"));
     assert!(elapsed > Duration::from_secs(3), "{elapsed:?}");
 }

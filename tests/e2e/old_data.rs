@@ -31,13 +31,14 @@ fn old_standalone_directory_opens_and_serves() {
 fn old_cluster_directories_open_and_serve() {
     for version in VERSIONS {
         let fixture = Fixture::unpack(version, "cluster");
-        // The node list overrides the peer addresses that the directories store.
+        // The directories store the peer addresses of the old cluster. The node list (`cluster.initNodes`) overrides
+        // them with the ports of this test.
         let mut cluster = Cluster::with_node_list(3, &fixture.options());
         for node in &mut cluster.nodes {
             fixture.install(&format!("node{}", node.node_id()), node);
         }
         cluster.launch();
-        // Each node has its own search index.
+        // Each node has its own search index, so check the reads on the other nodes too.
         cluster.nodes[1..].iter().for_each(|node| fixture.check_reads(node));
         fixture.check(&cluster.nodes[0]);
         for node in &mut cluster.nodes {
@@ -90,7 +91,8 @@ impl Fixture {
         backup::options().arg("--search").arg("--webhook-stream-event").arg(webhook)
     }
 
-    /// Moves the archive's directory `name` to the data directory of a stopped server, and runs `check-data` on it.
+    /// Moves the unpacked directory `name` so that it becomes the data directory of `server`, and runs `check-data` on
+    /// it. The server must not be running.
     fn install(&self, name: &str, server: &mut Server) {
         fs::rename(self.dir.path().join(name), server.data_dir()).unwrap();
         check_data(server);

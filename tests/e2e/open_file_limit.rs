@@ -68,7 +68,7 @@ fn connection_flood_leaves_file_descriptors_for_database() {
     assert!(!log.to_lowercase().contains("too many open files"), "{}", server.log_tail());
     drop(clients);
 
-    // Recovery after a crash opens every SST file, so check that it also works within the limit.
+    // Recovery after a crash opens the database files again. Check that it also works within the limit.
     for _ in 0..3 {
         server.restart();
         assert_eq!(server.api().person_messages("ann", "bob", 1).len(), acknowledged);

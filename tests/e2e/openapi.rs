@@ -93,8 +93,8 @@ fn post_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
         if required.contains(&name.as_str()) {
             assert_rejects_missing_field(&without, name, path);
         } else if operation["responses"].get("200").is_some() {
-            // An optional field may still be required depending on another field. Its description then says "Needed
-            // with" or "Needed without", and omitting it from the example must fail.
+            // An optional field may still be required, depending on another field. The description of such a field says
+            // "Needed with" or "Needed without". Omitting such a field from the example must fail.
             let description = body["schema"]["properties"][name]["description"].as_str().unwrap_or("");
             let expected_status = if description.contains("Needed with") { 400 } else { 200 };
             assert_eq!(without.status, expected_status, "{path} without {name}: {without:?}");

@@ -97,7 +97,8 @@ fn image_defaults_apply_only_to_unset_options() {
 
 /// Sends SIGTERM to a script on drop and waits for the script to exit.
 ///
-/// SIGINT would not work, because a shell cannot trap that signal when the tests run in the background.
+/// SIGINT would not work. When the tests run as a background job, the script starts with SIGINT ignored, and a shell
+/// cannot trap a signal that was ignored at its start.
 struct ScriptGuard(Child);
 
 impl Drop for ScriptGuard {
@@ -125,6 +126,7 @@ fn make_cluster_starts_and_stops_three_working_nodes() {
         assert!(script.0.try_wait().expect("failed to poll the process").is_none(), "the script exited early");
         fs::read_to_string(&output_file).ok().filter(|text| text.contains("Ctrl-C"))
     });
+    // Each row has the node id (1001 to 1003), the pid, and the TCP, WebSocket and HTTP API addresses.
     let rows = table.lines().filter(|line| line.starts_with("100"));
     let rows: Vec<Vec<&str>> = rows.map(|line| line.split_whitespace().collect()).collect();
     assert_eq!(rows.len(), 3, "{table}");
@@ -141,8 +143,10 @@ fn make_cluster_starts_and_stops_three_working_nodes() {
 }
 
 /// Starts three nodes and sends a message through each of them. `variables` returns the environment variables of the
-/// node with the given index. In their values, each of `hosts` is replaced by the loopback address and peer port of
-/// that node.
+/// node with the given index.
+///
+/// `hosts` are the names or addresses that the example file uses for the three nodes. Wherever a host appears in a
+/// variable, it is replaced by the loopback address and peer port of the corresponding node.
 fn start_and_check_cluster(hosts: [&str; 3], variables: impl Fn(usize) -> Vec<(String, String)>) -> Cluster {
     let mut cluster = Cluster::new(3, |_, _| Options::default());
     let addrs = [0, 1, 2].map(|index| cluster.peer_addr(index));

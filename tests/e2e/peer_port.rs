@@ -1,4 +1,5 @@
-//! Tests that unauthenticated connections to the peer port time out and do not disturb the links between nodes.
+//! Tests that unauthenticated connections to the peer port time out and do not disturb the links between nodes. The
+//! *peer port* is the gRPC port on which a node accepts connections from other nodes.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -148,6 +149,7 @@ fn nodes_stay_linked_and_reconnect_during_unauthenticated_flood() {
     pair.node1.restart();
     flood_until(&pair, &mut |pair, _| pair.node2.metric("peer_links_up_total") == 2);
     pair.wait_until_linked();
+    // A node keeps at most 128 unauthenticated connections on its peer port. Allow 16 more files as a margin.
     assert!(
         files_max < files_before + 128 + 16,
         "{files_max} files were open during the flood, {files_before} before it"

@@ -26,6 +26,7 @@ fn server_recovers_from_simulated_full_disk() {
 fn cpu_time(pid: u32) -> Duration {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).expect("the server is not running");
     let fields: Vec<&str> = stat.rsplit(')').next().expect("invalid /proc/PID/stat").split_whitespace().collect();
+    // Fields 11 and 12 after the process name are `utime` and `stime`.
     let ticks: u64 = [11, 12].iter().map(|index| fields[*index].parse::<u64>().expect("invalid /proc/PID/stat")).sum();
     // `/proc` reports 100 ticks per second (`USER_HZ`), regardless of the kernel's internal tick rate.
     Duration::from_millis(10 * ticks)
@@ -34,7 +35,8 @@ fn cpu_time(pid: u32) -> Duration {
 fn set_open_file_limit(pid: u32, soft: u64) {
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("invalid pid");
     let result = prlimit(Some(pid), Resource::Nofile, Rlimit { current: Some(soft), maximum: None });
-    // An unprivileged process cannot raise the hard limit, so retry with the current hard limit.
+    // The call above also tries to remove the hard limit, which an unprivileged process may not do. If it failed, retry
+    // with the hard limit of this process, which the server has inherited.
     if result.is_err() {
         let own_limit = rustix::process::getrlimit(Resource::Nofile);
         prlimit(Some(pid), Resource::Nofile, Rlimit { current: Some(soft), ..own_limit })

@@ -1,5 +1,9 @@
-//! Tests retention and deletion against a real server (docs/operations/retention.md). A *pass* applies the retention
-//! rules to the channels once. The simulator tests faults at each step of a deletion (`sim/src/world/retention`).
+//! Tests retention and deletion against a real server (docs/operations/retention.md).
+//!
+//! A *pass* applies the retention rules to the channels once. A deleted message is hidden from reads first and *pruned*
+//! later: each replica then removes its rows from the database.
+//!
+//! Faults during a deletion are tested in the simulator (`sim/src/world/retention`).
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -88,6 +92,7 @@ fn sum_over_files(dir: &Path, count: &impl Fn(&[u8]) -> usize) -> usize {
         .sum()
 }
 
+/// Returns `true` if a file in the data directory contains any 16-byte chunk of `text`.
 fn is_on_disk(server: &Server, text: &str) -> bool {
     let contains_text =
         |file: &[u8]| text.as_bytes().chunks(16).any(|part| file.windows(16).any(|window| window == part));
@@ -220,7 +225,7 @@ fn rule_keeps_messages_with_pending_webhook_delivery() {
     wait_until("the pass to report the blocked channel", || run_pass(&api)["blocked_by_hooks"] == 1);
     assert_eq!(channel_seqs(&api, "g"), [1, 2, 3]);
     // Unlike a retention rule, an explicit delete removes messages whose webhook delivery is pending. This applies even
-    // if the webhook's feed already holds them in memory.
+    // if the webhook's *feed* (its queue for one kind of event) already holds the messages in memory.
     post_ok(&api, "/message/delete", channel_body("g", json!({"to_seq": 3})));
     wait_until("the feeds to become empty", || {
         api.get("/hooks").json()["feeds"]

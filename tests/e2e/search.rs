@@ -78,8 +78,8 @@ fn msg_nos(response: &Value) -> Vec<String> {
     messages.iter().map(|message| message["client_msg_no"].as_str().expect("expected a string").to_owned()).collect()
 }
 
-/// Returns the `client_msg_no` of each match. Also asserts that `total` does not count messages that the user cannot
-/// see.
+/// Returns the `client_msg_no` of each match. Also asserts that `total` equals the number of matches, so that it does
+/// not reveal messages that the user cannot see.
 fn find_with(api: &Api, uid: &str, text: &str, extra: Value) -> Vec<String> {
     let found = msg_nos(&search(api, uid, text, extra.clone()));
     assert_eq!(search(api, uid, text, merge_json(extra, json!({"page": 2})))["total"], found.len(), "{uid}, {text}");
@@ -215,8 +215,8 @@ fn highlight_escapes_all_strings_of_selected_field_only() {
 #[test]
 fn results_are_newest_first_regardless_of_message_ids() {
     let (_server, api) = start(Options::default().arg("--search").arg("--shards=4"));
-    // Each shard reserves a block of message ids that covers a range of time. Wait until these ranges have passed, so
-    // that the next ids are not in time order.
+    // A message id contains a timestamp. Each shard takes its ids from a reserved block that covers a range of time.
+    // Wait until the current ranges have passed, so that the ids of different shards are not in the order of sending.
     std::thread::sleep(Duration::from_millis(2_100));
     for n in 0..24 {
         let chat = json!({"from_uid": format!("u{}", n / 2), "channel_id": "dan", "channel_type": 1});
@@ -286,6 +286,8 @@ fn user_finds_only_currently_readable_messages() {
     wait_until_indexed(&api, 3);
 }
 
+/// An *audience* is a list of `subscribers` in the send request. It restricts a message to those members of the
+/// channel.
 #[test]
 fn audience_message_is_found_only_by_audience_and_sender() {
     let (_server, api) = start(search_options());

@@ -38,9 +38,9 @@ impl Drop for TmpfsMount {
 fn server_recovers_from_real_full_file_system() {
     let dir = TempDir::new();
     let mount = TmpfsMount::new(dir.path(), 384 * MIB);
-    // The server rejects writes while fewer than `reserve` bytes are free. The test crashes the server, which
+    // The server rejects writes while fewer than `reserve` bytes are free. The test crashes the server, and the restart
     // temporarily frees the space that the WAL has preallocated. The reserve must be so large that the disk still
-    // counts as full after that.
+    // counts as full at that moment.
     let reserve = 160 * MIB;
     let options =
         Options::default().arg("--storage-reserve").arg(reserve.to_string()).env("WK_DATADIR", dir.path().join("data"));

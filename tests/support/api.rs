@@ -58,8 +58,8 @@ pub struct StoredMessage {
 pub struct Api {
     addr: String,
     http: blocking::Api,
-    /// The cluster node that is killed during the test, if there is one. Each call counts as a step toward the next
-    /// kill.
+    /// The cluster node that is killed repeatedly during the test, if there is one. [`Victim`] schedules the kills by
+    /// counting steps, and each API call is one step.
     pub(super) victim: Victim,
 }
 

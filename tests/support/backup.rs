@@ -1,4 +1,7 @@
 //! Helpers for the backup tests: they run the backup commands, and track the data that a restored server must have.
+//!
+//! A *repository* is the directory or S3 location that holds backups. It has one *manifest* for each backup, and the
+//! *object* files with the data.
 
 use super::{Api, Options, Server, StoredMessage, TempDir, wait_for};
 use base64::Engine;
@@ -192,8 +195,8 @@ impl ExpectedState {
 
     /// Writes one round of data: sends one message to each group, then sets the token of a new user.
     ///
-    /// The token is deliberately written last. Until the next write, it is stored only in its slot's Raft log, so a
-    /// restore must recover it from that log.
+    /// The token is deliberately written last. Until the next write, the token is stored only in its slot's Raft log. A
+    /// backup must therefore replay that log to include the token.
     pub fn write_round(&mut self, api: &Api) {
         let uid = format!("person{}", self.users.len());
         (0..GROUPS).for_each(|group| self.send(api, group, uid.as_bytes()));

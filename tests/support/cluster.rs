@@ -69,7 +69,8 @@ impl Cluster {
     pub(super) fn start_as_server(options: &Options, with_victim: bool) -> Server {
         let mut cluster = Cluster::with_node_list(3, options);
         let front = &cluster.nodes[0];
-        // Every node advertises the addresses of the first node, so that all clients connect to that node.
+        // The first node (`front`) represents the cluster. Every node advertises the addresses of that node, so that
+        // all clients connect to it.
         let advertised_addrs = Options::default()
             .env("WK_EXTERNAL_TCPADDR", front.tcp())
             .env("WK_EXTERNAL_WSADDR", format!("ws://{}", front.ws()));

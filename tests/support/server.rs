@@ -1,5 +1,7 @@
 //! Runs the real server as a child process, with its own ports and temporary directory.
 //!
+//! When the server is ready, it writes its addresses and pid to the *ready file* (`--ready-file`).
+//!
 //! A [`Server`] can also represent a cluster of three nodes, so that the same test runs against both kinds of
 //! deployment. See [`Server::service`].
 
@@ -81,7 +83,8 @@ pub struct Server {
     pub options: Options,
     child: Option<Child>,
     pid: u32,
-    /// The other nodes except the victim, if this server represents a cluster (see [`Server::service`]).
+    /// The other nodes, if this server represents a cluster (see [`Server::service`]). The node in `victim` is not
+    /// among them.
     pub(super) others: Option<Cluster>,
     /// The cluster node that is killed during the test, if there is one.
     pub victim: Victim,
@@ -133,7 +136,7 @@ impl Server {
 
     /// Like [`Self::service`], for a test that stops the node to which its clients connect.
     ///
-    /// In a cluster, that node leads all slots. No other node is killed, even with `3+kill`.
+    /// In a cluster, that node leads all slots. No other node is killed, even with `WUKONGIM_TEST_NODES=3+kill`.
     #[must_use]
     pub fn service_to_kill(options: Options) -> Server {
         if Mode::from_env() == Mode::Standalone {
@@ -288,7 +291,8 @@ impl Server {
         self.child.as_mut().is_some_and(|c| matches!(c.try_wait(), Ok(None)))
     }
 
-    /// Returns `true` if the test has started the server and not stopped it. The process may have exited by itself.
+    /// Returns `true` if the test has started the server and not stopped it. The result is `true` even if the process
+    /// has exited by itself.
     pub(super) fn is_started(&self) -> bool {
         self.child.is_some()
     }

@@ -111,6 +111,7 @@ pub fn check_order(events: &[TraceEvent]) -> OrderReport {
                 is_synced = true;
                 order.synced += 1;
             }
+            // This sync started before the most recent SEND was read, so it does not count.
             TraceEvent::SyncDone(_) => {}
             TraceEvent::WriteAck => {
                 order.acks += 1;

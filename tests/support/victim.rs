@@ -1,9 +1,10 @@
 //! Repeatedly kills one node of a cluster, the *victim*, while a test uses the other two nodes
 //! (`WUKONGIM_TEST_NODES=3+kill`).
 //!
-//! Each API call, login and message counts as a step. The victim is killed before steps 2, 4, 8, 16 and so on, so a
-//! test of any length has a kill in its second half. Halfway between two kills, the victim is restarted and made the
-//! leader of all slots, so that every kill affects the test.
+//! The test helpers call [`Victim::step`] before API calls, logins and messages. Each such call counts as one *step*.
+//! The victim is killed before steps 2, 4, 8, 16 and so on, so a test of any length has a kill in its second half.
+//! Halfway between two kills (before steps 3, 6, 12 and so on), the victim is restarted and made the leader of all
+//! slots, so that every kill affects the test.
 
 use super::Server;
 use super::cluster::Operator;
@@ -39,7 +40,8 @@ impl Victim {
         self.0.is_some()
     }
 
-    /// Counts a step that the test is about to take, and kills or restarts the victim if that is due.
+    /// Counts a step that the test is about to take. Kills or restarts the victim if the schedule says so for this
+    /// step. Does nothing while kills are suspended.
     pub fn step(&self) {
         let Some(mut state) = self.state().filter(|state| !state.kills_suspended) else { return };
         state.steps += 1;

@@ -1,4 +1,4 @@
-//! Rules for the dependency graph, based on `cargo metadata`.
+//! Rules for the dependency graph, based on the output of `cargo metadata` and `cargo tree`.
 
 use serde_json::Value;
 
@@ -31,7 +31,8 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("tests", &["client"]),
 ];
 
-/// Dependencies that are allowed only under `--cfg madsim`, as (crate, dependency).
+/// Dependencies that are allowed only under `--cfg madsim`, as (crate, dependency). That build runs the production
+/// runtime on madsim, a deterministic replacement for tokio.
 const MADSIM_ONLY: &[(&str, &str)] = &[("wukong-sim", "wukong-net"), ("wukong-sim", "wukong-util")];
 
 /// The external crates that proto and the core crates may depend on directly. Each such dependency must have its
@@ -44,6 +45,7 @@ const ALLOWLISTS: &[(&str, &[&str])] = &[
     ("wukong-api", CORE_ALLOWLIST),
     ("wukong-core", CORE_ALLOWLIST),
 ];
+/// The external crates that the crates in `core/` may depend on directly.
 const CORE_ALLOWLIST: &[&str] = &[
     "aes",
     "base64",
@@ -73,10 +75,12 @@ const BANNED: &[(&str, &str)] = &[
     ("async-std", "a second executor"),
 ];
 
+/// Returns the JSON array `value[key]`, or an empty slice if there is no such array.
 fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
     value[key].as_array().map_or(&[], Vec::as_slice)
 }
 
+/// Returns the JSON string `value[key]`, or `""` if there is no such string.
 fn text<'a>(value: &'a Value, key: &str) -> &'a str {
     value[key].as_str().unwrap_or_default()
 }
@@ -156,8 +160,9 @@ pub fn allowlist_violations(metadata: &Value) -> Vec<String> {
     found
 }
 
-/// Returns the dependency path to each occurrence of one of `names`. `tree` is the output of
-/// `cargo tree --prefix depth`, with lines such as `2tokio v1.0.0`.
+/// Returns one dependency path, such as `wukong-sim -> a -> rocksdb`, for each place where a crate in `names` occurs in
+/// `tree`. `tree` is the output of `cargo tree --prefix depth`. Each of its lines starts with the depth, as in
+/// `2tokio v1.0.0`.
 pub fn paths_to(tree: &str, names: &[&str]) -> Vec<String> {
     let mut path: Vec<&str> = Vec::new();
     let mut found = Vec::new();

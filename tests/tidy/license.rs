@@ -50,6 +50,8 @@ fn is_allowed(expression: &str) -> Option<bool> {
     rest.is_empty().then_some(value)
 }
 
+/// Evaluates operands that are joined by `OR`, and removes the words that it has read from `words`. Like `eval_and` and
+/// `eval_term`, returns whether the expression is allowed, or `None` on a syntax error.
 fn eval_or(words: &mut &[&str]) -> Option<bool> {
     let mut value = eval_and(words)?;
     while consume(words, "OR") {
@@ -66,6 +68,7 @@ fn eval_and(words: &mut &[&str]) -> Option<bool> {
     Some(value)
 }
 
+/// Evaluates an expression in parentheses, or one license with an optional `WITH` exception.
 fn eval_term(words: &mut &[&str]) -> Option<bool> {
     if consume(words, "(") {
         let value = eval_or(words)?;

@@ -39,7 +39,8 @@ fn anchor(heading: &str) -> String {
     text.chars().filter(|c| c.is_alphanumeric() || matches!(c, '-' | '_')).collect()
 }
 
-/// Resolves the relative `link` in the file `source` to a path from the repository root.
+/// Resolves the relative `link` in the file `source` to a path from the repository root. An empty link refers to
+/// `source` itself.
 fn resolve(source: &str, link: &str) -> String {
     let mut parts: Vec<&str> = source.split('/').collect();
     if !link.is_empty() {
@@ -63,9 +64,9 @@ fn cited_documents(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Reports each link or citation whose file or heading does not exist. A citation is a path such as `docs/NAME.md` in
-/// any text file. `paths` lists all files of the repository.
+/// any text file. `files` holds the text files of the repository, and `paths` lists all its files, including images.
 ///
-/// A link from `docs/` to a file outside it is also reported, because the rendered book contains only `docs/`.
+/// A link from `docs/` to a file outside `docs/` is also reported, because the rendered book contains only that folder.
 pub fn broken_links(files: &[File], paths: &[String]) -> Vec<String> {
     let markdown = files.iter().filter(|file| file.path.ends_with(".md"));
     let documents: BTreeMap<&str, Document> = markdown.map(|file| (&*file.path, Document::parse(&file.text))).collect();

@@ -44,7 +44,7 @@ fn first_segments(text: &str) -> Vec<&str> {
 }
 
 /// Finds the imports between the top-level modules of the crate whose source directory is `src`. Every `crate::` path
-/// counts as an import, except in unit tests.
+/// counts as an import, except in unit tests. Paths that start with `super::` are not detected.
 pub fn imports(src: &str, files: &[File]) -> Imports {
     let modules: BTreeSet<&str> = files.iter().filter_map(|file| module_of(src, file)).collect();
     let mut found = Imports::new();

@@ -1,5 +1,8 @@
 //! Checks that each mutant (a deliberate bug that tests can switch on) is written on its own lines, so that readers of
-//! the production code can skip it. `core/base/src/mutants.rs` describes the two allowed forms.
+//! the production code can skip it.
+//!
+//! Two forms are allowed (see `core/base/src/mutants.rs`): a `let` statement that replaces a value by calling `mutate`,
+//! and an `if` block whose condition calls `has_mutant`.
 
 use super::source::code_only;
 use super::tree::File;

@@ -1,7 +1,7 @@
 //! Blanks out the comments and literals in Rust source, so that rules match only code.
 
-/// Replaces comments and the contents of literals with spaces. Line numbers, character columns and the delimiters of
-/// literals are preserved.
+/// Replaces comments, and the contents of string and character literals, with spaces. Line numbers, character columns
+/// and the first and last character of each literal are preserved.
 pub fn code_only(text: &str) -> String {
     let chars: Vec<char> = text.chars().collect();
     let mut out: Vec<char> = chars.iter().map(|&c| if c == '\n' { '\n' } else { ' ' }).collect();

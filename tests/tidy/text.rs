@@ -95,8 +95,8 @@ pub fn lacks_forbid_unsafe(file: &File) -> Option<Finding> {
     })
 }
 
-/// Returns the host-specific paths and registry hostnames that no file may contain. They are assembled from parts,
-/// because otherwise this file would violate the rule itself.
+/// Returns the host-specific paths and registry hostnames that no file may contain. `root` is the path of the
+/// repository. The patterns are assembled from parts, because otherwise this file would violate the rule itself.
 pub fn host_patterns(root: &Path) -> Vec<String> {
     let mut patterns: Vec<String> = ["root", "home", "work", "Users"]
         .into_iter()
@@ -110,7 +110,7 @@ pub fn host_patterns(root: &Path) -> Vec<String> {
 }
 
 /// Paths inside the container image that are exempt from [`host_patterns`]. They are the same on every host, and
-/// existing Compose files use them.
+/// existing Docker Compose files use them.
 const CONTAINER_PATHS: [&str; 2] = ["/root/wukongim", "/home/app"];
 
 fn registry_hosts() -> impl Iterator<Item = String> {

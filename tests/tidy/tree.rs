@@ -20,6 +20,7 @@ impl File {
     }
 }
 
+/// Returns the root directory of the repository.
 pub fn root() -> PathBuf {
     wukong_tests::workspace_root()
 }

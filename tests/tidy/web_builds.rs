@@ -12,9 +12,10 @@ use std::fs;
 /// The files in `web/` that are inputs of every page.
 const SHARED_SOURCES: [&str; 2] = ["build.mjs", "tsconfig.json"];
 
-/// Returns one line for each file or npm package that has changed since its page was built.
+/// Returns one line for each file or npm package that has changed since the page that uses it was built.
 pub fn stale_inputs() -> Vec<String> {
     let (web, listed) = (tree::root().join("web"), tree::list_files());
+    // Hidden files (those whose name starts with a dot) are not inputs of a build.
     let paths = || listed.iter().filter(|path| !path.contains("/.")).filter_map(|path| path.strip_prefix("web/"));
     let lock = serde_json::from_str(&tree::read("web/package-lock.json").text).expect("npm writes JSON");
     let mut found = Vec::new();

@@ -1,4 +1,7 @@
 //! Typed methods of [`Api`] for the common routes of the HTTP API (`docs/spec/http-api.md`).
+//!
+//! A *person channel* is a one-to-one chat. In the methods for flags and for allow and deny lists,
+//! `Channel::person(uid)` stands for the user `uid` instead.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -16,7 +19,8 @@ impl Api {
     ///
     /// # Errors
     ///
-    /// Returns [`ApiError::Refused`] if the user is banned, or another [`ApiError`] if the request fails.
+    /// Returns [`ApiError::Refused`] if the user is banned or disbanded (see [`ChannelFlags`]), or another [`ApiError`]
+    /// if the request fails.
     pub async fn set_token(&self, token: &Token) -> Result<(), ApiError> {
         let Token { uid, token, device_flag, master } = token;
         let level = u8::from(*master);
@@ -72,7 +76,7 @@ impl Api {
         self.post_expect_ok("/channel/info", &with_channel(channel, &flags)).await
     }
 
-    /// Disbands a group. The group rejects new messages, but its history can still be read.
+    /// Disbands (closes) a group. The group rejects new messages, but its history can still be read.
     ///
     /// # Errors
     ///
@@ -135,7 +139,8 @@ impl Api {
     /// the system account.
     ///
     /// Returns once the message is stored. After a failure it is safe to send the same draft again, because the server
-    /// stores it only once.
+    /// stores it only once. A draft with the flag `NO_PERSIST` is the exception: it is never stored, and a retry may
+    /// deliver it twice.
     ///
     /// # Errors
     ///
@@ -195,8 +200,8 @@ impl Api {
         range: HistoryRange,
         limit: u32,
     ) -> Result<Page, ApiError> {
-        // `pull_mode` 0 reads toward older messages and 1 toward newer ones. A `start` of 0 selects the newest
-        // messages, so seq 0 needs special handling.
+        // `pull_mode` 0 reads toward older messages and 1 toward newer ones. The server interprets a `start` of 0 as
+        // the newest messages, so `From(0)` and `UpTo(0)` need special handling.
         let (start, pull_mode) = match range {
             HistoryRange::Newest => (0, 0),
             HistoryRange::From(seq) => (seq.max(1), 1),
@@ -213,11 +218,7 @@ impl Api {
     }
 
     /// Returns a user's conversations, most recent first. Each includes up to `message_count` of its newest messages. A
-    /// count of 0 is treated as 1.
-    ///
-    /// # Errors
-    ///
-    /// Returns an [`ApiError`] if the request fails.
+    /// `message_count` of 0 is treated as 1.
     pub async fn conversations(&self, uid: &str, message_count: u32) -> Result<Vec<Conversation>, ApiError> {
         // With a `msg_count` of 0, the server would return no conversations.
         let body = json!({ "uid": uid, "msg_count": message_count.max(1) });

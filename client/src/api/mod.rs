@@ -33,8 +33,10 @@ use crate::limits::{RESPONSE_BYTES_MAX, RESPONSE_IDLE_TIMEOUT};
 pub enum ApiError {
     /// The request could not be built, for example because the address or the token is invalid.
     Request(String),
-    /// The connection failed, broke or timed out. The server may or may not have executed the request. The typed
-    /// methods of [`Api`] are safe to retry, except that a message that is not stored may be delivered twice.
+    /// The connection failed, broke or timed out. The server may or may not have executed the request.
+    ///
+    /// The typed methods of [`Api`] are safe to retry, with one exception: a message with the flag `NO_PERSIST` is
+    /// never stored, so a retry may deliver it twice.
     Unreachable(String),
     /// The response does not have the expected format, or is too large.
     Malformed(&'static str),

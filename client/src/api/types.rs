@@ -1,4 +1,6 @@
 //! The request and response types of the HTTP API client, and the JSON forms that responses are parsed from.
+//!
+//! A *seq* is the sequence number of a message in its channel. A *person channel* is a one-to-one chat.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -15,22 +17,23 @@ pub struct Token {
     pub token: String,
     /// The device type: 0 app, 1 web, 2 PC. A user has one token per device type.
     pub device_flag: u8,
-    /// Whether the device gets the master level. If so, a login with this token closes the user's other connections of
-    /// the same device type.
+    /// Whether the device gets the device level *master*. If so, a login with this token closes the user's other
+    /// connections of the same device type.
     pub master: bool,
 }
 
 /// The restrictions of a channel. [`Api::set_flags`](crate::Api::set_flags) always replaces all of them.
+///
+/// The flags of `Channel::person(uid)` apply to the user `uid`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ChannelFlags {
-    /// Whether the channel is banned, so that it rejects all messages.
+    /// Whether the channel is banned, so that it rejects all messages. A banned user cannot log in.
     pub ban: bool,
     /// Whether the channel is disbanded. It rejects new messages, but its history can still be read.
     pub disband: bool,
-    /// For a group, whether only the backend may send to it. For a person channel, whether that user is banned from
-    /// sending.
+    /// For a group: whether only the backend may send to it. For a user: whether that user is banned from sending.
     pub send_ban: bool,
-    /// Whether the user accepts messages only from users on the allow list. Applies only to person channels.
+    /// Whether the user accepts messages only from users on the allow list. This flag has no effect on a group.
     pub allow_list_only: bool,
 }
 
@@ -100,8 +103,10 @@ pub(super) struct MessageJson {
 }
 
 impl MessageJson {
-    /// Converts to a `Message` in `channel`. The channel ID in the response is ignored. In a person channel, that ID
-    /// names the recipient, who may be the reader, but `Message::channel` must name the other user.
+    /// Converts to a `Message` in `channel`, and ignores the channel ID in the response.
+    ///
+    /// In a person channel, `Message::channel` must name the reader's chat partner. The ID in the response names the
+    /// message's recipient instead, who may be the reader.
     pub fn into_message(self, channel: &Channel) -> Message {
         Message {
             channel: channel.clone(),

@@ -140,7 +140,8 @@ async fn full_inbox_reports_missed_messages() {
     }
     assert!(matches!(inbox.next().await, Some(Notification::Missed)));
 
-    // The inbox also reports dropped messages if the session ends after the overflow.
+    // The inbox also reports dropped messages if the session ends after the overflow. The `while` loop below ends when
+    // it consumes `Missed`.
     for id in 1..=INBOX_MAX as i64 + 5 {
         server.deliver(10_000 + id, "x").await;
     }
@@ -156,6 +157,7 @@ async fn dropping_client_closes_connection() {
     let (alice, mut inbox, mut server) = connect(&listener).await;
     server.deliver(1, "one").await;
     inbox.next_message().await.unwrap();
+    // This call times out, but it first requests the acknowledgment of message 1.
     assert!(tokio::time::timeout(Duration::from_millis(20), inbox.next_message()).await.is_err());
     drop((alice, inbox));
     assert_eq!(server.expect_recv_ack().await, 1);

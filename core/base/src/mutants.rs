@@ -27,6 +27,19 @@
 /// A deliberate bug in a shard. Each variant describes the wrong behavior.
 ///
 /// The simulator names the invariant that must detect each mutant (docs/internals/simulation.md).
+///
+/// The descriptions use these terms:
+///
+/// - The *head row* summarizes a channel's log on one replica. A channel is *dirty* if its head row may be out of date.
+/// - A *push* carries messages to the slots of their recipients. A message is *distributed* when its pushes are
+///   complete.
+/// - The *owner* of a connection is the shard that holds its socket. *Credit* permits a shard to send to another shard.
+/// - An *audience* restricts a message to some users. A *command* is a message with `sync_once`, unless it is called a
+///   *slot command*, which is an entry in a slot's log.
+/// - *Events* update a message that was already sent. A *lane* is one sequence of events, and a *delta* appends text to
+///   it.
+/// - To *evict* is to unload from memory. To *prune* is to remove the rows of deleted messages from a replica.
+/// - A *receiver* is a target of hook calls, such as a webhook. A *feed* is one kind of hook item for one receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mutant {
     /// An append counts as durable as soon as its write starts.
@@ -70,13 +83,14 @@ pub enum Mutant {
     DistributedOnSend,
     /// A push is dropped if no credit is available for its target shard.
     PushDroppedWithoutCredit,
-    /// A loaded row is used although a newer version was applied and evicted during the load.
+    /// A row that was read from disk is used although a newer version was applied and then evicted from the cache
+    /// during the read.
     StaleLoadAfterEviction,
     /// A request that a former slot leader rejected is resent to that shard without limit.
     RedirectLoop,
     /// A node shuts down without transferring its slots.
     ShutdownWithoutTransfer,
-    /// A link that was reset because of shard messages counts as lost and triggers elections.
+    /// A link between two nodes that was reset on purpose counts as lost, which triggers needless elections.
     LinkResetStartsElection,
     /// A new slot leader activates all dirty channels at once, which delays SENDs.
     DirtyActivationUnthrottled,
@@ -109,7 +123,8 @@ pub enum Mutant {
     ForwardTwice,
     /// SENDs are retried in reverse order.
     RetriesOutOfOrder,
-    /// A SEND is accepted although an earlier SEND was not accepted and may still be retried.
+    /// A forwarded SEND is accepted although an earlier SEND was not accepted. A retry of the earlier SEND then arrives
+    /// out of order.
     SendAcceptedAfterGap,
     /// SENDs that are queued behind a SEND rejected with `RateLimit` are retried without limit.
     RetryLoopAfterRateLimit,
@@ -148,13 +163,14 @@ pub enum Mutant {
     /// A replica keeps using its old log after the channel was deleted and recreated. See also
     /// [`RaftMutant::GenerationShared`].
     OldGenerationLogReused,
-    /// A change is acknowledged while a node that has not invalidated its cache still holds a lease.
+    /// A change is acknowledged while another node may still use the old value: that node has not invalidated its
+    /// cache, and its lease has not expired.
     ChangeAckedBeforeLeaseExpiry,
     /// A new slot leader does not wait for the leases of the previous leader to expire.
     NewLeaderSkipsLeaseWait,
     /// A lease between two nodes starts when the response arrives instead of when the request was sent.
     NodeLeaseStartsAtResponse,
-    /// A read of a quiesced channel is served although no quorum has the same head row.
+    /// A read of a quiesced (idle) channel is served without a quorum of replicas that have the same head row.
     QuiescedReadWithoutQuorum,
     /// After a restart, a node trusts its local rows of a channel that its previous incarnation led.
     StaleLocalReadAfterRestart,
@@ -223,8 +239,8 @@ pub enum Mutant {
     RateLimitIgnored,
     /// A rate limit pause that has reached its maximum length never ends.
     RateLimitPauseNeverEnds,
-    /// A rate limit update that arrives after a pause has expired removes the pause but does not resume reading from
-    /// the connection.
+    /// A rate limit update that arrives just after a connection's pause has expired removes the pause, but does not
+    /// resume reading from the connection.
     RateLimitResumeLost,
     /// The limit on the total size of all output buffers is not enforced.
     OutputBufferUnbounded,
@@ -242,13 +258,13 @@ pub enum Mutant {
     UserRowsFirstPageOnly,
     /// A login as the manager succeeds with any token.
     ManagerNotAuthenticated,
-    /// A visitor who has a token can log in without it by using a different device flag.
+    /// A visitor (a uid that ends in `___vstr`) who has a token can log in without it by using a different device flag.
     VisitorTokenOptional,
     /// The bytes of a rejected SEND still count as pending.
     RejectedSendBytesLeak,
     /// A connection that was paused at the pending ack limit is never resumed.
     FullConnectionNotResumed,
-    /// Output that is queued in the turn in which a connection closes is lost.
+    /// A connection loses the output that was queued in the event loop iteration in which the connection closes.
     OutputLostOnClose,
     /// A kicked connection is closed immediately, before the client can read the DISCONNECT.
     KickSkipsCloseDelay,
@@ -267,7 +283,8 @@ pub enum Mutant {
     /// When a new slot leader rebuilds its registry of connections, it keeps the older of two mutually exclusive
     /// connections.
     OlderLoginWins,
-    /// A connection that an earlier slot leader did not know is registered as if it had missed no messages.
+    /// A new slot leader treats a connection as if it had missed no pushes, although an earlier slot leader did not
+    /// know the connection.
     PresenceWatermarksIgnored,
     /// A slot leader checks a login token without confirming that it is still the leader.
     UnconfirmedToken,
@@ -309,9 +326,10 @@ pub enum Mutant {
     ShutdownFlushSkipsChannel,
     /// The last message of a page is returned without its event summary.
     EventsPageSkipsLast,
-    /// The bytes of a removed stream still count toward the shard's total.
+    /// When the in-memory event state of a message (a *stream*) is removed, its bytes still count toward the shard's
+    /// total.
     StreamBytesLeak,
-    /// The timer that removes idle streams is not rearmed.
+    /// The timer that removes the in-memory event state of idle messages is not rearmed.
     IdleStreamNotSwept,
     /// Only the first page of a slot's outbox is read after the slot starts.
     OutboxFirstPageOnly,
@@ -319,7 +337,8 @@ pub enum Mutant {
     SweepAbandonedOnReadError,
     /// Paging through the dirty channels skips one channel at each page boundary.
     DirtyPageSkipsFirst,
-    /// The call timeout timer is armed when a call arrives, but not rearmed for the remaining calls.
+    /// The timeout timer for API calls is armed when a call arrives. After it fires, it is not rearmed for the
+    /// remaining calls.
     CallTimerNotRearmed,
     /// A list change that takes several slot commands skips one uid between two commands.
     ListEditSkipsOne,
@@ -331,7 +350,7 @@ pub enum Mutant {
     SystemUidsLastPageOnly,
     /// The credit of a push whose recipients are all offline is not returned.
     OfflinePushCreditLeak,
-    /// A failed load still counts as in flight.
+    /// A failed read from storage still counts as in flight.
     FailedLoadLeak,
     /// Shutdown closes connections that still have SENDs without a SENDACK.
     ShutdownDropsPendingAcks,
@@ -341,7 +360,7 @@ pub enum Mutant {
     BulkCreditLeak,
     /// A shard message for a terminated process is delivered to the node's current process.
     ShardMsgToWrongIncarnation,
-    /// Credit for work that was in flight when a link ended is still missing on the next link.
+    /// The credit for messages that were in flight when a link ended is not restored, so the next link has less credit.
     CreditLeakOnReconnect,
     /// Only the last fragment of a fragmented shard message is retained.
     FragmentLost,
@@ -356,8 +375,8 @@ pub enum Mutant {
     DistributedBeforeHookTasks,
     /// Feed cursors are not stored, so redelivery after a crash creates duplicate hook tasks.
     HookTasksDuplicatedAfterCrash,
-    /// Failures of a poison candidate (a hook item that fails on its own) count toward making it a dead letter,
-    /// although the receiver accepts no other items either.
+    /// A hook item that fails on its own (a poison candidate) becomes a dead letter even while the receiver rejects all
+    /// other items too.
     OutageMakesDeadLetters,
     /// A feed delivers no other items while one item keeps failing.
     PoisonBlocksFeed,
@@ -401,7 +420,7 @@ pub enum Mutant {
     EventsOutliveMessage,
     /// Rows are pruned without waiting for the prune delay.
     PruneSkipsDelay,
-    /// A replica prunes, or records as pruned, messages that it has not distributed or not received yet.
+    /// A replica prunes messages that it has not distributed or not received yet, or records them as pruned.
     PruneBeyondDistributed,
     /// Pruning removes live rows that lie between two deleted messages.
     PruneRemovesLiveRows,
@@ -591,6 +610,10 @@ impl Mutant {
 
 /// A deliberate bug in replication. Each variant describes the wrong behavior.
 ///
+/// An *epoch* is a Raft term, and an *epoch marker* is the log item that starts it. In a *fence round*, the slot leader
+/// tells a channel's replicas to reject older epochs and collects their log positions, in order to assign a leader. A
+/// *handover* is a planned change of a channel's leader.
+///
 /// The numbers M1 to M39 refer to the list in cluster-and-raft 4.30.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RaftMutant {
@@ -662,7 +685,7 @@ pub enum RaftMutant {
     SnapshotBelowHw,
     /// M34: A group quiesces while an append is not durable yet.
     QuiesceBeforeDurable,
-    /// M35: A node that comes back up wakes all quiesced groups, even those that are up to date.
+    /// M35: When a node becomes reachable again, all quiesced groups wake up, even those that are up to date.
     WakeStorm,
     /// M38: A failed sync is treated as successful.
     SyncErrorIgnored,

@@ -280,8 +280,8 @@ impl Chaos {
                 }
             }
         }
-        // A connection must have received every acknowledged message that another user first sent to it after its
-        // login.
+        // A connection must have received every acknowledged message from another user, provided that the message was
+        // first sent after the connection logged in.
         for (conn, s) in &self.sessions {
             for ((from, to, msg_no), (_, id, _)) in &self.acked {
                 let sent_at = self.sent.iter().find(|x| (x.0, x.1, x.2) == (*from, *to, *msg_no)).unwrap().3;

@@ -425,6 +425,7 @@ fn quiesced_channel_resumes_after_eviction_and_restart() {
     w.connect(1, "alice");
     w.send(1, "bob", "n1", "one");
     w.take_frames(1);
+    // Wait until the idle channel quiesces (stops its timers) and is evicted from memory.
     for _ in 0..10 {
         // Send a PING to keep the connection open.
         w.send_bytes(1, &[0x70]);

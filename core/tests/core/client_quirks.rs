@@ -95,7 +95,8 @@ fn refused_connections_are_bounded_and_evicted_first() {
     // When the client closes a refused connection, the shard stops tracking it.
     n.close(first + 1);
     assert_eq!(oldest_unauthenticated(&n), Some(first + 2));
-    // Connection 1 logs in just before its 5 s login timeout. One second later, all refused connections are closed.
+    // Connection 1 logs in just before its 5 s login timeout. One second later, the server has closed all refused
+    // connections, so no unauthenticated connection remains.
     n.advance(4_900_000_000);
     n.send_bytes(1, &connect_frame("ann", "d", ""));
     n.advance(SECOND);

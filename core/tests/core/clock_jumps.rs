@@ -1,5 +1,5 @@
-//! Tests that the most recent conversation still sorts first after a wall clock that was ahead is set back. The test
-//! runs with one shard and with several.
+//! Tests that the most recent conversation still sorts first when the wall clock jumps forward and is later set back.
+//! The test runs with one shard and with several.
 
 use crate::support::{Node, SECOND, START_WALL_MS, config};
 use wukong_core::ShardConfig;

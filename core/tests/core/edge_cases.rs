@@ -101,8 +101,9 @@ fn pushes_do_not_hold_credit_needed_by_their_deliveries() {
 #[test]
 fn shards_pushing_to_each_other_do_not_deadlock() {
     let mut n = Node::new(ShardConfig { shard_msg_credit: 64, ..config(2) });
-    // Choose 100 pairs of users per shard. The authorities of the sender and of the channel are on that shard, and both
-    // users connect to it. The recipient's authority is on the other shard, so each push goes there and comes back.
+    // Choose 100 pairs of users per shard. That shard leads the slots of the sender and of the channel, and both users
+    // connect to it. The other shard leads the recipient's slot, so each message is pushed there and comes back for
+    // delivery.
     let mut pairs = Vec::new();
     for i in 0.. {
         let (a, b) = (format!("s{i}"), format!("r{i}"));
@@ -383,8 +384,8 @@ fn graceful_shutdown_sends_pending_acks_on_all_shards() {
         assert_eq!(count_successes(&n.take_acks(c)), 1, "conn {c}");
         assert!(n.closed.contains_key(&c));
     }
-    // The shutdown skips channels that are still distributing their last messages, and stores their state after this
-    // interval.
+    // The shutdown skips channels that are still pushing their last messages to the recipients. It stores the state of
+    // these channels after `SHUTDOWN_FLUSH_INTERVAL`.
     n.advance(wukong_core::limits::SHUTDOWN_FLUSH_INTERVAL.as_nanos() as u64);
     assert!(n.shards.iter().flatten().all(|s| s.view().is_stopped()));
 }
@@ -412,8 +413,8 @@ fn unreadable_hard_state_at_boot_affects_only_its_slot() {
     assert!(n.is_ready() && !n.shards[0].as_ref().unwrap().view().is_halted());
 }
 
-/// The row that records the reserved message ids shares an SST block with the rows of slots, so it can become
-/// unreadable together with them.
+/// The row that records the reserved message ids can share a block of an SST file with the rows of slots, so it can
+/// become unreadable together with them.
 #[test]
 fn shard_with_unreadable_id_block_serves_without_reusing_ids() {
     let mut n = Node::new(config(1));

@@ -1,9 +1,9 @@
 //! Tests hook feeds at sizes and durations that the simulator does not reach: a day-long outage, hundreds of poison
 //! messages, and large groups.
 //!
-//! A *feed* delivers one kind of event to one hook receiver, and an *item* is one such event. A *poison message* is one
-//! that the receiver always rejects. An item that fails in a call of its own is a *poison candidate* and is retried
-//! alone. A *dead letter* stores items that are no longer retried.
+//! A *feed* delivers one kind of event to one hook receiver, such as a webhook, and an *item* is one such event. A
+//! *poison message* is one that the receiver always rejects. If a hook call with a single item fails, that item becomes
+//! a *poison candidate* and is retried separately. A *dead letter* stores items that are no longer retried.
 
 use crate::support::{Node, SECOND, config, connect_frame_with_flag, transient_send};
 use wukong_core::api::hooks::{HookItem, HookPayload, HookReport, HookRequest, HookResult};
@@ -262,8 +262,9 @@ fn transient_items_do_not_starve_stored_items() {
     );
 }
 
-/// Sends one message to each of `groups` within one batch delay, so that the messages are passed to the feed together.
-/// Returns the resulting hook calls as (start time in ms, number of items).
+/// Sends one message to each of `groups`. All messages are sent within one batch delay (the time for which messages are
+/// collected), so they are passed to the feed together. Returns the resulting hook calls as (start time in ms, number
+/// of items).
 fn hook_calls_for(groups: impl Iterator<Item = String>) -> Vec<(u64, usize)> {
     let feeds = vec![FeedConfig { concurrency: 4, ..FeedConfig::new(Receiver::WEBHOOK, FeedKind::Stored) }];
     let hooks = HookConfig { feeds, ..HookConfig::default() };

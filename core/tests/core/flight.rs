@@ -1,5 +1,5 @@
-//! Tests the flight recorder, which records all inputs of a shard and hashes of its outputs. Replaying the recordings
-//! of two shards must reproduce their outputs, and must fail if an output differs.
+//! Tests the flight recorder, which records all inputs of a shard, together with hashes of the shard's outputs.
+//! Replaying the recordings of two shards must reproduce their outputs, and must fail if an output differs.
 
 use crate::support::{Disk, connect_frame, send_frame_with_seq};
 use bytes::Bytes;

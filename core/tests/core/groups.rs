@@ -1,5 +1,5 @@
-//! Tests groups, member, allow and deny lists, commands, conversations and devices as clients and backends observe
-//! them.
+//! Tests these features as clients and backends observe them: groups, their member, allow and deny lists, commands,
+//! conversations and devices.
 //!
 //! A *command* is a message with the `SYNC_ONCE` flag. It is meant for the client application and appears in no
 //! conversation.
@@ -315,8 +315,8 @@ fn returning_member_regains_conversation_and_pending_commands() {
     assert_eq!(n.conversations("bob").iter().map(|c| (c.unread, c.recents.len())).collect::<Vec<_>>(), [(0, 1)]);
 }
 
-/// A push has to wait because the member list cannot be read, and the list changes before the read is retried. The push
-/// must still be delivered.
+/// A message cannot be pushed to its recipients because the member list is unreadable, and the list changes before the
+/// read is retried. The message must still be delivered.
 #[test]
 fn push_is_retried_promptly_after_member_list_read_error() {
     // A small member list is cached. A large one is read for each push.
@@ -333,7 +333,8 @@ fn push_is_retried_promptly_after_member_list_read_error() {
         };
         for (index, change) in [("carol", "dora"), ("eve", "fred")].into_iter().enumerate() {
             // Leave the large list unchanged in the second round. The channel then still knows that the list is too
-            // large to cache, so the failing read is the push's own read of a page of members.
+            // large to cache, and does not try to cache it. The read that fails is therefore the one that the push
+            // makes for a page of members.
             if others == 0 || index == 0 {
                 n.change_list("g", GROUP, ListKind::Members, ListChange::Add(texts(&[change.0])));
             }
@@ -401,7 +402,7 @@ fn commands_use_separate_log_and_are_kept_until_acked() {
     assert_eq!(list.len(), 2, "{list:?}");
     assert!(list.iter().all(|(c, s)| c.ends_with("____cmd") && *s == 1));
     assert_eq!(n.commands("bob").len(), 2, "commands must be returned until they are acknowledged");
-    // The record of which commands were synced survives a crash.
+    // `CommandAck` acknowledges the commands that the last sync returned. The server must remember them across a crash.
     n = n.crash_and_restart();
     n.log_in(1, 1, "alice");
     n.log_in(0, 2, "bob");

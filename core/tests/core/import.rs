@@ -27,7 +27,8 @@ fn import_request(seqs: RangeInclusive<u64>) -> ApiRequest {
     ApiRequest::Import { channel: person_channel(), messages: seqs.map(old_record).collect() }
 }
 
-/// Returns the imported records, looked up by message id.
+/// Returns the imported records, looked up by message id. Clears `epoch` and `extras`, so that the records can be
+/// compared with the results of `old_record`.
 fn stored_records(n: &mut Node) -> Vec<Record> {
     let locator = ChannelLocator { channel_id: person_channel().id, channel_type: 1, ..ChannelLocator::default() };
     let find =
@@ -64,6 +65,7 @@ fn repeated_import_is_rejected_and_resend_matches_imported_message() {
     for seqs in [3..=4, 5..=6] {
         assert_eq!(n.call_on_shard(0, import_request(seqs)), None, "an import must not complete before it is durable");
     }
+    // The first three ranges repeat earlier imports, and the last one leaves a gap after seq 6.
     for seqs in [1..=2, 3..=4, 5..=6, 8..=9] {
         assert!(is_invalid(&n.call(import_request(seqs))));
     }
@@ -123,6 +125,7 @@ fn imported_messages_reach_only_search_feed_even_after_crash() {
             n.advance(SECOND / 20);
         }
         delivered.sort_unstable();
+        // Only the new message (seq 3) reaches the webhook, once for each of the webhook's two feeds.
         assert_eq!(delivered, [(webhook, 3), (webhook, 3), (search, 1), (search, 2), (search, 3)]);
     }
 }

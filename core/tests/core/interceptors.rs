@@ -1,6 +1,6 @@
-//! Tests interceptors and token checks. Both are hook calls that the server waits for: an interceptor can reject a
-//! message, and a token check can reject a login. Most tests check that one sender cannot degrade an interceptor for
-//! other users.
+//! Tests interceptors and token checks. Both are hook calls (requests to an external service) whose result the server
+//! waits for. An interceptor can reject a message, and a token check can reject a login. Most tests check that one
+//! sender cannot make an interceptor slow or unavailable for other users.
 
 use crate::support::{Node, SECOND, config};
 use std::time::Duration;
@@ -11,6 +11,8 @@ use wukong_core::ids::Receiver;
 use wukong_core::{CloseReason, Input, ShardConfig, limits};
 use wukong_proto::{Frame, ReasonCode};
 
+/// Starts a node whose interceptor checks every message and has a timeout of 1 s. `fail_open` is empty, so a message is
+/// rejected if its check times out. Ann is logged in on connection 1, and Bob on connection 2.
 fn intercepted_node() -> Node {
     intercepted_node_with_shards(1)
 }
@@ -65,6 +67,7 @@ fn one_sender_does_not_open_circuit_breaker_for_others() {
     let mut n = intercepted_node();
     n.log_in(0, 3, "cat");
     (0..10).for_each(|i| n.send(1, "bob", &format!("{i}"), "x"));
+    // Ann's ten calls time out. The circuit breaker then rejects her messages without a call, but not Bob's.
     n.advance(SECOND);
     n.send(1, "bob", "a", "x");
     assert_eq!(n.hook_calls.len(), 10);

@@ -209,7 +209,8 @@ fn malformed_document_returns_error_and_closes_only_tcp() {
         assert_eq!(take_replies(&mut n, 1).len(), 1, "after {text}");
     }
     // On TCP, a malformed document closes the connection. TCP has no message boundaries, so the server cannot find the
-    // start of the next document.
+    // start of the next document. A document that is only incomplete is not an error there: the server waits for the
+    // rest.
     for (index, (text, id)) in malformed.into_iter().enumerate() {
         let conn = 100 + index as u64;
         log_in(&mut n, conn, &format!("tcp{index}"), Tcp);

@@ -1,7 +1,9 @@
 //! Tests *lagging* clients, which read more slowly than messages arrive. The server stops writing messages to such a
-//! client. When the client's output buffer drains, it *catches up*: the server reads the missed messages from the log.
+//! client. When the client's output buffer drains, the client *catches up*: the server reads the missed messages from
+//! the channel's log and sends them.
 //!
-//! Up to a limit, a lagging client loses no stored messages. It never slows down other clients.
+//! A lagging client loses no stored messages. If it misses too many, the server closes its connection. A lagging client
+//! never slows down other clients.
 
 use crate::support::*;
 use wukong_core::api::{ApiRequest, ApiResponse, ListChange};
@@ -136,6 +138,8 @@ fn lagging_client_gets_responses_but_no_transient_messages() {
     assert_eq!(n.take_recvs(BOB), [(0, false)]);
 }
 
+/// Takes Bob's frames and advances time by one second. Returns whether there were no frames and the server has closed
+/// Bob's connection because it was lagging.
 fn is_closed_for_lagging(n: &mut Node) -> bool {
     let frames = n.take_frames(BOB);
     n.advance(SECOND);

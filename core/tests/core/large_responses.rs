@@ -1,4 +1,4 @@
-//! Tests the byte limits of API responses, using messages with picture-sized payloads.
+//! Tests the byte limits of API responses. Most tests use *pictures*, which are messages with a payload of 600 KB.
 
 use crate::support::{Node, SECOND, config};
 use wukong_core::api::{
@@ -172,6 +172,8 @@ fn message_lookup_returns_messages_up_to_byte_limit() {
     assert_eq!(calls, 2);
 }
 
+/// A *command* is a message with the `SYNC_ONCE` flag. The client fetches commands with `CommandSync` and acknowledges
+/// them with `CommandAck`.
 #[test]
 fn large_commands_keep_their_order() {
     let mut n = node_with_groups(3);

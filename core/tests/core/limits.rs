@@ -132,7 +132,7 @@ fn full_disk_rejects_writes_and_serves_reads() {
 }
 
 /// Disk space runs low while the shard reads from disk to check whether a message is a duplicate. The message and its
-/// resend must both be rejected.
+/// resend must each be rejected once.
 #[test]
 fn send_in_dedup_lookup_is_rejected_once_when_disk_space_gets_low() {
     let mut n = Node::new(ShardConfig { dedup_bytes_max: 0, overlay_rows_max: 0, ..config(1) });

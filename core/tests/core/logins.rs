@@ -1,5 +1,5 @@
-//! Tests login authentication and the limits on unauthenticated connections. Failed logins must not affect the user
-//! whose uid they claim.
+//! Tests login authentication and the limits on unauthenticated connections. A failed login with a user's uid must not
+//! affect that user.
 
 use crate::support::*;
 use core::time::Duration;
@@ -54,6 +54,7 @@ fn manager_login_requires_manager_token() {
     }
 }
 
+/// A *visitor* is a user whose uid ends in `___vstr`.
 #[test]
 fn visitor_login_requires_token_once_registered() {
     let mut n = node_with_token_auth(None);
@@ -67,7 +68,7 @@ fn visitor_login_requires_token_once_registered() {
     assert_eq!(try_log_in(&mut n, 2, "v2___vstr", ""), REJECTED);
     assert_eq!(try_log_in(&mut n, 3, "v2___vstr", "wrong"), REJECTED);
     assert_eq!(try_log_in(&mut n, 4, "v2___vstr", "right"), ACCEPTED);
-    // A client cannot bypass the token by choosing a device flag that has none.
+    // A client cannot bypass the token check by logging in with a device flag for which no token is registered.
     set_token(&mut n, "v3___vstr", 1, "right", 0);
     assert_eq!(try_log_in(&mut n, 5, "v3___vstr", ""), REJECTED);
     assert_eq!(try_log_in(&mut n, 6, "v3___vstr", "right"), REJECTED);
@@ -84,7 +85,8 @@ fn visitor_login_requires_token_once_registered() {
 /// A user's SENDs arrive together with 2,000 failing logins for the same uid, as they would on an overloaded shard.
 #[test]
 fn failed_logins_do_not_fill_queue_of_targeted_user() {
-    // The row that stores the token is either cached, or read from disk for each login.
+    // The row that stores the token is cached in the first iteration. In the second, the row cache (the overlay) has
+    // size 0, so the row is read from disk.
     for overlay_rows_max in [limits::OVERLAY_ROWS_MAX, 0] {
         let mut n = Node::new(ShardConfig { token_auth: true, overlay_rows_max, ..config(1) });
         set_token(&mut n, "ann", 0, "right", 0);
@@ -145,7 +147,8 @@ fn failed_logins_are_delayed_per_address_and_valid_ones_are_not() {
         assert_eq!((take_connack(&mut n, conn), n.closed.get(&conn)), (REJECTED, None), "{second} s");
     }
     assert_eq!((n.counter("logins_delayed"), n.counter("connects_refused")), (3, 14));
-    // A client may disconnect during the delay. The failures of an address expire over time.
+    // A client may disconnect during the delay. After 20 s, the earlier failures of the address have expired, so the
+    // next rejection is immediate.
     assert_eq!(try_log_in(&mut n, 16, "ann", "wrong"), None);
     n.close(16);
     n.advance(20 * SECOND);
@@ -156,8 +159,8 @@ fn failed_logins_are_delayed_per_address_and_valid_ones_are_not() {
     );
 }
 
-/// A token changes while the shard is still reading the rows for a login. The new token must apply, as if the login had
-/// arrived after the change.
+/// A token changes while the shard is still reading the user's rows from disk to check a login. The new token must
+/// apply, as if the login had arrived after the change.
 #[test]
 fn token_change_or_close_during_login_check_takes_effect() {
     let mut n = node_with_token_auth(None);
@@ -173,7 +176,7 @@ fn token_change_or_close_during_login_check_takes_effect() {
     let login_loads = n.loads.len();
     let request = ApiRequest::SetToken { uid: "ann".into(), token: "new".into(), device_flag: 0, device_level: 1 };
     assert_eq!(n.call_on_shard(0, request), None);
-    // Complete the loads of the token change before those of the logins.
+    // Complete the loads (disk reads) of the token change before the loads of the logins.
     while n.loads.len() > login_loads {
         n.complete_load_at(login_loads);
         n.run_until_idle();
@@ -192,7 +195,7 @@ fn input_before_login_is_limited_to_one_small_connect() {
     let long_token = "t".repeat(2_048);
     set_token(&mut n, "ann", 0, &long_token, 0);
     assert_eq!(try_log_in(&mut n, 1, "ann", &long_token), ACCEPTED, "a long token must be accepted");
-    // An oversized CONNECT is rejected as soon as its header arrives.
+    // An oversized CONNECT is rejected as soon as its header arrives. This header declares a body of 16,383 bytes.
     n.open(0, 2);
     n.send_bytes(2, &[0x10, 0xFF, 0x7F]);
     assert_eq!(n.closed.get(&2), Some(&CloseReason::Violation));

@@ -1,4 +1,6 @@
 //! Tests users who have more conversations than fit into one response, or than the server reads from disk in one page.
+//! Some tests do the same with *commands*, which are messages with the `SYNC_ONCE` flag. A command sync returns a
+//! command again and again until the user acknowledges it.
 
 use crate::support::{Node, SECOND, START_WALL_MS, config};
 use std::collections::BTreeSet;
@@ -12,7 +14,8 @@ use wukong_proto::{Flags, ReasonCode};
 
 const GROUP: u8 = 2;
 
-/// Returns the id of group `i`. A group with a higher `i` comes earlier in the key order of a user's rows.
+/// Returns the id of group `i`. A group with a higher `i` has a smaller id, so it comes earlier when the server scans a
+/// user's rows.
 fn group_id(i: usize) -> String {
     format!("g{:02}", 99 - i)
 }
@@ -127,11 +130,12 @@ fn filtered_conversations_do_not_count_toward_limit() {
     n.advance(3 * SECOND);
     let expected = [10, 7, 6, 5].map(group_id);
     assert_eq!(channel_ids(&sync_conversations(&mut n, default_query())), expected);
-    // With a larger `msg_count`, the sync reads past the two expired messages of group 8. It finds the group's oldest
-    // message, which determines the group's position in the list.
+    // With a larger `msg_count`, the sync reads past the two expired messages of group 8. It finds the group's only
+    // unexpired message, which determines the group's position in the list.
     let larger_query = ConversationSync { msg_count: 3, ..default_query() };
     assert_eq!(channel_ids(&sync_conversations(&mut n, larger_query)), [10, 8, 7, 6].map(group_id));
-    // Conversations that the client already has are omitted, which makes room for others.
+    // `last_seqs` says that the client already has all messages of groups 10 and 7. These two conversations are
+    // omitted, so two others fit into the response.
     let last_seqs = vec![(group_id(10).as_str().into(), GROUP, 1), (group_id(7).as_str().into(), GROUP, 1)];
     assert_eq!(
         channel_ids(&sync_conversations(&mut n, ConversationSync { last_seqs, ..default_query() })),
@@ -168,6 +172,7 @@ fn first_message_after_idle_period_sorts_as_newest() {
     }
 }
 
+/// To *activate* a channel is to load it into memory. A *quiesced* channel is an idle one whose timers have stopped.
 #[test]
 fn conversation_sync_activates_no_channels() {
     let n = node_with_groups(small_page_config(1, 3, 4), 40);
@@ -177,8 +182,8 @@ fn conversation_sync_activates_no_channels() {
     let (before, loads) = (activations(&n), n.shards[0].as_ref().unwrap().view().counters().loads);
     assert_eq!(channel_ids(&sync_conversations(&mut n, default_query())), [39, 38, 37].map(group_id));
     assert_eq!(activations(&n), before, "quiesced channels must be read without activation");
-    // The channels of one page are read together, so the number of loads (disk reads) depends only on the number of
-    // pages.
+    // Each page lists four of Bob's 40 channels, and these channels are read together. The number of loads (disk reads)
+    // therefore grows with the number of pages, not with the number of channels.
     let loads = n.shards[0].as_ref().unwrap().view().counters().loads - loads;
     assert!(loads <= 3 * 10 + 3, "{loads} loads for ten pages");
 }
@@ -200,7 +205,7 @@ fn command_sync_returns_oldest_first_across_channels() {
         let mut n = Node::new(small_page_config(shards, 4, page_rows));
         (0..11).for_each(|i| add_bob_to_group(&mut n, &group_id(i)));
         let command = SendRequest { flags: Flags::SYNC_ONCE, ..SendRequest::default() };
-        // Group 0 is busy. The commands of the other groups must wait only for older commands.
+        // Group 0 has most of the commands. They must not be returned ahead of older commands of the other groups.
         for i in [0, 10, 0, 0, 5, 0, 1, 0] {
             send(&mut n, &group_id(i), command.clone());
         }
@@ -226,8 +231,9 @@ fn command_seqs(n: &mut Node, limit: u32) -> Vec<u64> {
     sync_commands(n, limit).into_iter().map(|(_, seq)| seq).collect()
 }
 
-/// Starts `request` while Bob has three pending commands, and holds its disk reads. A later command sync, which returns
-/// only the first command, overtakes `request`. The held reads then complete.
+/// Returns a node on which a later call has overtaken `request`. Bob has three unacknowledged commands when `request`
+/// starts. While the disk reads of `request` are held, a later command sync completes and returns only the first
+/// command. The held reads then complete.
 fn node_with_overtaken_call(request: ApiRequest) -> Node {
     let mut n = Node::new(config(1));
     add_bob_to_group(&mut n, "team");
@@ -238,8 +244,9 @@ fn node_with_overtaken_call(request: ApiRequest) -> Node {
     n.hold_loads = false;
     assert_eq!(command_seqs(&mut n, 1), [1]);
 
-    // Advance past the deadlines of the calls that preceded `request`, so that the shard drops the state that it no
-    // longer needs. The deadline of `request` itself is not reached.
+    // Advance past the deadlines of the calls that preceded `request`. The shard's call timer then fires and prunes its
+    // record of each user's newest sync. The shard must still remember that `request` was overtaken. The deadline of
+    // `request` itself is not reached.
     n.advance(limits::CALL_TIMEOUT.as_nanos() as u64 - SECOND / 200);
     n.loads = delayed_loads;
     n.run_until_idle();

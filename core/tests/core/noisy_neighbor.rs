@@ -1,5 +1,5 @@
 //! Tests the per-user rate limits and the limit on the total size of output buffers. A user who exceeds a rate limit is
-//! slowed down instead of rejected, and other users are not affected.
+//! *throttled* instead of rejected: the server pauses reading from the user's connection. Other users are not affected.
 
 use crate::support::*;
 use wukong_core::api::{ApiRequest, ApiResponse, ListChange};
@@ -13,6 +13,7 @@ const ALICE: u64 = 1;
 const BOB: u64 = 2;
 const ALICE_SECOND_CONN: u64 = 3;
 
+/// A rate of 0 means no limit. `burst` is the number of seconds' worth of each rate that may be used at once.
 const UNLIMITED: UserLimits = UserLimits { messages: 0, bytes: 0, new_chats: 0, burst: 1 };
 
 fn node_with_user_limits(shards: u8, user_limits: UserLimits) -> Node {
@@ -65,8 +66,8 @@ fn sends_beyond_burst_are_throttled_to_rate_limit() {
         let mut n = node_with_user_limits(shards, UserLimits { messages: 20, ..UNLIMITED });
         n.advance(SECOND);
         send_many(&mut n, ALICE, &|_| "bob".into(), 0..300, "hello");
-        // All SENDs that arrive in one socket read may be accepted before the user's authority throttles the
-        // connection.
+        // The rate limit is tracked by the user's authority (the shard responsible for the user). All SENDs of one
+        // socket read may be accepted before that shard throttles the connection.
         let immediate_acks = count_acks(&mut n, ALICE);
         assert!(immediate_acks >= 20, "{immediate_acks}");
         assert!(!wants_bytes(&n, 0, ALICE), "the shard must stop reading from the socket");
@@ -136,7 +137,8 @@ fn large_fan_out_counts_extra_toward_rate_limit() {
         n.advance(SECOND / 10);
         (0..80).for_each(|i| n.drain_socket(10 + i));
     }
-    // A message to 80 recipients counts as 4 or 5 messages.
+    // Every 16 online recipients on a shard cost one extra message. A message to these 80 recipients therefore costs at
+    // most 5 extra messages.
     assert!((60..=130).contains(&sent), "{sent} in 20 s");
 }
 
@@ -153,6 +155,7 @@ fn ping_flood_is_rate_limited() {
     assert_eq!((pongs(&mut n), wants_bytes(&n, 0, ALICE)), (1_000 - limits::PINGS_PER_SECOND as usize - 1, true));
 }
 
+/// A *new chat* is a channel whose first message is from this user.
 #[test]
 fn new_chat_limit_does_not_apply_to_existing_chats() {
     let mut n = node_with_user_limits(2, UserLimits { new_chats: 2, ..UNLIMITED });
@@ -304,7 +307,7 @@ fn changed_rate_limit_applies_immediately_and_resets_usage() {
 fn lowering_output_buffer_limit_closes_largest_immediately() {
     let mut n = node_with_user_limits(1, UNLIMITED);
     // The shard tracks buffer sizes in units that grow with the limit. Under the initial limit, Bob's buffer is smaller
-    // than one unit.
+    // than one unit. The shard must still find this buffer when the limit is lowered.
     n.send(ALICE, "bob", "1", &"x".repeat(900));
     n.drain_socket(ALICE);
     set_limits(&mut n, UNLIMITED, 500);

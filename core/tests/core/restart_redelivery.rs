@@ -1,5 +1,6 @@
-//! Tests redelivery: after a restart, the server pushes messages again if it has no record that they were distributed
-//! to their recipients.
+//! Tests redelivery. A message is *distributed* once it has been handed to the shards that deliver it to its
+//! recipients. After a restart, the server delivers a message again unless the disk records that the message was
+//! distributed.
 //!
 //! Redelivery must not disconnect a client that keeps reading. Messages that were distributed before a graceful
 //! shutdown must not be redelivered.
@@ -16,7 +17,8 @@ const ALICE: u64 = 1;
 const BOB: u64 = 2;
 const CAROL: u64 = 3;
 
-/// Returns a config in which a client lags at 20 KB of buffered output (about 20 messages) and is closed at 40 KB.
+/// Returns a config with small output buffers. At 20 KB of buffered output (about 20 messages), a client is *lagging*:
+/// the server stops writing messages to it until the buffer drains. At 40 KB, the connection is closed.
 fn small_buffer_config(shards: u8) -> ShardConfig {
     ShardConfig { outbound_lagging: 20_000, outbound_max: 40_000, ..config(shards) }
 }
@@ -66,7 +68,7 @@ fn restart_holding_log_reads(n: Node) -> Node {
     n
 }
 
-/// Completes all loads that do not read a channel log.
+/// Completes all held loads (storage reads), except those that read a channel log.
 fn complete_non_log_loads(n: &mut Node) {
     let is_log_query = |query: &Query| matches!(query, Query::Range { family: Family::Log, .. });
     while let Some(index) = n.loads.iter().position(|(_, _, load)| !load.queries.iter().any(is_log_query)) {
@@ -156,7 +158,8 @@ fn graceful_shutdown_leaves_nothing_to_redeliver() {
 
 #[test]
 fn shutdown_waits_for_in_flight_pushes_until_grace_period_ends() {
-    // While shard messages are held, a push to another shard stays in flight.
+    // A *push* carries messages from the channel's shard to the recipient's shard. While shard messages are held, a
+    // push to another shard stays in flight.
     let mut n = Node::new(small_buffer_config(2));
     let (from, to) = (n.uid_on_shard(0, "a"), n.uid_on_shard(1, "b"));
     n.log_in(0, ALICE, &from);

@@ -1,5 +1,6 @@
 //! Tests shard links, which carry shard messages between the shards of two nodes (cluster-and-raft 4.21). The messages
-//! arrive exactly once and in order, or the link fails.
+//! arrive exactly once and in order, or the link fails. A link encodes the messages in *batches* and splits a large
+//! batch into several frames.
 
 use crate::support::{Disk, Node, SECOND, START_WALL_MS};
 use bytes::Bytes;
@@ -35,7 +36,7 @@ fn peer_process(node: u16, link: u64) -> PeerProcess {
     }
 }
 
-/// Returns a small shard message that `count` identifies. The message type is irrelevant.
+/// Returns a small shard message that differs for each `count`. The message type is irrelevant.
 fn numbered_msg(count: u32) -> ShardMsg {
     ShardMsg::Credit { class: WorkClass::Push, count }
 }
@@ -71,11 +72,13 @@ impl Endpoint {
         })
     }
 
+    /// Queues `msgs` for the other endpoint and returns the frames that are ready to be sent.
     fn send(&mut self, msgs: &[ShardMsg]) -> Vec<Bytes> {
         msgs.iter().for_each(|msg| self.links.send(addr(self.remote_node), msg.clone()));
         self.advance(Duration::ZERO)
     }
 
+    /// Advances this endpoint's clock and returns the frames that are ready to be sent.
     fn advance(&mut self, duration: Duration) -> Vec<Bytes> {
         let mut out = Vec::new();
         self.now = self.now + duration;
@@ -207,8 +210,9 @@ fn node_with_fake_peer() -> (Node, Endpoint) {
     (node, a)
 }
 
-/// Sends `work_count` work messages to the shard, each of which consumes one credit, and waits for `duration`. Returns
-/// the number of credits in each `Credit` message that came back.
+/// Sends `work_count` `ShardMsg::Work` messages from `a` to the shard of `node`, and advances the node's clock by
+/// `duration`. Each message consumes one flow control credit. Returns the number of credits in each `Credit` message
+/// that the shard sent back.
 fn returned_credit(node: &mut Node, a: &mut Endpoint, work_count: usize, duration: Duration) -> Vec<usize> {
     for frame in a.send(&vec![deliver_msg(&delivery_of_size(7)); work_count]) {
         node.feed_and_run(0, Input::PeerFrame { node: NodeId(1), incarnation: Incarnation(1), frame });
@@ -245,8 +249,9 @@ fn shard_resets_link_when_acks_are_missing() {
     assert_eq!(node.link_resets, [NodeId(1)]);
 }
 
-/// The sender's connection, the channel's authority, the recipient's authority and the recipient's connection are on
-/// four different shards.
+/// One chat message involves four shards: shard 0 has the sender's connection, shard 1 is the authority of the sender
+/// and of the channel, shard 2 is the recipient's authority, and shard 3 has the recipient's connection. An *authority*
+/// is the shard that is responsible for a user or a channel.
 #[test]
 fn message_across_four_shards_needs_few_shard_msgs() {
     let mut n = Node::new(crate::support::config(4));

@@ -1,9 +1,10 @@
 //! Fuzzes the decoder of the binary client protocol. The result must not depend on how the stream is split into chunks,
-//! and every decoded frame must survive a round trip.
+//! and every decoded frame must stay the same when it is encoded and decoded again.
 //!
 //! Input layout:
 //!
-//! 1. The protocol version (one byte). If the high bit is set, the decoder adopts the version of each CONNECT.
+//! 1. The protocol version (low seven bits of one byte). If the high bit is set, the decoder adopts each CONNECT's
+//!    version.
 //! 2. The number of *chunk specs* (low four bits of one byte). The specs say how to split the stream.
 //! 3. The chunk specs, one byte each, used cyclically. The low seven bits are the chunk length minus 1. If the high bit
 //!    is set, at most one frame is read before the next chunk is fed.

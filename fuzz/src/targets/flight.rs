@@ -1,7 +1,8 @@
 //! Fuzzes the reader of flight recordings, with a valid, partial or missing header.
 //!
 //! A flight recording stores the inputs of a shard for a later replay. It consists of a header and a sequence of items.
-//! The fuzz input is used as the bytes of the items. Every item that decodes must survive a round trip.
+//! The fuzz input is used as the bytes of the items. The items that decode must stay the same when they are encoded and
+//! decoded again. This check is skipped if one of the items is a shard message.
 
 use bytes::Bytes;
 use wukong_core::flight::{Encoder, Header, ItemReader, RecordedInput, RecorderKey, RecordingError, RecordingItem};
@@ -45,8 +46,8 @@ pub fn run(input: &[u8]) {
                 encoder.encode_input(*now, input, &mut reencoded)
             }
             Ok(RecordingItem::Drained { hash }) => encoder.encode_drain(*hash, &mut reencoded),
-            // A shard message is recorded as an ordinal number that the encoder assigns itself, so this item cannot be
-            // re-encoded.
+            // A recording holds only the ordinal number of a shard message, not its content. The encoder assigns that
+            // number itself, so this item cannot be encoded again.
             Ok(RecordingItem::Handled { input: RecordedInput::ShardMsg { .. }, .. }) => return,
             Err(error) => {
                 assert!(matches!(error, RecordingError::Corrupt { at } if *at < file.len()), "{error}");

@@ -26,8 +26,9 @@ pub fn run(input: &[u8]) {
     decode_in_chunks(&text, chunk_specs, true);
     let as_messages = decode_in_chunks(&text, &[], true);
     for (document, stream) in as_messages.iter().zip(&as_stream) {
-        // The two modes may differ in only two cases. Message mode reports an error for an incomplete document at the
-        // end, and it treats the byte 0x1E (record separator) as the end of a message.
+        // The two modes may differ in two cases. First, message mode may report a different result if that result is an
+        // error, for example for an incomplete document at the end. Second, message mode treats the byte 0x1E (record
+        // separator) as the end of a message.
         assert!(document == stream || text.contains(&0x1E) || document.is_err());
     }
     for result in as_stream.iter().chain(&as_messages) {

@@ -1,8 +1,8 @@
 //! Fuzzes the decoder of frames between nodes, and the `Links` state machine that receives them.
 //!
 //! The input is one frame. It is passed to the decoder and to the `Links` of node 2, which has an open link from
-//! node 1. `Links` rejects most random headers. A frame that decodes is therefore passed to `Links` twice more with
-//! valid addresses and sequence numbers, so that its contents are processed too.
+//! node 1. `Links` rejects most random headers before it looks at the contents. To test the contents too, a frame that
+//! decodes gets a valid header and is passed to `Links` two more times, with the sequence numbers 1 and 2.
 
 use bytes::Bytes;
 use wukong_core::ids::{Incarnation, NodeId, PeerProcess, ShardId, StoreId};

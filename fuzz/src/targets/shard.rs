@@ -1,11 +1,13 @@
 //! Fuzzes complete shards with client frames, API calls, clock jumps and faults. The cluster is one node with one or
 //! two shards, or three nodes with one shard each.
 //!
-//! The first input byte selects the `ClusterSetup`. The rest is a sequence of actions, each one byte followed by its
-//! arguments (see `run_action`). Some actions *hold* operations such as disk writes, so that they complete later.
+//! The first input byte selects the `ClusterSetup`. The rest is a sequence of actions. Each action is one byte followed
+//! by its arguments (see `run_action`). Some actions *hold* operations such as disk writes, so that they complete
+//! later.
 //!
-//! At the end, all held operations complete. Every call must then have exactly one response, and a graceful shutdown
-//! must complete, unless a storage fault has halted a shard.
+//! At the end, all held operations complete. Every API call must then have exactly one response, and a graceful
+//! shutdown must complete. The exceptions are calls to a node that was restarted, and runs in which a storage fault has
+//! halted a shard.
 
 use crate::calls;
 use crate::frames::{self, ClientProtocol};

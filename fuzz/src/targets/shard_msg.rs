@@ -1,7 +1,7 @@
-//! Fuzzes the encoding of shard messages between nodes. The input is used both as a link frame and as a batch of
-//! messages.
+//! Fuzzes the encoding of shard messages between nodes. A sender encodes messages into a *batch*, and sends the batch
+//! over a link in one or more *frames*. The input is used both as a frame and as a batch.
 //!
-//! If the batch decodes, its messages are sent over a link in small fragments and must arrive unchanged.
+//! If the input decodes as a batch, its messages are sent over a link in small fragments and must arrive unchanged.
 
 use bytes::Bytes;
 use wukong_core::ids::{Incarnation, NodeId, PeerProcess, ShardAddr, ShardId, StoreId};

@@ -1,8 +1,9 @@
 //! Fuzzes the on-disk formats: rows, message records, keys and slot log entries. The target appends a valid checksum to
 //! the input, because otherwise the checksum test would reject almost every input before it is decoded.
 //!
-//! The first input byte selects the format, and the rest is the body. For a slot log entry, the body consists of the
-//! entry's length, the entry, and the rows that the entry's command reads.
+//! The first input byte selects the format, and the rest is the body. An entry of a slot's Raft log holds a *command*,
+//! which reads and writes rows. For such an entry, the body consists of the entry's length, the entry, its log index,
+//! and the rows that the command reads.
 
 use crate::input::FuzzInput;
 use bytes::Bytes;
@@ -121,8 +122,8 @@ fn check_entry(f: &mut FuzzInput<'_>) {
     assert!(applied.outcome != Outcome::Corrupt || applied.written.is_empty());
     let _ = command.deleted_channel(&applied.outcome);
     for (key, row) in &applied.written {
-        // A command must read each row that it writes. The exceptions are rows whose key contains the entry's index,
-        // and rows of the table of obsolete lists.
+        // A command must read each row that it writes. There are two exceptions: rows whose key contains the entry's
+        // log index, and rows of the `OBSOLETE_LIST` table, which names the replaced member, deny and allow lists.
         let contains_index = key.windows(8).any(|part| part == index.to_be_bytes());
         assert!(
             contains_index || key[2] == keys::table::OBSOLETE_LIST || reads.contains(key),

@@ -118,9 +118,10 @@ impl Decoder {
     ///
     /// # Errors
     ///
-    /// Returns a [`RequestError`] if the document is invalid. The next call continues with the following document.
-    /// After a syntax error or too deep nesting, the end of the document is unknown. The decoder then drops the rest of
-    /// the WebSocket message, or all buffered bytes of a byte stream.
+    /// Returns a [`RequestError`] if the document is invalid. The next call normally continues with the following
+    /// document. The exceptions are a syntax error and nesting that is too deep, because the end of the document is
+    /// then unknown. In these cases the decoder drops the rest of the WebSocket message, or all buffered bytes of a
+    /// byte stream.
     #[allow(clippy::should_implement_trait, reason = "unlike an iterator, the decoder resumes after `feed`")]
     pub fn next(&mut self) -> Result<Option<Document>, RequestError> {
         loop {
@@ -158,7 +159,8 @@ impl Decoder {
         }
     }
 
-    /// Skips whitespace and separators up to the start of a document. Returns `false` if that exhausts the chunk.
+    /// Skips whitespace and separators up to the start of a document. Returns `false` if that exhausts the chunk, and a
+    /// syntax error if the next byte is not `{` or `[`.
     fn skip_to_document(&mut self) -> Result<bool, RequestError> {
         let message_framed = self.message_framed;
         let is_skippable = |b: &u8| matches!(b, b' ' | b'\t' | b'\n' | b'\r') || message_framed && *b == SEPARATOR;

@@ -1,8 +1,8 @@
 //! Looks up the fields of a JSON object by name and converts their values (wire-protocol 9.1).
 //!
-//! Names are case-insensitive, unknown fields are skipped, and the last of several duplicates wins. Callers request
-//! fields by their camelCase names. Some clients send snake_case names instead, so the snake_case field is used if the
-//! camelCase field is absent or null.
+//! Names are case-insensitive, and unknown fields are skipped. If a name occurs more than once, the last value is used.
+//! Callers request fields by their camelCase names. Some clients send snake_case names instead, so the snake_case field
+//! is used if the camelCase field is absent or null.
 
 use alloc::string::String;
 use core::fmt;
@@ -184,7 +184,7 @@ impl<'a> RawField<'a> {
         self.bits(&SETTING, SETTING_BITS.map(|s| s.0)).map(Setting)
     }
 
-    /// Parses a message ID, which is either a decimal string or a number.
+    /// Parses a message ID, which is either a decimal string or a number. Returns 0 if the field is absent or null.
     pub fn message_id(self) -> Result<i64, InvalidValue> {
         match self.json.and_then(unquote_plain) {
             Some(digits) => digits.parse().map_err(|_| InvalidValue),

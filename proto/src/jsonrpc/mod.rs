@@ -66,11 +66,11 @@ pub enum ErrorKind {
     Batch,
     /// The `jsonrpc` field is present, but is not `"2.0"`.
     Version,
-    /// The ID is not a string or a number, or is longer than [`ID_MAX`] bytes.
+    /// The request ID is neither a string nor a number, or it is longer than [`ID_MAX`] bytes.
     Id,
     /// The document is not a request, a notification or a response.
     InvalidEnvelope,
-    /// The method with this name does not exist. The decoder leaves the name empty if it is longer than
+    /// The method does not exist. The value is the method's name, or empty if the name is longer than
     /// [`METHOD_NAME_MAX`] bytes.
     Method(Text),
     /// The document has no ID, but its method (`connect` or `send`) needs one for the response.

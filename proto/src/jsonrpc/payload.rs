@@ -21,9 +21,9 @@ const PAYLOAD_DEPTH_MAX: usize = DEPTH_MAX - 2;
 
 /// Returns the payload without surrounding whitespace if it is a JSON object that is safe to send inline.
 ///
-/// Returns `None` for anything that a strict parser would reject, including unpaired surrogates, numbers outside the
-/// range of `f64`, and excessive nesting. Such a payload would make a recipient's JSON parser fail, so a sender could
-/// use it to disconnect the recipients.
+/// Returns `None` if the payload is not an object, or if a strict parser would reject it. Examples are unpaired UTF-16
+/// surrogates, numbers outside the range of `f64`, and excessive nesting. If such a payload were sent inline, it would
+/// make a recipient's JSON parser fail, so a sender could use it to disconnect the recipients.
 pub fn as_object(payload: &[u8]) -> Option<&str> {
     let text = payload.trim_ascii();
     if text.first() != Some(&b'{') {

@@ -93,8 +93,9 @@ fn param<T>(name: &'static str, value: Result<T, InvalidValue>) -> Result<T, Err
 fn connect(params: RawField<'_>) -> Result<Connect, ErrorKind> {
     let names = &["uid", "token", "deviceId", "deviceFlag", "clientTimestamp", "version"];
     let [uid, token, device_id, device_flag, timestamp, version] = object(params, names)?;
-    // Current clients send no version, which is parsed as 0. The 0 must not be clamped to 1, because the server chooses
-    // the `PayloadFormat` by whether the client specified a version.
+    // Current clients send no version, and an absent version is parsed as 0. That value must not be clamped to 1,
+    // because the server uses it to choose the `PayloadFormat`: clients that specify a version get all payloads as
+    // base64.
     let version = match param("version", version.number::<i64>())? {
         0 => 0,
         specified => specified.clamp(1, 255) as u8,

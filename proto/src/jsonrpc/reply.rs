@@ -1,5 +1,5 @@
-//! Parses the JSON-RPC documents (top-level JSON values) that a server sends. Clients use this module (wire-protocol
-//! 9.2).
+//! Parses the JSON-RPC documents (top-level JSON values) that a server sends (wire-protocol 9.2). This is the client's
+//! side of the protocol.
 
 use bytes::Bytes;
 
@@ -25,8 +25,8 @@ pub struct Reply {
 pub enum ReplyBody {
     /// The response to a successful CONNECT.
     ConnAck(ConnAck),
-    /// The response to a SEND, whether accepted or rejected. `client_seq` is always 0, so use [`Reply::id`] to identify
-    /// the SEND.
+    /// The response to a SEND, whether accepted or rejected. JSON-RPC does not transmit `client_seq`, so that field is
+    /// always 0. Use [`Reply::id`] to identify the SEND.
     SendAck(SendAck),
     /// The response to a ping.
     Pong,

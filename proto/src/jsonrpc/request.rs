@@ -1,4 +1,5 @@
-//! Encodes a client's JSON-RPC requests and notifications in the same form as WuKongIM's Easy SDKs (wire-protocol 9.3).
+//! Encodes a client's JSON-RPC requests and notifications in the same form as the Easy SDKs, which are upstream
+//! WuKongIM's JSON-RPC client libraries (wire-protocol 9.3).
 //!
 //! Each function appends one top-level JSON object to `out`. An `id` argument is the raw JSON of the request ID,
 //! including any quotes.

@@ -3,8 +3,8 @@
 //! Each `put_*` function appends to `out` and cannot fail. An `id` argument is the raw JSON of the request ID.
 //!
 //! A result contains each field in both camelCase and snake_case (`timeDiff` and `time_diff`), even if the value is
-//! zero. The reason is that WuKongIM's Easy SDKs differ in which spelling they read, and some fail if a field is
-//! missing. Notifications omit optional fields that are empty.
+//! zero. The reason is that the Easy SDKs (upstream WuKongIM's JSON-RPC client libraries) differ in which spelling they
+//! read, and some fail if a field is missing. Notifications omit optional fields that are empty.
 
 use alloc::string::String;
 use core::fmt::Display;
@@ -90,8 +90,8 @@ pub fn reason_message(reason: ReasonCode) -> String {
 
 /// Appends the response to a SEND.
 ///
-/// A rejection is written as an error, because clients treat any result as success. The error's `data` holds the fields
-/// that the result would have.
+/// A rejection is written as an error, because clients treat any result as success. The error's `data` object holds the
+/// same fields as the `result` object of an accepted SEND.
 pub fn put_send_ack(id: &Text, ack: &SendAck, out: &mut BytesMut) {
     put_response(id, out, |response| {
         if ack.reason == ReasonCode::SUCCESS {
@@ -122,7 +122,7 @@ pub fn put_pong(id: &Text, out: &mut BytesMut) {
 
 /// Appends a `recv` notification with the unencrypted payload in the given format.
 pub fn put_recv(recv: &Recv, payload_format: PayloadFormat, out: &mut BytesMut) {
-    // The payload in base64, plus an estimate for the other fields.
+    // Reserve space for the payload in base64, plus an estimated 256 bytes for the other fields.
     out.reserve(256 + recv.payload.len().div_ceil(3) * 4);
     put_notification("recv", out, |params| {
         params.header(recv.flags);

@@ -99,14 +99,14 @@ impl ObjectWriter<'_> {
         self.flags("header", flags.0, HEADER, HEADER_BITS.map(|f| f.0));
     }
 
-    /// Writes the `header` object if at least one of `HEADER_BITS` is set.
+    /// Writes the `header` object, unless none of the flags in `HEADER_BITS` is set in `flags`.
     pub fn header_if_any(&mut self, flags: Flags) {
         if HEADER_BITS.iter().any(|bit| flags.0 & bit.0 != 0) {
             self.header(flags);
         }
     }
 
-    /// Writes the `setting` object if at least one of `SETTING_BITS` is set.
+    /// Writes the `setting` object, unless none of the bits in `SETTING_BITS` is set in `setting`.
     pub fn setting_if_any(&mut self, setting: Setting) {
         if SETTING_BITS.iter().any(|bit| setting.0 & bit.0 != 0) {
             self.flags("setting", setting.0, SETTING, SETTING_BITS.map(|s| s.0));

@@ -9,7 +9,8 @@ use prost::{DecodeError, Message};
 /// A message type that can be stored in a [`List`].
 pub trait Element: Message + Default {
     /// Returns the number of items that this element contributes toward the limit
-    /// [`FRAME_ITEMS_MAX`](super::FRAME_ITEMS_MAX): one for the element itself, plus its nested elements.
+    /// [`FRAME_ITEMS_MAX`](super::FRAME_ITEMS_MAX): one for the element itself, plus one for each nested log item,
+    /// anti-entropy checksum or anti-entropy row.
     fn weight(&self) -> usize {
         1
     }
@@ -17,9 +18,9 @@ pub trait Element: Message + Default {
 
 /// A list of at most `MAX` messages. Decoding fails if there are more.
 ///
-/// On the wire, this is a message whose field 1 is repeated. A plain repeated field has no length limit. An empty
-/// element takes only two bytes on the wire but its full size in memory, so a small frame could cause a large
-/// allocation.
+/// On the wire, a `List` is a message whose field 1 is repeated. A plain repeated field would be unsafe, because it has
+/// no length limit: an empty element takes only two bytes on the wire but its full size in memory, so a small frame
+/// could cause a large allocation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct List<M, const MAX: usize>(pub Vec<M>);
 

@@ -2,7 +2,8 @@
 //! anti-entropy messages.
 //!
 //! There are two kinds of Raft groups. A *slot* is a hash partition of the metadata and elects its own leader. A
-//! *channel* is a log of chat messages, and the leader of its slot assigns its leader. An *epoch* is a Raft term.
+//! *channel* is a log of chat messages. Each channel belongs to a slot, and the leader of that slot assigns the
+//! channel's leader. An *epoch* is a Raft term.
 //!
 //! This module defines only the wire format. The types with the same names in `wukong-raft`, `wukong-base` and
 //! `wukong-api` define the behavior. A oneof field decodes as `None` if its variant is unknown to this build.
@@ -37,7 +38,8 @@ pub struct Position {
     /// The epoch of the log at this position.
     #[prost(uint64, tag = "1")]
     pub epoch: u64,
-    /// The index of the last entry up to this position.
+    /// The index of the last entry at or before this position. A position can also be at an [`EpochMarker`], which has
+    /// no index of its own.
     #[prost(uint64, tag = "2")]
     pub index: u64,
 }
@@ -86,13 +88,13 @@ pub struct Assignment {
     /// The replicas that receive the log but do not vote.
     #[prost(message, required, tag = "8")]
     pub learners: Replicas,
-    /// The seq up to which the log no longer has to be retained. Not used yet.
+    /// The message seq (log index) up to which the log no longer has to be retained. Not used yet.
     #[prost(uint64, tag = "9")]
     pub retention_floor: u64,
     /// Whether the channel is deleted.
     #[prost(bool, tag = "10")]
     pub deleted: bool,
-    /// An upper bound for the last seq in the logs of deleted generations.
+    /// An upper bound for the last message seq in the logs of the channel's deleted generations.
     #[prost(uint64, tag = "11")]
     pub last_seq: u64,
 }
@@ -139,7 +141,8 @@ pub enum LogItemKind {
     Config(ConfigEntry),
 }
 
-/// Marks the start of an epoch. It replaces the no-op entry of a new Raft leader, but does not take up an index.
+/// Marks the start of an epoch in a log. A new leader appends a marker instead of Raft's no-op entry. Unlike an entry,
+/// a marker does not take up an index.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct EpochMarker {
     /// The epoch that starts here.
@@ -373,8 +376,8 @@ pub struct Items {
     /// The `seq` of the last [`Fetch`] that the leader received from this follower.
     #[prost(uint64, tag = "5")]
     pub fetch_seq: u64,
-    /// The index up to which the channel's messages were *distributed*: the slots of all recipients have accepted them
-    /// for delivery.
+    /// The `distributed` watermark of a channel: the index up to which its messages were accepted for delivery by the
+    /// slots of all recipients.
     #[prost(uint64, tag = "6")]
     pub distributed: u64,
 }
@@ -535,8 +538,8 @@ pub struct SnapshotChunk {
 /// The rejection of a Raft request.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Refuse {
-    /// The reason: 1 = not the leader, 2 = fenced (outdated epoch), 3 = busy, 4 = removed from the group, 5 =
-    /// unsupported request.
+    /// The reason: 1 = not the leader, 2 = fenced (outdated epoch), 3 = busy, 4 = the requester was removed from the
+    /// group, 5 = invalid or unsupported request.
     #[prost(uint32, tag = "1")]
     pub kind: u32,
     /// The leader that the sender knows of, if any.
@@ -547,7 +550,8 @@ pub struct Refuse {
 /// Announces that the leader resigns.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct EndEpoch {
-    /// The other voters, starting with the one whose log is most up to date. That voter campaigns immediately.
+    /// The other voters, starting with the one whose log is most up to date. If the group elects its own leader, the
+    /// first voter campaigns immediately.
     #[prost(message, required, tag = "1")]
     pub successors: Replicas,
 }
@@ -652,13 +656,14 @@ pub enum ReportKind {
     /// The epoch marker is committed, so the leader is established.
     #[prost(message, tag = "3")]
     Ready(Empty),
-    /// The joint configuration with this version is stable, so the slot may leave joint consensus.
+    /// The epoch marker is committed under the joint configuration with this version, so the slot may end joint
+    /// consensus for the channel.
     #[prost(uint64, tag = "4")]
     JointStable(u64),
     /// This learner has caught up and can be promoted to voter.
     #[prost(message, tag = "5")]
     CaughtUp(Replica),
-    /// The leader has stepped down for a handover, and the target has the entire log on disk.
+    /// The leader has stepped down for a [`Handover`], and the target of the handover has the entire log on disk.
     #[prost(message, tag = "6")]
     HandoverReady(HandoverReady),
     /// The assigned leader cannot lead this epoch, so the slot must start a new epoch.
@@ -691,8 +696,8 @@ pub struct Ping {
     pub progress: u64,
 }
 
-/// A message of an anti-entropy scan. In this scan, a slot's leader compares its replicas of the slot's quiesced (idle)
-/// channels with the replicas on another member of the slot.
+/// A message of an anti-entropy scan. The scan covers the quiesced (idle) channels of one slot. The slot's leader
+/// compares its own replicas of these channels with the replicas on another member of the slot.
 ///
 /// Each channel is summarized by one row ([`AntiEntropyRow`]) and hashes to one bucket. The leader first requests the
 /// checksum of each bucket. It then requests the rows of the buckets whose checksums differ from its own.

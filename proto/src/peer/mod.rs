@@ -2,11 +2,12 @@
 //! prost, without a `.proto` file.
 //!
 //! A frame has the layout `u8 format | u8 class | u8 shard | body`. `class` is the traffic class, such as control, data
-//! or bulk. Each class has its own stream on the link between two nodes. `shard` is the destination shard. These three
-//! header bytes let the runtime route a frame without decoding it.
+//! or bulk. Each class has its own stream on the link between two nodes. `shard` is the destination shard on the
+//! receiving node. These three header bytes let the runtime route a frame without decoding it.
 //!
-//! The body is one protobuf message with the fields of [`FrameHead`], any number of [`Item`]s (messages) and up to two
-//! [`Pack`]s (compressed Raft heartbeats or fetches).
+//! The body is one protobuf message. It contains the fields of [`FrameHead`], a list of [`Item`]s (individual messages,
+//! such as Raft messages) and up to two [`Pack`]s (compressed Raft heartbeats or fetches). A *fetch* is a follower's
+//! request for log entries.
 //!
 //! Decoding never panics. It skips unknown fields, limits the sizes of frames and lists, and returns byte fields as
 //! slices of the received frame. An unknown oneof variant decodes as `None`, which the caller must reject
@@ -57,8 +58,11 @@ const ITEM: u32 = 14;
 const HEARTBEATS: u32 = 15;
 const FETCHES: u32 = 16;
 
-/// The addressing and flow control fields of a frame. The `*_cached` and `*_missed` fields are feedback for the
-/// [`Pack`] encoder of the receiving node.
+/// The addressing and flow control fields of a frame.
+///
+/// In the field comments, *sender* and *receiver* mean the sender and the receiver of this frame. The `received_*`,
+/// `*_cached` and `*_missed` fields are feedback about the frames that travel in the opposite direction. The receiver
+/// passes the `*_cached` and `*_missed` fields to its [`Pack`] encoder.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct FrameHead {
     /// The upper 64 bits of the cluster ID.
@@ -73,7 +77,7 @@ pub struct FrameHead {
     /// The receiver's node ID.
     #[prost(uint32, tag = "4")]
     pub to: u32,
-    /// The incarnation of the sender's process.
+    /// The incarnation of the sender's process, which increases with each restart.
     #[prost(uint64, tag = "5")]
     pub from_incarnation: u64,
     /// The incarnation of the process that the frame is addressed to.
@@ -82,12 +86,12 @@ pub struct FrameHead {
     /// The sender's shard. The receiver's shard is in the three-byte header.
     #[prost(uint32, tag = "7")]
     pub from_shard: u32,
-    /// The sender's session number, which increases each time that the sender connects to this peer again. The counters
-    /// below restart in each session.
+    /// The sender's session number, which increases each time that the sender reconnects to the receiver. `seq` and
+    /// `offset` restart in each session.
     #[prost(uint64, tag = "8")]
     pub session: u64,
-    /// The receiver's session number. The `received_*`, `*_cached` and `*_missed` fields refer to this session. 0 if
-    /// the sender has not received a frame yet.
+    /// The receiver's session number, as far as the sender knows, or 0 if the sender has not received a frame yet. The
+    /// `received_*`, `*_cached` and `*_missed` fields refer to this session.
     #[prost(uint64, tag = "9")]
     pub peer_session: u64,
     /// The sequence number of the frame. Each combination of session, shard pair and class has its own sequence, which
@@ -98,14 +102,14 @@ pub struct FrameHead {
     /// class.
     #[prost(uint64, tag = "11")]
     pub offset: u64,
-    /// The total number of bytes that the sender has received in the control class. Reporting it returns flow control
-    /// credit to the peer.
+    /// The total number of flow-controlled bytes that the sender has received in the control class. This report gives
+    /// the receiver flow control credit to send more bytes.
     #[prost(uint64, tag = "12")]
     pub received_control: u64,
-    /// The total number of bytes that the sender has received in the data class.
+    /// Like `received_control`, for the data class.
     #[prost(uint64, tag = "13")]
     pub received_data: u64,
-    /// The total number of bytes that the sender has received in the bulk class.
+    /// Like `received_control`, for the bulk class.
     #[prost(uint64, tag = "17")]
     pub received_bulk: u64,
     /// The digest of a list of heartbeat rows that the sender has cached (see [`Pack`]), or 0 if there is nothing to
@@ -116,11 +120,11 @@ pub struct FrameHead {
     #[prost(fixed64, tag = "19")]
     pub fetches_cached: u64,
     /// The digest of a list of heartbeat rows that is missing from the sender's cache, or 0 if none is missing. If a
-    /// list is missing, the peer must send a full list again.
+    /// list is missing, the receiver must send a full list again.
     #[prost(fixed64, tag = "20")]
     pub heartbeats_missed: u64,
     /// The digest of a list of fetch rows that is missing from the sender's cache, or 0 if none is missing. If a list
-    /// is missing, the peer must send a full list again.
+    /// is missing, the receiver must send a full list again.
     #[prost(fixed64, tag = "21")]
     pub fetches_missed: u64,
 }
@@ -128,9 +132,9 @@ pub struct FrameHead {
 /// The delta-compressed heartbeats or fetches of the Raft groups of many slots. A fetch is a follower's request for log
 /// entries. Each heartbeat or fetch is one [`Row`].
 ///
-/// A pack contains plain rows, a list of rows for the receiver to cache, or a delta against a cached list. A delta
-/// identifies the list by its digest (a hash), and gives the amount by which the counters in the list's rows have
-/// advanced.
+/// A pack has one of three forms: plain rows, a list of rows that the receiver must cache, or a delta against a cached
+/// list. A delta identifies the cached list by its digest (a hash). Instead of repeating the rows, the delta says how
+/// much their sequence numbers have advanced.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Pack {
     /// The digest of the cached list that this delta refers to, or 0 if the pack is not a delta.
@@ -217,9 +221,9 @@ pub struct Frame {
 pub enum FrameError {
     /// The frame has a format or a message kind that this build does not support.
     Version,
-    /// The frame is invalid, and no other version of the server would accept it either.
+    /// The frame is invalid, or one of its [`List`]s has too many elements.
     Malformed,
-    /// The frame exceeds a limit, such as [`FRAME_MAX`] or [`FRAME_ITEMS_MAX`].
+    /// The frame exceeds [`FRAME_MAX`] or [`FRAME_ITEMS_MAX`].
     TooLarge,
 }
 

@@ -2,7 +2,8 @@
 //! trips.
 //!
 //! A *document* is one top-level JSON value, such as a request or a response. A *message* is a WebSocket message, which
-//! can contain several documents.
+//! can contain several documents. `Decoder::new(true)` decodes WebSocket messages, and `Decoder::new(false)` decodes a
+//! byte stream.
 
 use bytes::{Bytes, BytesMut};
 use proptest::collection::vec;
@@ -580,6 +581,7 @@ fn request_id() -> impl Strategy<Value = Text> {
 }
 
 prop_compose! {
+    // JSON-RPC can express only the four low flag bits and the setting bits in 0xAA.
     fn send()(
         (flags, setting) in (0_u8..16, any::<u8>().prop_map(|b| b & 0xAA)),
         (client_msg_no, stream_no, channel_id, topic) in (text(), text(), text(), text()),

@@ -173,6 +173,7 @@ fn unknown_fields_are_skipped_and_unknown_kind_is_none() {
 /// Builds a frame with `count` empty protobuf messages in a repeated field. `path` lists the protobuf tags that lead
 /// from the outermost message to that field.
 fn frame_with_list(path: &[u8], count: usize) -> Bytes {
+    // A protobuf field key is `tag << 3 | 2` for a length-delimited field. A tag above 15 needs a two-byte varint.
     let mut inner = [path[path.len() - 1] << 3 | 2, 0].repeat(count);
     for tag in path.iter().rev().skip(1) {
         let mut outer = BytesMut::new();

@@ -291,7 +291,7 @@ fn decode_chunks(pieces: &[Bytes], version: u8) -> (Vec<Frame>, Option<Violation
     for piece in pieces {
         let before = decoder.buffered();
         decoder.feed(piece.clone());
-        // A frame header has at most 5 bytes.
+        // The 5 extra bytes are the maximum size of a frame header.
         assert!(before <= FRAME_BODY_MAX + 5, "the decoder must not buffer more than one frame");
         loop {
             match decoder.next() {
@@ -342,6 +342,8 @@ proptest! {
             matches!(frame, Frame::Ping | Frame::Pong | Frame::Send(_) | Frame::Recv(_) | Frame::Event(_));
         let frame = normalize_for_version(frame, version);
         let written = encoded(&frame, version);
+        // Test only frames whose length fits in one byte, even with the surplus, so that `longer[1]` is the whole
+        // length.
         prop_assume!(!has_no_fixed_end && written[1] & 0x80 == 0 && usize::from(written[1]) + surplus.len() < 0x80);
         let mut longer = BytesMut::from(&written[..]);
         longer[1] += surplus.len() as u8;

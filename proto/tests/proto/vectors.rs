@@ -87,8 +87,9 @@ fn check_frame(entry: &Value, expected_frame: &Frame) -> Outcome {
     check_splits(&bytes, version, std::slice::from_ref(expected_frame), None)
 }
 
-/// Checks a SENDACK from upstream v3, which appends the `ClientMsgNo` field even below protocol version 6. Our encoder
-/// never does that (wire-protocol 4.4). Our decoder ignores the extra field, as the clients of those versions do.
+/// Checks a SENDACK from an upstream WuKongIM v3 server. That server appends the `ClientMsgNo` field even below
+/// protocol version 6. Our encoder never does that (wire-protocol 4.4). Our decoder ignores the extra field, as the
+/// clients of those protocol versions do.
 fn check_extra_msg_no(bytes: &Bytes, version: u8, expected_frame: &Frame) -> Outcome {
     let Frame::SendAck(ack) = expected_frame else {
         return Err("not a SENDACK".into());
@@ -138,9 +139,10 @@ fn check_legacy(entry: &Value, frames: &BTreeMap<&str, (&Value, Frame)>) -> Outc
             check_splits(&bytes, version, &[expected], None)
         }
         "recv-v2-legacy-stream" => {
-            // In a RECV, the decoder does not take the `LEGACY_STREAM` bit as a sign of stream fields. It therefore
-            // misreads the later fields, but does not fail. This is harmless, because a server never receives a RECV.
-            // The RECVs that the server sends have neither the bit nor the stream fields.
+            // In a RECV, the decoder does not expect stream fields when only the `LEGACY_STREAM` bit is set. This
+            // vector has stream fields, so the decoder misreads the later fields, but does not fail. This is harmless,
+            // because a server never receives a RECV. The RECVs that the server sends have neither the bit nor the
+            // stream fields.
             let Ok(Some((Frame::Recv(shifted), consumed))) = decode_one(&bytes, version) else {
                 return Err("not a RECV".into());
             };
@@ -155,8 +157,9 @@ fn check_legacy(entry: &Value, frames: &BTreeMap<&str, (&Value, Frame)>) -> Outc
             check_equal("sent", &decode_one(&out.clone().freeze(), version), &Ok(Some((Frame::Recv(sent), out.len()))))
         }
         "send-v5-stream-bit-miscounted" => {
-            // The declared length is two bytes too large, so the frame consumes two bytes of the following input. Here
-            // these are two of three PINGs (0x70).
+            // The declared length is two bytes too large, so the frame consumes two bytes of the following input. The
+            // test appends three one-byte PINGs (0x70): two become part of the payload, and the third is decoded as a
+            // PING.
             check_equal("decoded", &decode_one(&bytes, version), &Ok(None))?;
             let (correct, Frame::Send(send)) = &frames["send-v5-stream-bit"] else {
                 return Err("the vector send-v5-stream-bit is not a SEND".into());
@@ -170,8 +173,8 @@ fn check_legacy(entry: &Value, frames: &BTreeMap<&str, (&Value, Frame)>) -> Outc
     }
 }
 
-/// Checks that the codec agrees with the vector's `layout_check` field, which holds the result of a strict parser. How
-/// the server reacts to the vector is tested elsewhere.
+/// Checks a vector of the `malformed` section. The codec must agree with the vector's `layout_check` field, which holds
+/// the result of a strict parser. How the server reacts to the vector is tested elsewhere.
 fn check_malformed(entry: &Value) -> Outcome {
     let (version, bytes) = (version(entry), hex(text(entry, "hex")));
     let decoded = decode_one(&bytes, version);

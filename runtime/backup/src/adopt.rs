@@ -1,4 +1,5 @@
-//! *Adopts* a restored data directory: adapts its contents to the node when the server first starts on it.
+//! *Adopts* a restored data directory: when the server first starts on the directory, this module adapts the restored
+//! data to the node and its cluster.
 //!
 //! A backup contains no node ids or store ids (the ids of data directories), and the new ids are not known before the
 //! first start. All nodes restore the same rows and update them deterministically, so their replicas start out
@@ -30,9 +31,9 @@ pub fn restored_from(dir: &Path) -> Result<Option<String>> {
 
 /// Assigns a restored directory to this node. Does nothing if the directory was not restored or is already adopted.
 ///
-/// Deletes the slots that this node does not host, and writes the new voters into the [`Assignment`] of every channel.
-/// If the process is interrupted, the next start repeats the adoption. `cluster_identity` is `None` for a standalone
-/// node.
+/// Deletes the slots that this node does not host, and writes the new voters into the [`Assignment`] (leader and
+/// members) of every channel. If the process is interrupted, the next start repeats the adoption. `cluster_identity` is
+/// `None` for a standalone node.
 ///
 /// `adopt_plugins` must update the plugin records in the directory. Its second argument is true for a standalone node.
 ///
@@ -72,8 +73,8 @@ pub fn adopt(
 
 /// Sets the voters of every channel in `slot` to `voters`.
 fn reassign_channels(db: &BulkDb, slot: SlotId, voters: &[Replica]) -> Result<()> {
-    // No process has incarnation 0, so the assigned leader looks like a process that has since restarted. Each channel
-    // therefore elects a new leader on first use.
+    // The incarnation counts the starts of a node, so no process has incarnation 0. The assigned leader therefore looks
+    // like a process that has since restarted, and each channel gets a new leader on first use.
     let leader = voters.first().map(|first| (*first, Incarnation(0)));
     let (mut ingester, mut result) = (SstIngester::new(db, slot), Ok(()));
     let (from, to) = (keys::singleton(slot, table::ASSIGNMENT), keys::table_end(slot, table::ASSIGNMENT));

@@ -17,8 +17,8 @@ use wukong_net::rpc::Base64Bytes;
 use wukong_storage::{PLUGINS_FILE, file};
 use wukong_util::limits::SLOTS;
 
-/// The version of this binary. The backup command and the server must have the same version, because the command
-/// applies slot log entries and must get the same results as the server.
+/// The version of this binary. The backup command and the server must have the same version, because the command itself
+/// applies the unapplied entries of each slot's Raft log, and must get the same results as the server.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The response to `POST /backup/begin`.
@@ -32,7 +32,7 @@ pub struct SnapshotInfo {
     pub cluster: String,
     /// The time of the snapshot, in milliseconds since the Unix epoch.
     pub taken_ms: u64,
-    /// The node that received the request.
+    /// The node that received the `POST /backup/begin` request.
     pub node_id: NodeId,
     /// All nodes that opened the snapshot.
     pub nodes: Vec<NodeId>,
@@ -52,8 +52,8 @@ pub async fn begin_snapshot(snapshots: &BackupSnapshots, cluster: Option<&Arc<Cl
     let (snapshot, dir) = (random_name()?, snapshots.storage.dir());
     let node_id = dir.identity().node;
     let plugins = file::read_checksummed(&dir.path().join(PLUGINS_FILE)).map_err(|e| e.to_string())?;
-    // Find the reachable nodes before any node pauses writes. `Close` serves as the probe, because it has no effect on
-    // a snapshot that does not exist yet.
+    // Find the reachable nodes before any node pauses writes. The `Close` request that `end_snapshot` sends serves as
+    // the probe, because it has no effect on a snapshot that does not exist yet.
     let peers = end_snapshot(snapshots, cluster, &snapshot).await;
     let nodes = [&[node_id], &peers[..]].concat();
     let replicas = available_replicas(&cluster.map_or_else(|| vec![node_id], |cluster| cluster.nodes()), &nodes)?;
@@ -106,6 +106,7 @@ async fn broadcast(
 
 /// Returns the reachable voters of each slot. Fails unless they are a majority for every slot.
 fn available_replicas(members: &[NodeId], reachable: &[NodeId]) -> Result<Vec<Vec<NodeId>>> {
+    // Only the node ids of the voters are needed, so any store id (the id of a data directory) will do.
     let store = StoreId::default();
     let replicas = members.iter().map(|&node| Replica { node, store }).collect();
     let placement = ShardConfig { replicas, ..ShardConfig::default() };

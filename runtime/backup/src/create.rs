@@ -1,8 +1,8 @@
 //! Implements `wukongim backup`: copies the rows of each slot from a running server into a repository.
 //!
 //! The rows are stored in *objects* (compressed files), and a [`Catalog`] lists the objects of one slot. Node ids,
-//! store ids and node-local channel numbers are removed from the rows, so a backup can be restored into a cluster of
-//! any size.
+//! store ids (the ids of data directories) and node-local channel numbers are removed from the rows, so a backup can be
+//! restored into a cluster of any size.
 
 use crate::packs::Packer;
 use crate::replicas::{ChannelReplica, ChannelReplicas, SlotReplica};
@@ -54,8 +54,8 @@ pub fn create_backup(server: &ServerClient<'_>, repository: &Repository, full: b
     writer.finish(&manifest, &catalogs).map(|bytes_written| (manifest, bytes_written))
 }
 
-/// Returns the highest timestamp up to which any node in the snapshot has reserved message ids, in milliseconds since
-/// the Unix epoch.
+/// Returns the highest message id reservation of all nodes in the snapshot, in milliseconds since the Unix epoch. A
+/// message id contains a timestamp, so a node reserves ids by storing the time up to which it may generate them.
 fn read_reserved_ms(source: &Source<'_>) -> Result<u64> {
     let mut reserved_ms = 0;
     for &node in &source.info.nodes {
@@ -102,11 +102,11 @@ fn build_catalog(source: &Source<'_>, writer: &BackupWriter<'_>, slot: SlotId) -
     })
 }
 
-/// Returns whether `row` is a hook task or feed cursor of the search index. Such rows track which messages still have
-/// to be indexed.
+/// Returns whether `row` is a hook task or feed cursor that belongs to the search index. The search index receives
+/// messages in the same way as a webhook, and these rows track which messages still have to be indexed.
 ///
-/// They are not backed up, because the index is rebuilt after a restore. They also refer to the index of a specific
-/// node, which may not exist in the restored cluster.
+/// These rows are not backed up, because the index is rebuilt after a restore. They also refer to the index of a
+/// specific node, which may not exist in the restored cluster.
 fn is_search_index_row(row: &Row) -> bool {
     // The key starts with the slot (2 bytes), the table (1 byte) and the id of the hook receiver (2 bytes).
     let [_, _, table::HOOK_TASK | table::FEED_CURSOR, high, low, ..] = row.key[..] else { return false };
@@ -126,8 +126,11 @@ struct TableChunker<'a> {
 }
 
 impl TableChunker<'_> {
-    /// Adds each channel's head row, dirty flag, epoch markers and sender rows (the last seq of each sender). In these
-    /// rows, the channel's generation replaces its node-local channel number.
+    /// Adds these rows of each channel: the head row (the summary of the log), the dirty flag (set if the head row may
+    /// be behind the log), the epoch markers and the sender rows (the last seq of each sender).
+    ///
+    /// A channel number differs between nodes, so it is replaced by the channel's generation, which is the same on all
+    /// nodes and unique within the slot.
     fn add_channels(&mut self, source: &Source<'_>, slot: SlotId, channels: &ChannelReplicas) -> Result<()> {
         let mut reader = source.read(
             channels.values().flat_map(|channel| [channel.epoch_markers_range(slot), channel.senders_range(slot)]),
@@ -138,6 +141,8 @@ impl TableChunker<'_> {
             if *dirty {
                 self.add(Family::Raft, &keys::dirty(slot, key), &[])?;
             }
+            // `next_row` returns `None` at the end of each range, so this loop reads the epoch markers and the next
+            // loop reads the sender rows.
             while let Some(row) = reader.next_row()? {
                 // The rows are decoded only to detect corruption.
                 row.decode::<EpochMarkerRow>()?;

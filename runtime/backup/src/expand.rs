@@ -1,7 +1,8 @@
 //! Expands the backup of one slot into all the rows that a replica stores. Used by both restore and verify.
 //!
-//! A backup omits the rows that can be derived: the message indexes are rebuilt from the messages. The slot's Raft log
-//! starts empty at the position where the old log ended, as it does after installing a Raft snapshot.
+//! A backup omits the rows that can be derived, so this module rebuilds the message indexes from the messages. A backup
+//! also omits the slot's Raft log. The restored log is empty and starts at the position where the old log ended, as
+//! after installing a Raft snapshot.
 
 use crate::Result;
 use crate::packs::MessageRun;
@@ -16,15 +17,16 @@ use wukong_storage::BulkDb;
 
 /// A callback that receives rows (column family, key, value) in no particular order.
 ///
-/// Two messages may produce the same key in the `index` column family, for example if they were imported. The greater
-/// value then takes precedence, because it belongs to the later message.
+/// Two messages may produce the same key in the `index` column family, for example if they were imported. The row with
+/// the bytewise greater value then takes precedence, because it belongs to the later message.
 pub type RowSink<'a> = &'a mut dyn FnMut(Family, &[u8], &[u8]) -> Result<()>;
 
 /// The table in the `raft` column family whose single row a restore writes last. If this row exists, the slot is
 /// completely restored.
 pub const COMPLETION_TABLE: u8 = table::NEXT_CHANNEL_NO;
 
-/// Reads and validates every object and row of `slot`, and passes the stored and derived rows to `sink`.
+/// Reads and validates every object (compressed file) and row of `slot`, and passes the stored and derived rows to
+/// `sink`.
 pub fn expand_slot(repository: &Repository, manifest: &Manifest, slot: SlotId, sink: RowSink<'_>) -> Result<()> {
     let catalog: Catalog = repository.get_value(&manifest.slots[usize::from(slot.0)])?;
     for object in &catalog.tables {
@@ -62,8 +64,8 @@ pub fn expand_slot(repository: &Repository, manifest: &Manifest, slot: SlotId, s
         (Family::Meta, table::APPLIED, AppliedIndex { index: base.index }.to_bytes()),
         (Family::Raft, table::HARD_STATE, HardState { epoch: base.epoch, ..HardState::default() }.to_bytes()),
         (Family::Raft, table::COMMIT_HINT, CommitHint { hw: base.index, base }.to_bytes()),
-        // In a backup, each channel's generation serves as its channel number. A generation is an index in the slot's
-        // log, so the next unused channel number is above the last index.
+        // In a backup, each channel's generation serves as its channel number. A generation is the index of the slot
+        // log entry that created the channel, so all channel numbers above the last index are unused.
         (Family::Raft, COMPLETION_TABLE, Counter { value: base.index.saturating_add(1) }.to_bytes()),
     ];
     slot_rows.into_iter().try_for_each(|(family, table, value)| sink(family, &keys::singleton(slot, table), &value))

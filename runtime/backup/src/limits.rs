@@ -9,8 +9,8 @@ const MIB: usize = 1 << 20;
 
 /// Maximum time that a node pauses writes while the other nodes open their snapshots.
 pub const WRITE_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Maximum number of open snapshots per node. Opening another one closes the least recently used snapshot, because a
-/// backup command that is killed leaves its snapshot open.
+/// Maximum number of open snapshots per node. Opening another one closes the least recently used snapshot instead of
+/// failing, because the old snapshots may have been left open by backup commands that were killed.
 pub const SNAPSHOTS_MAX: usize = 4;
 /// Time without reads after which a snapshot is closed.
 pub const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -20,14 +20,14 @@ pub const QUEUED_READS_MAX: usize = 4 * WORKERS;
 pub const RANGES_MAX: usize = 1_024;
 /// Target size of a read response. The response ends after the row that makes it reach this size.
 pub const PAGE_BYTES: usize = MIB;
-/// Nice value of backup threads. With this value, they get about a tenth of a CPU that they share with a busy shard
-/// thread.
+/// Nice value of backup threads. With this value, a backup thread gets about a tenth of a CPU that it shares with a
+/// busy shard thread (a thread that processes messages).
 pub const NICE: i32 = 10;
 
 /// Number of slots that a command processes in parallel.
 pub const WORKERS: usize = 4;
-/// Number of slot log entries that a backup replays as one batch. The rows that these entries read are fetched
-/// together.
+/// Number of entries of a slot's Raft log that a backup replays as one batch. The rows that these entries read are
+/// fetched together.
 pub const REPLAY_BATCH_ENTRIES: usize = 256;
 /// Maximum number of attempts for a request to the server or to S3.
 pub const ATTEMPTS_MAX: u32 = 5;
@@ -46,8 +46,8 @@ pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Target uncompressed size of an object. The object ends after the row that makes it reach this size.
 pub const OBJECT_BYTES: usize = 4 * MIB;
-/// Maximum number of bytes that the server hashes for the digest of one key range. The digest is compared with the
-/// messages in a pack, and no pack is this large.
+/// Maximum number of bytes that the server hashes for the digest of one key range. A backup uses the digest to check
+/// that the messages in a pack are unchanged. No pack is this large, so the limit does not affect the result.
 pub const DIGEST_BYTES_MAX: usize = 2 * OBJECT_BYTES;
 /// Maximum size of a file that is read from a repository.
 pub const FILE_BYTES_MAX: usize = 64 * MIB;
@@ -57,8 +57,8 @@ pub const DIR_ENTRIES_MAX: usize = 1 << 24;
 pub const OBJECT_ROWS_AVG: u32 = 2_048;
 /// Compressed size below which a pack counts as small.
 pub const SMALL_PACK_BYTES: u64 = MIB as u64;
-/// Maximum number of small packs that a backup reuses per slot. If a slot has more, their messages are written again
-/// into larger packs. Without this limit, the number of files would grow with every backup.
+/// Maximum number of small packs that a backup reuses per slot. If a slot has more, the messages of all its small packs
+/// are written again into larger packs. Without this limit, the number of files would grow with every backup.
 pub const SMALL_PACKS_MAX: usize = 8;
 /// Maximum size of the rows that a restore worker sorts in memory, per column family.
 pub const SORT_BUFFER_BYTES: usize = 64 * MIB;

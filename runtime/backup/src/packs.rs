@@ -1,8 +1,8 @@
 //! Groups the messages of a slot into *packs*. A pack is a batch of messages that is stored in the backup repository.
 //!
 //! A pack from the previous backup is reused only if the server still has all of its messages unchanged. As a result, a
-//! backup never references data that was erased before the backup started. Pruning old backups therefore removes such
-//! data by deleting whole files, and never has to rewrite a file.
+//! backup never references data that was erased before the backup started. Erased data remains only in the files of
+//! older backups. Pruning those backups removes the data by deleting whole files, and never has to rewrite a file.
 
 use crate::replicas::ChannelReplicas;
 use crate::repository::{BackupWriter, Pack};
@@ -19,7 +19,7 @@ use wukong_api::store::{Family, Record, keys};
 /// Consecutive messages of one channel in a pack.
 #[derive(Serialize, Deserialize)]
 pub struct MessageRun {
-    /// The generation that identifies the channel within its slot.
+    /// The channel's generation, a number that identifies the channel within its slot.
     pub generation: u64,
     pub seqs: RangeInclusive<u64>,
     /// SHA-256 of the message rows (see `rows::digest_value`).
@@ -34,7 +34,8 @@ type Gap = (u64, RangeInclusive<u64>);
 struct PreviousCoverage {
     /// The first and last seq of each [`MessageRun`] whose pack is reused.
     reused: Vec<(u64, u64)>,
-    /// The channel's highest seq in the previous backup, whether or not its pack is reused. 0 if there is none.
+    /// The channel's highest seq in the previous packs that were considered for reuse, whether or not they are reused.
+    /// 0 if these packs have no message of the channel.
     last_seq: u64,
 }
 
@@ -89,7 +90,7 @@ impl Packer<'_> {
     }
 
     /// Returns the seq ranges that the reused packs do not cover, as `[old, new]`. Deleted messages are left out. A
-    /// range is new if it is above the channel's last seq in the previous backup, and old otherwise.
+    /// range is new if it is above the channel's [`PreviousCoverage::last_seq`], and old otherwise.
     ///
     /// Old and new messages go into separate packs. Retention deletes the oldest messages, and a pack cannot be reused
     /// once one of its messages is deleted. If old and new messages were mixed, each backup would have to rewrite all

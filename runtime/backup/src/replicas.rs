@@ -2,6 +2,9 @@
 //!
 //! The snapshot of a backup includes a majority of each slot's nodes. As in a Raft election, the replica with the most
 //! up-to-date log in this majority has all committed entries.
+//!
+//! An *epoch* is a Raft term, and an *epoch marker* records where an epoch starts in a log. A channel's *head row*
+//! ([`ChannelHead`]) is the stored summary of the channel's log.
 
 use crate::rows::{KeyRange, ReadMode, Row};
 use crate::source::{RangeReader, Source};
@@ -31,7 +34,7 @@ pub struct SlotReplica {
     node: NodeId,
     /// The epoch and index of the last log entry.
     pub end: Position,
-    /// The index of the entry before the first one that is still in the log.
+    /// The index of the last entry that was compacted away. The log starts after this index.
     base: u64,
     /// The index of the last entry that was applied to the stored tables.
     applied: u64,
@@ -179,10 +182,10 @@ impl ChannelReplica {
         Ok(channels)
     }
 
-    /// Excludes deleted messages from the backup, whether or not their rows have been pruned yet.
+    /// Excludes deleted messages from the backup, even if their rows are still on disk.
     ///
-    /// Only messages up to `head.distributed`, the last seq that was pushed to the recipients, are excluded. A log must
-    /// not have holes above that seq.
+    /// Only messages up to `head.distributed` are excluded, because a log must not have holes above that seq.
+    /// `distributed` is the seq up to which the messages were accepted for delivery to all recipients.
     pub fn exclude_deleted(&mut self, deleted: &Deletions) {
         let excluded = deleted.seqs.difference(&SeqSet::default(), self.head.distributed.min(self.last_seq));
         self.holes = excluded.runs().iter().map(|run| run.start..=run.end - 1).collect();

@@ -82,17 +82,18 @@ pub fn is_slot_restored(db: &BulkDb, slot: SlotId) -> Result<bool> {
     Ok(last_key(db, Family::Raft, slot, COMPLETION_TABLE)?.is_some())
 }
 
-/// Writes the message id reservations so that ids are not reused after the restore. A message id contains a timestamp,
-/// and a reservation is a time in milliseconds. New ids have later timestamps.
+/// Writes the message id reservations so that ids are not reused after the restore. A message id contains a timestamp.
+/// A reservation is a time in milliseconds, and the restored server generates only ids with later timestamps.
 ///
 /// New ids are always above all ids in the backup. If the system clock is correct, they are also above the ids that the
 /// old server assigned after the backup.
 fn reserve_ids(db: &BulkDb, manifest: &Manifest) -> Result<()> {
-    // The old server may have assigned more ids after the backup. If its `SteadyClock` was ahead of the system clock,
-    // it advanced at half speed, so add half of the time since the backup.
+    // The old server may have assigned more ids after the backup. Their timestamps come from its `SteadyClock`, which
+    // can be ahead of the system clock. While it is ahead, that clock advances at half speed. Adding half of the time
+    // since the backup covers this case.
     let mut value = manifest.reserved_ms.saturating_add(now_ms().saturating_sub(manifest.taken_ms) / 2);
-    // A node that was down during the backup did not report its reservation, so also check the stored ids. The
-    // timestamp of an id is above its lowest 22 bits.
+    // A node that was down during the backup did not report its reservation, so also check the stored ids. Shifting an
+    // id right by 22 bits gives its timestamp, in milliseconds since `ID_EPOCH_MS`.
     for slot in (0..SLOTS).map(SlotId) {
         let newest = last_key(db, Family::Index, slot, table::MESSAGE_ID)?.and_then(|key| keys::parse_message_id(&key));
         value = value.max((newest.unwrap_or(0).max(0) as u64 >> 22) + ID_EPOCH_MS + ID_BLOCK_MS);
@@ -118,7 +119,8 @@ pub struct SstIngester<'a> {
     db: &'a BulkDb,
     slot: SlotId,
     families: [RowBuffer; Family::ALL.len()],
-    /// Whether some `index` rows were already ingested, so that new rows must be checked against them.
+    /// Whether some `index` rows were already ingested. If so, a new `index` row is dropped if the database already has
+    /// a greater value for its key (see `is_superseded`).
     has_flushed_index: bool,
 }
 

@@ -63,7 +63,8 @@ pub fn encode_row(out: &mut Vec<u8>, family: Family, key: &[u8], value: &[u8]) {
     out.extend_from_slice(value);
 }
 
-/// Adds a row's value to the digest of a range. Keys are not hashed, because they contain node-local channel numbers.
+/// Adds a row's value to the digest of a range. Keys are not hashed, because they contain channel numbers, which differ
+/// between nodes.
 pub fn digest_value(digest: &mut Sha256, value: &[u8]) {
     digest.update((value.len() as u32).to_be_bytes());
     digest.update(value);

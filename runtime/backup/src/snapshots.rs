@@ -57,8 +57,10 @@ pub struct ReadRequest {
     pub ranges: Base64Bytes,
 }
 
-/// A request to a snapshot thread: the ranges to read and the sender for the response. The thread treats its first job
-/// as `ResumeWrites` and reads nothing for it.
+/// A request to a snapshot thread: the ranges to read and the sender for the response.
+///
+/// `ResumeWrites` is sent as a job without ranges. The thread assumes that its first job is this request, and resumes
+/// writes instead of reading.
 type ReadJob = (Vec<KeyRange>, oneshot::Sender<Result<Vec<u8>>>);
 
 /// The backup snapshots that are open on this node.

@@ -32,8 +32,9 @@ pub fn verify(repository: &Repository, manifest: &Manifest, dir: Option<&Path>) 
     let db = dir.map(BulkDb::open_read_only).transpose()?;
     let problems = for_each_slot("verify", |slot| {
         let result = match &db {
-            // A restore keeps only one of several index rows with the same key. Few slots have such superseded rows,
-            // and detecting them costs one read per row. So detect them only if the first comparison fails.
+            // If several index rows have the same key, a restore keeps only one, and the others are *superseded*. Few
+            // slots have superseded rows, and detecting them costs one read per row. So detect them only if the first
+            // comparison fails.
             Some(db) => compare_slot(repository, manifest, slot, db, false)
                 .or_else(|_| compare_slot(repository, manifest, slot, db, true)),
             None => expand_slot(repository, manifest, slot, &mut |_, _, _| Ok(())),

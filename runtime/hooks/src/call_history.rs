@@ -19,7 +19,8 @@ pub struct CallRecord {
     pub receiver: Receiver,
     /// The event name, such as `msg.notify`.
     pub event: &'static str,
-    /// The number of items, such as messages, in the call. An interceptor call has 1, and a test event has 0.
+    /// The number of items, such as messages, in the call. This is 1 for an interceptor call (a check of one message or
+    /// login), and 0 for a test event.
     pub item_count: usize,
     /// The completion time in Unix milliseconds.
     pub at_ms: u64,

@@ -42,8 +42,8 @@ pub trait HookCaller: Send + Sync {
 
 /// A component that contributes to the shards' [`HookConfig`].
 ///
-/// A component can add *feeds* (one kind of event for one receiver) and *interceptors* (receivers that can reject a
-/// message). Interceptors run in the order of these variants.
+/// A component can add *feeds* and *interceptors*. A feed delivers one kind of event to one receiver. An interceptor is
+/// a receiver that can reject a message. Interceptors run in the order of these variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConfigSource {
     /// The plugin host: interceptors and feeds of the installed plugins.
@@ -56,7 +56,7 @@ pub enum ConfigSource {
     Search,
 }
 
-/// The display name of a receiver, and its caller.
+/// The display name of a receiver, and the [`HookCaller`] that calls the receiver.
 type NamedCaller = (String, Arc<dyn HookCaller>);
 
 /// The names and join handles of the hub's threads. The threads exit after [`Hub::stop`].
@@ -167,7 +167,7 @@ impl Hub {
             None => Ok(HookResult::Unavailable("the receiver has not started yet".into())),
         };
         self.history.record(in_flight.finish(result.as_ref().ok()));
-        // A timeout is not reported, because the shard has its own timer for the call.
+        // Do not send a timeout to the shard, because the shard has its own timer for the call.
         if let Ok(result) = result {
             self.inboxes[usize::from(shard.0)].push_control(Control::HookCompleted(id, result));
         }
@@ -224,7 +224,8 @@ fn spawn_event_loop(
 /// Returns the display name for a receiver that is not registered. A built-in receiver is named after its configuration
 /// section.
 ///
-/// Dead letters need such a name, because they remain after their receiver is disabled.
+/// Dead letters (events that are no longer retried) need such a name, because they remain after their receiver is
+/// disabled.
 pub(crate) fn default_name(receiver: Receiver) -> String {
     match receiver {
         Receiver::WEBHOOK => "webhook".to_owned(),

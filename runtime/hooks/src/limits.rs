@@ -4,8 +4,9 @@ use std::time::Duration;
 
 /// The nice value of the thread that calls webhooks.
 ///
-/// With this value, the thread gets about 1/10 of a CPU that it shares with a busy shard thread. That is enough: it
-/// needs about 1/15 of the CPU to deliver the events for all messages that the shard accepts.
+/// With this value, the webhook thread gets about 1/10 of a CPU that it shares with a busy shard thread. That is
+/// enough, because the webhook thread needs only about 1/15 of the CPU to deliver the events for all messages that the
+/// shard accepts.
 pub const WEBHOOK_THREAD_NICE: i32 = 10;
 /// Number of recent calls per receiver that are kept for operators.
 pub const CALL_HISTORY_MAX: usize = 20;

@@ -16,7 +16,8 @@ use wukong_util::sync::lock;
 /// or denies requests), because its calls belong to no feed.
 type OutageKey = (String, Option<FeedKind>);
 
-/// A period in which calls to a receiver fail on at least one shard.
+/// A period in which calls to a receiver fail on at least one shard. It ends when no shard has failed for
+/// `recovery_delay`.
 struct Outage {
     failing_shards: BTreeSet<ShardId>,
     /// The time at which the outage started or a shard last recovered.
@@ -38,7 +39,8 @@ impl ReceiverLog {
         Self { recovery_delay, outages: Mutex::default(), dead_letter_limiter: Mutex::default() }
     }
 
-    /// Records that a shard's calls to a receiver have started to fail. An empty `error` means that they succeed again.
+    /// Records that the calls from `shard` to a receiver have started to fail with `error`. An empty `error` means that
+    /// the calls succeed again.
     pub fn on_health_changed(self: &Arc<Self>, runtime: &Handle, shard: ShardId, key: OutageKey, error: &str) {
         let (mut outages, now) = (lock(&self.outages), Instant::now());
         match outages.get_mut(&key) {

@@ -143,7 +143,7 @@ pub fn render_prometheus(metrics: &[Metric]) -> String {
     out
 }
 
-/// Converts `(shard index, snapshot)` pairs to one metric per name, with a `shard` label on each value.
+/// Converts `(shard index, metrics of that shard)` pairs to one [`Metric`] per name. Each value gets a `shard` label.
 #[must_use]
 pub fn shard_metrics(shards: &[(usize, ShardMetrics)]) -> Vec<Metric> {
     let mut metrics: Vec<Metric> = Vec::new();
@@ -207,8 +207,9 @@ fn latency_histogram(name: &str, help: &'static str, histogram: &Histogram, unit
 pub fn histogram_metrics(histograms: &Histograms) -> [Metric; 5] {
     let with_reason =
         |metric: Metric, reason: &str, count: u64| metric.with_value(&format!("reason=\"{reason}\""), count as f64);
-    // Prometheus does not count the first value of a series as an increase, so an alert would miss the first
-    // rejections. The series that indicate server problems must therefore exist from the start, with the value 0.
+    // Prometheus does not count the first value of a series as an increase. If a series appeared only with the first
+    // rejections, an alert would miss them. The series that indicate server problems must therefore exist from the
+    // start, with the value 0.
     let mut refused = histograms.sends_refused.clone();
     for reason in [ReasonCode::SYSTEM_ERROR, ReasonCode::RATE_LIMIT] {
         refused.entry(reason.0).or_default();
@@ -223,7 +224,7 @@ pub fn histogram_metrics(histograms: &Histograms) -> [Metric; 5] {
             &histograms.recv,
             1e6,
         ),
-        // The same histogram under upstream's name and unit.
+        // The same histogram under upstream WuKongIM's name and unit.
         latency_histogram(
             "app_message_latency_milliseconds",
             "Latency from a SEND to each RECV, excluding retries.",
@@ -235,9 +236,11 @@ pub fn histogram_metrics(histograms: &Histograms) -> [Metric; 5] {
     ]
 }
 
-/// Upstream WuKongIM's metric names (webhooks-and-config 9.1). The value of each is the sum of the listed metrics,
-/// whose names omit the `wukongim_` prefix. Upstream exports all of its metrics in this table as counters, even those
-/// that are really gauges.
+/// Maps upstream WuKongIM's metric names (webhooks-and-config 9.1) to this server's metrics. The value of an upstream
+/// metric is the sum of the listed metrics, whose names omit the `wukongim_` prefix.
+///
+/// Upstream exports all of these metrics as counters, even those that are really gauges. This server does the same, so
+/// each name gets the suffix `_total`.
 const UPSTREAM_METRICS: &[(&str, &[&str])] = &[
     ("app_conn_count", &["sockets"]),
     ("app_online_user_count", &["users_online"]),
@@ -264,7 +267,8 @@ const UPSTREAM_METRICS: &[(&str, &[&str])] = &[
     ("system_intranet_outgoing_bytes", &["peer_bytes_out_total"]),
 ];
 
-/// Returns node-wide totals under upstream's metric names, so that dashboards for upstream WuKongIM keep working.
+/// Returns node-wide totals under upstream's metric names, so that dashboards for upstream WuKongIM keep working. Omits
+/// an upstream metric if one of its source metrics was not collected.
 #[must_use]
 pub fn upstream_metrics(node_metrics: &NodeMetrics) -> Vec<Metric> {
     let to_upstream = |(name, sources): &(&str, &[&str])| {

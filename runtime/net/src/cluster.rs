@@ -1,8 +1,10 @@
 //! The other nodes of the cluster: their addresses, the state of the links to them, and node RPC.
 //!
 //! A *link* is the long-lived connection that carries the shards' traffic between two nodes, including API calls. A
-//! *node RPC* is a single request to another node's process. It bypasses the shards, and is used for data that only the
-//! process has, such as its addresses, connections and metrics.
+//! node is *linked* while this node's link to it is up.
+//!
+//! A *node RPC* is a single request to another node's process. It bypasses the shards, and is used for data that only
+//! the process has, such as its addresses, connections and metrics.
 
 use crate::inbox::{Control, Inbox};
 use crate::peers::{IncomingRpcs, Peers, RPC_TIMEOUT, RpcTransport};
@@ -22,7 +24,7 @@ use wukong_api::limits::BOOTSTRAP_NODES_MAX;
 use wukong_api::route::Route;
 use wukong_api::status::ClusterReport;
 
-/// Maximum requests in flight to one node, indexed by [`rpc::RpcClass`].
+/// Maximum node RPCs in flight to one node for each [`rpc::RpcClass`], in the order `General`, `Index`, `Slow`.
 const RPCS_PER_CLASS_MAX: [usize; 3] = [2, 1, 4];
 /// Maximum requests in flight to one node, over all classes.
 pub const RPCS_PER_NODE_MAX: usize = RPCS_PER_CLASS_MAX[0] + RPCS_PER_CLASS_MAX[1] + RPCS_PER_CLASS_MAX[2];
@@ -84,7 +86,8 @@ struct RemoteNode {
     addr: String,
     /// Limits the requests in flight to the node. Indexed by [`rpc::RpcClass`].
     permits: [Semaphore; RPCS_PER_CLASS_MAX.len()],
-    /// The node's process info, and the incarnation that reported it. The entry is valid until the node restarts.
+    /// The node's process info, and the incarnation (start count) of the process that reported it. The entry is valid
+    /// until the node restarts with a new incarnation.
     cached_info: Mutex<Option<(Incarnation, ProcessInfo)>>,
 }
 
@@ -245,18 +248,18 @@ impl Cluster {
 
     /// Returns the [`NodeInfo`] to send to other nodes.
     ///
-    /// If its `running` flag is set, a starting node whose settings differ from this node's settings exits. The flag is
-    /// set only while this node is linked to a majority, because an isolated node may have missed a change of the
-    /// settings.
+    /// The `running` flag makes this node's settings binding: a starting node exits if it receives an info with this
+    /// flag and its own settings differ. The flag is set only while this node and its linked nodes form a majority,
+    /// because an isolated node may have missed a change of the settings.
     pub fn current_info(&self) -> NodeInfo {
         NodeInfo { running: self.no_majority_error().is_none(), ..self.info.clone() }
     }
 
-    /// Periodically sends this node's info, which includes the cluster identity, to `node` while the link to `node` is
-    /// down.
+    /// Periodically sends this node's info to `node` while the link to `node` is down.
     ///
-    /// The other node may need the identity in order to start. It may have missed the identity during bootstrap. It may
-    /// also be a bootstrap node that has lost its disk and no longer knows any other node.
+    /// The info includes the cluster identity, which `node` may need in order to start. This happens if `node` missed
+    /// the identity during bootstrap, or if `node` is a bootstrap node that has lost its disk and no longer knows any
+    /// other node.
     async fn announce_while_unlinked(self: Arc<Self>, node: NodeId) {
         loop {
             sleep(ANNOUNCE_INTERVAL).await;

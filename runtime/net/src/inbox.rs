@@ -1,8 +1,8 @@
 //! The queue through which other threads send input to a shard.
 //!
-//! The queue carries shard messages, storage completions, API calls, frames from other nodes and control commands. The
-//! shard's *reactor* (its event loop) takes them and passes most of them to the shard's sans-IO *state machine*.
-//! Pushing a batch takes the queue's lock once and wakes the shard at most once.
+//! The queue carries messages from other shards, storage completions, API calls, frames from other nodes and control
+//! commands. The shard's *reactor* (its event loop) takes them and passes most of them to the shard's sans-IO *state
+//! machine*. Pushing a batch takes the queue's lock once and wakes the shard at most once.
 
 use crate::ready::Notifier;
 use crate::stats::ReactorStats;
@@ -45,10 +45,11 @@ pub struct PendingCall {
 /// Executes the hook calls of all shards, such as calls to webhooks and plugins.
 pub trait HookSink: Send + Sync {
     /// Starts a hook call for `shard`. The result must be pushed to the shard's inbox as [`Control::HookCompleted`].
-    /// The core limits the number of calls in flight.
+    /// The shard's state machine limits the number of calls in flight.
     fn call(self: Arc<Self>, shard: ShardId, id: HookId, call: Box<HookCall>);
 
-    /// Logs a shard's observation about a hook receiver, such as a health change or a dead letter.
+    /// Logs something that a shard has observed about a hook receiver (a webhook or another target of hook calls).
+    /// Examples are a change in the receiver's health, and a dead letter (events that are no longer retried).
     fn log_observation(&self, shard: ShardId, observation: &Observation);
 }
 
@@ -59,7 +60,7 @@ pub type SharedHookSink = Arc<dyn HookSink>;
 pub enum Control {
     /// Closes the listeners and passes `Input::Shutdown` to the state machine.
     Shutdown,
-    /// Exits the event loop at the end of the current turn.
+    /// Exits the event loop at the end of its current iteration.
     Exit,
     /// Passes `Input::DiskSpace` to the state machine.
     DiskSpace {
@@ -74,8 +75,8 @@ pub enum Control {
     HookCompleted(HookId, HookResult),
     /// Requests a snapshot of the shard's metrics.
     Metrics(oneshot::Sender<ShardMetrics>),
-    /// Requests a snapshot of the shard's timeline, starting at the given byte position. The response is `None` if the
-    /// timeline is disabled.
+    /// Requests a snapshot of the shard's timeline (its in-memory log of recent processing steps), starting at the
+    /// given byte position. The response is `None` if the timeline is disabled.
     Timeline(u64, oneshot::Sender<Option<TimelineSnapshot>>),
     /// Requests a status report for each slot that the shard leads.
     SlotReports(oneshot::Sender<Vec<SlotReport>>),
@@ -147,12 +148,14 @@ pub(crate) struct InboxBatch {
 ///
 /// Its size is bounded as follows:
 ///
-/// - Shard messages are limited by the core's credits.
+/// - Shard messages are limited by credits: the flow control between the state machines of the shards.
 /// - Completions are limited by the number of storage operations that the shard has started.
 /// - API calls are limited by [`CALLS_WAITING_MAX`].
-/// - Frames from other nodes are limited by the credits that the shard has granted. As a safeguard against a peer that
-///   ignores its credits, the node stops reading all link streams except the control streams while more than
-///   `PeerLimits::inbox_bytes` are queued.
+/// - Frames from other nodes are limited by the credits that the shard has granted to those nodes. There is also a
+///   safeguard against a peer that ignores its credits: while more than `PeerLimits::inbox_bytes` are queued, this node
+///   reads only the control stream of each link.
+///
+/// The inbox does not limit the number of [`Control`] commands.
 #[derive(Default)]
 pub struct Inbox {
     pending: Mutex<InboxBatch>,
@@ -166,8 +169,8 @@ pub struct Inbox {
 }
 
 impl Inbox {
-    /// Registers the thread to unpark when input arrives. Waking the shard's task is not enough, because the task may
-    /// have parked its thread to collect several socket reads into one batch.
+    /// Registers the thread to unpark when input arrives. Waking the shard's async task is not enough, because the
+    /// reactor sometimes parks the whole thread in order to collect several socket reads into one batch.
     pub(crate) fn set_shard_thread(&self, thread: Thread) {
         // Cannot fail: a reactor has one inbox and calls this function once.
         let _ = self.shard_thread.set(thread);
@@ -272,8 +275,8 @@ impl Inbox {
         self.notifier.register_waker(waker);
     }
 
-    /// Moves all queued inputs into `batch`. Calls are appended to `batch.calls`. The other lists of `batch` must be
-    /// empty.
+    /// Moves all queued inputs into `batch`. API calls are appended to `batch.calls`. The other lists of `batch` must
+    /// be empty.
     #[inline]
     pub(crate) fn take_into(&self, batch: &mut InboxBatch) {
         debug_assert!(batch.shard_msgs.is_empty() && batch.completions.is_empty() && batch.control.is_empty());

@@ -35,8 +35,8 @@ impl Notifier {
         self.notified.swap(false, Ordering::AcqRel)
     }
 
-    /// Sets the waker of the reactor's task. The reactor must call this before [`Self::take_notified`], so that it
-    /// misses no notification.
+    /// Sets the waker of the reactor's task. To miss no notification, the reactor must call this before
+    /// [`Self::take_notified`].
     #[inline]
     pub fn register_waker(&self, waker: &Waker) {
         let mut registered = lock(&self.waker);

@@ -1,9 +1,9 @@
-//! The encoding of node RPCs: requests from one node's process to another, outside the shards.
+//! The encoding of node RPCs: requests from one node's process to another. They do not pass through the shards.
 //!
-//! Each feature declares its requests as an enum that implements [`Rpc`]. A request is sent as JSON, and the name of
-//! its variant serves as the method name. Variant names are therefore part of the wire format, and must be unique among
-//! all these enums. A response is the JSON of a `Result<T, String>`. `serve_node_rpc` in `wukong-http` dispatches each
-//! request to its handler.
+//! Each feature, such as backup or search, declares its requests as an enum that implements [`Rpc`]. A request is sent
+//! as JSON, and the name of its variant serves as the method name. Variant names are therefore part of the wire format,
+//! and must be unique among all these enums. A response is the JSON of a `Result<T, String>`. `serve_node_rpc` in
+//! `wukong-http` dispatches each request to its handler.
 
 use crate::peers::{FRAME_MAX, RpcTransport, RpcTransportError};
 use base64::Engine;

@@ -12,7 +12,7 @@ use wukong_api::state_machine::LifecycleState;
 /// running node.
 pub trait ShardApi: Send + Sync {
     /// Queues a call at the local shard that is responsible for the request's channel, user or slot. Returns the
-    /// channel on which the response will arrive.
+    /// `oneshot` receiver for the response.
     ///
     /// # Errors
     /// Returns [`Refusal::Busy`] if the shard has too many queued calls.
@@ -21,7 +21,7 @@ pub trait ShardApi: Send + Sync {
     /// Returns the reason why the node is not ready, or `None` if it is ready.
     fn not_ready_reason(&self) -> Option<String>;
 
-    /// Requests the metrics of every shard. Returns one response channel per shard, in shard order.
+    /// Requests the metrics of every shard. Returns one `oneshot` receiver per shard, in shard order.
     fn request_metrics(&self) -> Vec<oneshot::Receiver<ShardMetrics>>;
 
     /// Requests one page of a shard's connections, starting at index `from` of its connection table. Returns `None` if

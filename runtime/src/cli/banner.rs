@@ -14,10 +14,10 @@ use wukong_util::access::Host;
 
 /// The banner shows a warning if the open file limit is below this value.
 const OPEN_FILES_RECOMMENDED: u64 = 65_536;
-/// The soft limit to request if the kernel rejects the hard limit as the soft limit, for example because it is
-/// infinite. The banner also suggests this value to the operator.
+/// The soft limit on open files to request if the kernel refuses to raise the soft limit to the hard limit. That can
+/// happen if the hard limit is infinite. The banner also suggests this value to the operator.
 const OPEN_FILES_FALLBACK: u64 = 1 << 20;
-/// Interval at which a cluster node that is not ready yet checks which links are down.
+/// Interval at which a cluster node checks which of its links to other nodes are down, while it waits to become ready.
 const PEER_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(2);
 
 pub use crate::logging::print_line;
@@ -197,7 +197,8 @@ pub fn print_self_check(config: &NodeConfig, files_limit: Option<u64>, budget: F
     }
 }
 
-/// Prints the nodes to which this node has no link, each time that set changes. Never returns.
+/// Prints the nodes to which this node has no link, each time that this set of nodes changes. Prints nothing for an
+/// empty set. Never returns.
 pub async fn report_missing_peers(node: &Node) {
     let mut reported = Vec::new();
     loop {

@@ -82,8 +82,8 @@ fn execute(api: &Api, action: Action) -> Result<(String, u8), ApiError> {
     }
 }
 
-/// Describes the cluster slot: the additional Raft group that stores the cluster's members, shared settings and feature
-/// level.
+/// Describes the *cluster slot*, a Raft group that exists in addition to the slots for users and channels. It stores
+/// the cluster's members, shared settings and feature level.
 fn format_cluster_slot(slot: &Value) -> String {
     let (stored, leader) = (&slot["stored"], &slot["leader_id"]);
     let contents = stored["members"].as_array().map_or_else(

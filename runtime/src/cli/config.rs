@@ -481,7 +481,8 @@ fn parse_log_spec(text: &str) -> Result<String, String> {
 /// Parses a log filter such as `info,wukong_http=debug`. Adds default levels for the `h2` crate and for the results of
 /// configuration reloads.
 pub fn log_filter(text: &str) -> Result<Targets, String> {
-    // `Targets` would take a misspelled level for a module name, and would then disable logging for all real modules.
+    // `Targets` would treat a misspelled level as a module name. It would then enable logging only for that nonexistent
+    // module, and nothing would be logged.
     if let Some(word) = text.split(',').find(|part| !part.contains('=') && part.parse::<LevelFilter>().is_err()) {
         return Err(format!("{word:?} is not a log level (error, warn, info, debug, trace, off) or MODULE=LEVEL"));
     }

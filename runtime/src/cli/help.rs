@@ -1,7 +1,7 @@
 //! The layout of the help text of `wukongim run` and `wukongim config`.
 //!
 //! These commands have more than 100 options. `-h` fits on one screen and shows only the options that a first run
-//! needs. `--help` shows all of them under headings, each with its default, environment variable and configuration key.
+//! needs. `--help` shows all options under headings, each with its default, environment variable and configuration key.
 
 use super::keys;
 use clap::{Arg, ArgAction, Command};
@@ -64,8 +64,8 @@ fn layout_option(arg: Arg) -> Arg {
     }
     let long_help = long_help(&arg);
     let summary = SHORT_HELP.iter().find(|(id, _)| arg.get_id() == id);
-    // clap would append the environment variable, the default and the possible values to `-h` too, so hide them.
-    // `long_help` already contains the variable and the default.
+    // clap would append the environment variable, the default and the possible values to both `-h` and `--help`. Turn
+    // that off to keep `-h` short. For `--help`, `long_help` already contains the variable and the default.
     let mut arg = arg.long_help(long_help).hide_env(true);
     // In debug builds, clap panics if these two attributes are set on a flag that takes no value.
     if arg.get_num_args().map_or(arg.get_action().takes_values(), |range| range.takes_values()) {

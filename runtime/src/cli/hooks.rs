@@ -1,5 +1,7 @@
 //! The `wukongim hooks` command: a terminal client for the `/hooks` routes of the HTTP API. Other commands share its
 //! table and error formatting.
+//!
+//! A hook *receiver* is a target that the server calls: a webhook, a plugin or the search index.
 
 use serde_json::{Value, json};
 use std::io::Write as _;
@@ -130,7 +132,8 @@ fn status(api: &Api) -> Result<String, ApiError> {
     parts.extend(
         state["warnings"].as_array().into_iter().flatten().map(|text| format!("Warning: {}.", format_cell(text))),
     );
-    // The counters in the tables reset on restart, but dead letters persist. Query the dead letters separately.
+    // The `dead` counters in the table reset on restart, but dead letters persist. The counters therefore cannot tell
+    // whether dead letters exist, so ask the server.
     if !get_json(api, "/hooks/dead_letters?limit=1")?["items"][0].is_null() {
         parts.push("There are dead letters. Run `wukongim hooks list` to see them.".into());
     }

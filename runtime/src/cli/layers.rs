@@ -111,6 +111,7 @@ impl ConfigLayers {
         for (name, value) in environment {
             let source = Source::EnvVar(name.clone());
             match keys::find_by_env_var(name) {
+                // These variables have no key. `read` and `merge_into_args` look them up directly.
                 None if ENV_ONLY_OPTIONS.iter().any(|(known, _)| known == name) => {}
                 None if CONTAINER_ENV_PATTERNS.iter().any(|part| name.contains(part)) => {}
                 None => {

@@ -95,7 +95,8 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Inserts `run` if `argv` has no subcommand. Upstream's container images and systemd units rely on this default.
+/// Inserts `run` if `argv` has no subcommand. The container images and systemd units of upstream WuKongIM rely on this
+/// default.
 fn with_default_command(mut argv: Vec<OsString>) -> Vec<OsString> {
     let top_level_flags = ["-h", "--help", "-V", "--version"];
     let is_command = |first: &OsString| {

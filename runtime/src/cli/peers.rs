@@ -15,7 +15,7 @@ const SECRET_LEN_MIN: usize = 16;
 
 /// One value of `--peer`: a node ID and its `host:port`.
 pub type PeerArg = (NodeId, String);
-/// One value of `--join`: an optional node ID and a `host:port`.
+/// One value of `--join`, also called a *seed*: an optional node ID and a `host:port`.
 pub type SeedArg = (Option<NodeId>, String);
 
 /// Parses `ID=HOST:PORT`, or upstream's `ID@HOST:PORT`. The port defaults to 11110.
@@ -37,6 +37,7 @@ pub fn parse_seed(text: &str) -> Result<SeedArg, String> {
 /// Parses `HOST` or `HOST:PORT` and returns `HOST:PORT`. The port defaults to 11110.
 pub fn parse_peer_addr(text: &str) -> Result<String, String> {
     let addr = text.strip_prefix("tcp://").unwrap_or(text);
+    // If the last colon is part of `::`, as in `[::1]`, it belongs to an IPv6 address and no port follows.
     let port = addr.rsplit_once(':').filter(|(host, _)| !host.ends_with(':')).map(|(_, port)| port.parse::<u16>());
     match port {
         _ if addr.is_empty() || addr.starts_with(':') => Err("the address has no host".to_owned()),
@@ -95,7 +96,8 @@ impl MembershipArgs<'_> {
             ));
         }
         let Some(secret) = secret.filter(|secret| secret.len() >= SECRET_LEN_MIN) else {
-            // If the list has only one entry, the operator may want a standalone node and have forgotten `--node-id`.
+            // If `--peer` has only one entry and that entry is not this node, the operator may want a standalone node
+            // and have forgotten `--node-id`.
             let hint = match &nodes[..] {
                 [(id, _)] if own_entries.is_empty() => {
                     format!(" To run standalone as node {id}, set --node-id {id}.")

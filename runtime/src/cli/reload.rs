@@ -21,7 +21,7 @@ pub const LOG_TARGET: &str = module_path!();
 struct Reloader {
     node: ReloadHandle,
     log: LogFilterHandle,
-    /// The options at startup. Keys that are not reloadable still have these values.
+    /// The options at startup. For keys that are not reloadable, the running server still uses these values.
     startup_options: ArgMatches,
     /// The options of the last successful reload, or the startup options if there was no such reload.
     last_options: ArgMatches,
@@ -75,8 +75,8 @@ fn option_value(options: &ArgMatches, key: &Key) -> String {
 impl Reloader {
     /// Rejects a reload if the configuration file has become missing or empty, or if it has a new unknown key.
     ///
-    /// Without this check, a misspelled key would reset a limit to its default. So would a reload while an editor is
-    /// replacing the file.
+    /// Without this check, a misspelled key would reset a limit to its default. The same would happen if the reload ran
+    /// while an editor was replacing the file.
     fn check_likely_mistakes(&self, new_layers: &ConfigLayers) -> Result<(), String> {
         let has_text = |file| std::fs::read_to_string(file).is_ok_and(|text| !text.trim().is_empty());
         if let Some(file) = self.layers.file.as_ref().filter(|file| !has_text(*file)) {

@@ -34,7 +34,8 @@ pub fn run(args: RunArgs, layers: &ConfigLayers) -> ! {
 /// Exits the process without running the destructors of C++ static objects.
 ///
 /// RocksDB's threads can still be running, for example after a disk failure or when closing the database timed out.
-/// They use static mutexes, which [`std::process::exit`] destroys, so the process could abort and lose its exit code.
+/// These threads use static mutexes. [`std::process::exit`] would destroy the mutexes, and the process could then abort
+/// instead of exiting with `code`.
 fn exit(code: u8) -> ! {
     // SAFETY: this is the POSIX signature of `_exit`, which has no preconditions.
     unsafe extern "C" {
@@ -193,7 +194,8 @@ impl Signals {
                 _ = self.term.recv() => return,
                 _ = self.int.recv() => return,
                 _ = self.hangup.recv() => {
-                    // A closing terminal can send SIGHUP several times. Only the first counts as a shutdown signal.
+                    // A closing terminal can send SIGHUP several times. Only the first counts as a shutdown signal,
+                    // because a second shutdown signal would make the process exit without finishing its work.
                     if std::mem::take(&mut self.in_terminal) {
                         return;
                     }

@@ -146,8 +146,8 @@ fn render_key(
     format!("{name}: {text} # {source}")
 }
 
-/// Formats `value` as a YAML scalar. Booleans and integers of up to nine digits are not quoted. All other values use
-/// JSON quoting, which is valid YAML.
+/// Formats `value` as a YAML scalar. Booleans are not quoted, and neither are unsigned integers with up to nine digits
+/// and no leading zero. All other values use JSON quoting, which is valid YAML.
 fn yaml_scalar(value: &str) -> String {
     let is_plain = matches!(value, "true" | "false")
         || value.len() < 10 && !value.starts_with('0') && value.bytes().all(|b| b.is_ascii_digit())

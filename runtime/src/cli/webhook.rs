@@ -1,5 +1,5 @@
 //! The options for calls to the backend: webhooks, the before-send check, the token check and the data source
-//! (webhooks-and-config 1.1).
+//! (webhooks-and-config 1.1). Each target of such calls is a *receiver*.
 
 use super::duration::parse_duration;
 use clap::builder::BoolishValueParser;

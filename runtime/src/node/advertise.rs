@@ -35,13 +35,14 @@ pub(super) fn client_addresses(external: &ExternalAddrs, listen_addrs: ListenAdd
     }
 }
 
-/// Returns the address at which other hosts can most likely reach a listener bound to `bound`.
+/// Returns the address at which other hosts can most likely reach a listener bound to `bound`: the LAN address if the
+/// listener is bound to all interfaces, and otherwise `bound` itself.
 pub(super) fn reachable_addr(bound: SocketAddr) -> SocketAddr {
     if bound.ip().is_unspecified() { SocketAddr::new(lan_address(), bound.port()) } else { bound }
 }
 
-/// Like [`reachable_addr`], but uses the network interface through which this host reaches `bootstrap_node`. That
-/// interface may differ from the interface of the default route.
+/// Like [`reachable_addr`], but uses the network interface through which this host reaches `bootstrap_node` (the
+/// `host:port` from `--join`). That interface may differ from the interface of the default route.
 pub(super) async fn reachable_addr_via(bootstrap_node: &str, bound: SocketAddr) -> SocketAddr {
     let resolved = tokio::net::lookup_host(bootstrap_node).await.into_iter().flatten();
     // Skip loopback addresses. If the bootstrap node is on this host, the route to it does not show which interface

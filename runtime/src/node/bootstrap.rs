@@ -55,8 +55,8 @@ pub(super) struct BootstrapResult {
 
 /// Fails if the data directory would switch from standalone mode to cluster mode, or the reverse.
 ///
-/// Data that a standalone node wrote exists on no other replica. A cluster member that runs standalone would diverge
-/// from the other members.
+/// A standalone node cannot join a cluster, because no other replica has its data. A cluster member cannot run
+/// standalone, because its data would diverge from that of the other members.
 pub(super) fn check_directory(dir: &DataDir, has_peers: bool) -> Result<(), StartError> {
     let path = dir.path().display();
     // A newly restored directory has a database too, but no server has used it yet, so it may join a cluster.
@@ -109,9 +109,9 @@ fn shared_settings(config: &NodeConfig, secret: &str) -> SharedSettings {
 /// Runs until this node is a member of a bootstrapped cluster. Meanwhile, serves node RPCs on `peer_port` and health
 /// probes on `api_port`. The future is safe to cancel at any time.
 ///
-/// `unauthenticated_max` limits the unauthenticated connections on the peer port. The caller passes the same limit as
-/// after startup, because a peer that finishes bootstrap earlier immediately opens all connections of its link to this
-/// node.
+/// `unauthenticated_max` limits the unauthenticated connections on the peer port. The caller passes the full limit that
+/// also applies after startup. A lower one would not be enough: a peer that finishes bootstrap before this node
+/// immediately opens all connections of its link to this node.
 pub(super) async fn run(
     config: &NodeConfig,
     options: &PeerOptions,
@@ -131,8 +131,8 @@ pub(super) async fn run(
     let member = Member { node: config.node_id, store: dir.identity().store, addr };
     let settings = shared_settings(config, &options.secret);
     let mut info = NodeInfo::new(member, options.plan.clone(), settings.clone(), dir.bootstrap_state().clone());
-    // Nodes link only if their settings are equal. With the revision among these settings, all linked nodes have the
-    // same revision, so the cluster stores the same value whichever node is the leader.
+    // Two nodes open a link only if their settings are equal. The revision is added to these settings, so all linked
+    // nodes have the same revision. The cluster therefore stores the same revision whichever node is the leader.
     info.settings.insert(REVISION_KEY.to_owned(), config.settings_revision.to_string());
     if !matches!(dir.bootstrap_state(), BootstrapState::Bootstrapped(_)) {
         let backup = restored_from(dir.path()).map_err(StartError::Restore)?;
@@ -193,6 +193,7 @@ impl BootstrapDriver<'_> {
             .map_or_else(|| self.options.nodes.clone(), |c| self.options.remote_members(c, self.dir.identity().node));
         let contacts: BTreeSet<String> =
             listed.into_iter().map(|(_, addr)| addr).chain(self.options.join.clone()).collect();
+        // `idle_addrs` holds the addresses that have no request in flight.
         let (mut idle_addrs, mut in_flight, mut ticker) =
             (contacts.clone(), JoinSet::new(), tokio::time::interval(POLL_INTERVAL));
         loop {
@@ -230,9 +231,9 @@ impl BootstrapDriver<'_> {
         }
     }
 
-    /// Fails if the bootstrapped peers agree that their cluster is not `local`: at least two such peers responded, and
-    /// all of them have the same, different cluster ID. A single such peer is not enough, because that peer may be the
-    /// misconfigured one.
+    /// Fails if the peers agree that they belong to another cluster than `local`. That is the case if at least two
+    /// bootstrapped peers responded, all of them have the same cluster ID, and that ID differs from the local one. A
+    /// single such peer is not enough, because that peer may be the misconfigured one.
     fn check_cluster_id(&self, local: &ClusterIdentity) -> Result<(), StartError> {
         let bootstrapped = self.responses.values().flatten().filter_map(|info| match &info.state {
             BootstrapState::Bootstrapped(cluster_identity) => Some((info.member.node.0, cluster_identity.cluster)),
@@ -275,8 +276,8 @@ impl BootstrapDriver<'_> {
                 )));
             }
             Ok(info) => self.on_node_info(info)?,
-            // The bootstrap node's secret is authoritative, so this node has the wrong secret. With any other peer,
-            // either side could be wrong.
+            // The bootstrap node's secret is authoritative, so this node has the wrong secret. If the mismatch is with
+            // any other peer, either side could be wrong, and the next arm retries.
             Err(error @ RpcTransportError::SecretMismatch)
                 if is_from_bootstrap_node && self.bootstrap.identity().is_none() =>
             {

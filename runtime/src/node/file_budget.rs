@@ -11,7 +11,7 @@ use wukong_api::limits;
 /// Descriptors for standard streams, locks, logs, the event queues of the main and HTTP threads, and short-lived files.
 const PROCESS_OVERHEAD: u64 = 32;
 /// Descriptors per shard: two listeners, one extra connection per listener (accepted while the shard is at its limit),
-/// event queues and the flight recording.
+/// event queues and the flight recording (the file that `--record` writes).
 const SHARD_OVERHEAD: u64 = 8;
 /// Descriptors for database files other than open SST files: log files, the manifest, and SST files that are being
 /// written.

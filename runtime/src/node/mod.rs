@@ -78,7 +78,8 @@ pub struct NodeConfig {
     pub person_whitelist: bool,
     /// If `true`, messages are indexed for full-text search.
     pub search: bool,
-    /// The interval between message retention passes, and the delay before deleted messages are pruned.
+    /// The interval between message retention passes, and the delay before deleted messages are pruned (removed from
+    /// disk).
     pub retention: RetentionOptions,
     /// The uid for which `manager_token` is the login token.
     pub manager_uid: String,
@@ -107,7 +108,7 @@ pub struct NodeConfig {
     pub http_settings: Settings,
     /// The timeouts. They have their production values unless a test shortened them.
     pub timeouts: Timeouts,
-    /// The directory for flight recordings. `None` disables recording.
+    /// The directory for flight recordings, which hold all inputs of the shards for replay. `None` disables recording.
     pub record_dir: Option<PathBuf>,
     /// The options of the storage engine.
     pub storage: StorageOptions,

@@ -30,8 +30,8 @@ impl Node {
 }
 
 impl NodeConfig {
-    /// Returns the limits for one shard of a node with `shards` shards. Node-wide limits are divided evenly among the
-    /// shards.
+    /// Returns the limits for one shard of a node with `shards` shards. The per-address limits and the output buffer
+    /// limit are node-wide, so they are divided evenly among the shards. The per-user limits are not divided.
     pub(super) fn limits_per_shard(&self, shards: u8) -> ShardLimits {
         ShardLimits {
             address: self.address_limits.per_shard(shards),

@@ -175,7 +175,7 @@ struct ShardResources {
     on_halt: OnHalt,
 }
 
-/// Waits until the wall clock has passed the timestamps of all message IDs that the previous process reserved.
+/// Waits until the wall clock has passed the timestamps of all message IDs that this node reserved before its restart.
 ///
 /// A message ID contains a timestamp, and shards reserve IDs in blocks that cover a range of time. After a restart, new
 /// IDs begin above the reserved range. If that range were still in the future, messages from this node would sort after
@@ -192,6 +192,7 @@ async fn wait_until_reserved_ids_pass(dir: &DataDir) {
 
 /// Runs the startup sequence for [`Node::start`].
 pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartError> {
+    // A node that starts with `--join` does not know the size of the cluster yet, so assume the maximum.
     let peer_count =
         config.peers.as_ref().map_or(0, |peers| peers.plan.size().unwrap_or(limits::BOOTSTRAP_NODES_MAX) - 1);
     let files_limit =
@@ -249,6 +250,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     }
     let expected_state = membership.as_ref().map(|(_, _, bootstrapped)| bootstrapped.state.clone());
     let cluster_identity = expected_state.as_ref().map(|state| &state.identity);
+    // If the directory was restored from a backup, assign it to this node and its cluster.
     backup::adopt(&dir, cluster_identity, PluginRecords::adapt_after_restore).map_err(StartError::Restore)?;
     let (identity, incarnation) = (dir.identity(), dir.incarnation());
 
@@ -288,8 +290,8 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     let (state_senders, states): (Vec<_>, Vec<_>) =
         (0..shard_count).map(|_| watch::channel(LifecycleState::default())).unzip();
     let shards_handle = Arc::new(Shards { slots: SLOTS, inboxes: inboxes.clone(), states: states.clone() });
-    // Register all hook receivers before the shards start. During crash recovery, a shard creates hook tasks only for
-    // the receivers that it knew when it started.
+    // Register all hook receivers (search, webhooks and plugins) before the shards start. During crash recovery, a
+    // shard recreates the pending hook events only for the receivers that it knew when it started.
     let (hub, hook_threads) = Hub::start(inboxes.clone(), timeouts.hook_recovery).map_err(StartError::Threads)?;
     let search = index.map(|index| Search::start(index, &hub, shards_handle.clone(), &storage, cluster.clone()));
     let search = search.transpose().map_err(StartError::Threads)?;
@@ -300,6 +302,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     let (data_dir, node_id) = (config.data_dir.clone(), u64::from(config.node_id.0));
     let replicas: Vec<_> =
         cluster_identity.iter().flat_map(|c| &c.members).map(|m| Replica { node: m.node, store: m.store }).collect();
+    // This configuration is used only to compute the voters of each slot, for the plugins.
     let placement = ShardConfig { node: config.node_id, replicas: replicas.clone(), ..ShardConfig::default() };
     let voters = (0..SLOTS).map(|slot| placement.voters(SlotId(slot), identity.store)).collect();
     let scheme = config.tls.scheme(HttpPort::Api);

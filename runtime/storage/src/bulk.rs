@@ -103,7 +103,10 @@ impl BulkDb {
     pub fn open(dir: &Path) -> Result<Self, OpenError> {
         let db = dir.join(DB_DIR);
         precheck::check_before_open(&db, &dir.join(SYNCED_SEQ_FILE))?;
+        // Create the file of the synced sequence number if it is missing. A server logs a warning if it finds a
+        // database with data but without this file.
         SyncedSeqFile::open(&dir.join(SYNCED_SEQ_FILE))?;
+        // The callback returns false, so after any compaction error RocksDB rejects all further writes.
         let rocks =
             Rocks::open(&db, &StorageOptions::default(), Box::new(|_| false)).map_err(|e| to_open_error(&db, &e))?;
         Ok(Self { rocks, dir: dir.to_owned() })

@@ -1,6 +1,7 @@
 //! Estimates how much more disk space the running compactions will use.
 //!
-//! A compaction writes its output files before it deletes its input files, and RocksDB does not report its progress.
+//! A compaction writes its output files before it deletes its input files, so it temporarily needs extra space. RocksDB
+//! does not report the progress of a compaction, so this module estimates the progress from the files on disk.
 
 use crate::queue::lock;
 use std::collections::BTreeMap;

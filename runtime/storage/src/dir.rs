@@ -111,8 +111,9 @@ impl DataDir {
         }
         let incarnation = Incarnation(metadata.last_incarnation + 1);
         write_incarnation(path, incarnation.0)?;
-        // If the `INCARNATION` file is lost, the next open uses the Unix time in milliseconds as the last incarnation.
-        // Allow at most one open per millisecond, so that this time is always higher than every earlier incarnation.
+        // If the `INCARNATION` file is lost, the next open continues counting from the Unix time in milliseconds. Sleep
+        // so that there is at most one open per millisecond. The incarnation then cannot grow faster than that time, so
+        // no incarnation is used twice (unless the clock is set back).
         thread::sleep(OPEN_INTERVAL_MIN.saturating_sub(started_at.elapsed()));
         Ok(Self {
             path: path.to_path_buf(),
@@ -265,7 +266,8 @@ const OPEN_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
 /// Returns the milliseconds since the Unix epoch, or `None` if the system clock is clearly not set (before June 2025).
 ///
-/// Because of [`OPEN_INTERVAL_MIN`], the result is higher than any earlier incarnation.
+/// Because of [`OPEN_INTERVAL_MIN`], the result is an upper bound for all earlier incarnations, unless the clock was
+/// set back.
 fn clock_ms() -> Option<u64> {
     const VALID_TIME_MS_MIN: u64 = 1_750_000_000_000;
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).ok()?;

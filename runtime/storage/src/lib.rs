@@ -3,9 +3,10 @@
 //!
 //! Shards make two kinds of requests: a `Persist` is an atomic write batch, and a `Load` is a set of reads.
 //! docs/internals/storage.md lists all guarantees. The main ones are:
-//! - A `Persist` completes only after a WAL sync has made it durable. Class `Sync` triggers that sync immediately.
-//!   Class `Lazy` may wait briefly to share a sync with other writes.
-//! - A `Load` sees every `Persist` that the same shard started earlier.
+//! - A `Persist` completes successfully only after a WAL sync has made it durable. A `Persist` of class `Sync` triggers
+//!   that sync immediately. One of class `Lazy` may wait briefly to share a sync with other writes.
+//! - A `Load` sees every `Persist` that the same shard started earlier. The exception is a `Load` that has only point
+//!   reads in the `index` column family: it does not wait for queued writes.
 //! - After a failed write or sync, every later `Persist` fails and the process must exit.
 //!
 //! Simulations do not use this crate; they use a simulated disk.

@@ -62,7 +62,8 @@ impl Default for StorageOptions {
 /// Disk faults for end-to-end tests, set by hidden command-line flags. All are off by default.
 #[derive(Clone, Debug, Default)]
 pub struct FaultInjection {
-    /// If true, persists complete without a WAL sync, and the stored number of the last synced write does not advance.
+    /// If true, persists complete without a WAL sync, and the synced sequence number (see `synced_seq.rs`) does not
+    /// advance.
     ///
     /// The power loss test uses this as a negative control: with this flag set, the test must detect lost messages.
     pub unsafe_no_sync: bool,

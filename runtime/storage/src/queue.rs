@@ -139,9 +139,9 @@ impl WriteQueue {
 
     /// Wakes the storage thread if it is waiting.
     ///
-    /// This function does not check whether a round is due; the storage thread does that itself. The thread wakes up
-    /// without a due round only for a lazy persist. The first lazy persist needs this wakeup, so that the thread starts
-    /// to wait with a timeout.
+    /// This function does not check whether a round is due; the storage thread does that itself. A lazy persist
+    /// therefore wakes the thread too. This is needed for the first lazy persist: while the queue is empty, the thread
+    /// waits without a timeout, and it must now set one.
     fn wake(&self, mut inner: MutexGuard<'_, Inner>) {
         let was_asleep = std::mem::take(&mut inner.asleep);
         drop(inner);

@@ -20,8 +20,8 @@ const MIB: usize = 1 << 20;
 /// Number of memtables that are flushed together in the `log` and `index` column families. Every message is written to
 /// both of these families.
 ///
-/// Each memtable is smaller by the same factor, so the flushed SST files keep their size. Inserts are faster, because a
-/// small memtable fits the CPU caches better.
+/// The memtable size is divided by this number, so a flush writes as much data as it would with one large memtable.
+/// Inserts are faster, because a small memtable fits the CPU caches better.
 const MEMTABLES_PER_FLUSH: i32 = 8;
 /// Minimum size of a value that is stored in a blob file, where compaction does not have to rewrite it.
 const BLOB_BYTES_MIN: u64 = 4 * 1024;
@@ -116,6 +116,7 @@ impl Rocks {
         &self,
         batches: impl Iterator<Item = &'a WriteBatch> + Clone,
     ) -> Result<WriteStats, rocksdb::Error> {
+        // Estimate the size for preallocation, with 64 bytes per batch for RocksDB's encoding overhead.
         let size: usize = batches.clone().map(|b| b.bytes() + 64).sum();
         let mut combined = rocksdb::WriteBatch::with_capacity_bytes(size);
         let families = Family::ALL.map(|family| self.cf_handle(family));
@@ -305,8 +306,9 @@ fn options_with_insert_hints(family: Family) -> Options {
 
 /// Creates an LRU block cache with 8 cache shards instead of the default 64.
 ///
-/// Fewer cache shards are larger, and the filter block of one SST file can be 2 MiB. If a filter block does not fit
-/// into its cache shard next to the pinned blocks, it is read from disk again for every lookup.
+/// With fewer cache shards, each one is larger. This matters because the filter block of one SST file can be 2 MiB. If
+/// a filter block does not fit into its cache shard next to the pinned blocks, it is read from disk again for every
+/// lookup.
 fn block_cache(bytes: usize) -> Cache {
     let mut options = LruCacheOptions::default();
     options.set_capacity(bytes);
@@ -330,8 +332,8 @@ pub(crate) fn cf_options(family: Family, cache: &Cache) -> Options {
     o.set_write_buffer_size(write_buffer_size(family));
     let memtables_per_flush = if matches!(family, Family::Log | Family::Index) { MEMTABLES_PER_FLUSH } else { 1 };
     o.set_min_write_buffer_number_to_merge(memtables_per_flush);
-    // Allow more memtables than the default of 2, with which writes stall while one memtable is full and the other is
-    // being flushed. `StorageOptions::write_buffer_bytes` bounds the total size.
+    // Allow more memtables than the default of 2. With only 2, writes stall when one memtable is full while the other
+    // is still being flushed. `StorageOptions::write_buffer_bytes` bounds the total size.
     o.set_max_write_buffer_number(4 * memtables_per_flush);
     // Never stall writes on the number of L0 files, because compaction may be waiting for disk space.
     o.set_level_zero_slowdown_writes_trigger(i32::MAX);

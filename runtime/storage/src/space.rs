@@ -17,7 +17,8 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-/// Interval between measurements. Even a fast disk writes less than the default reserve in this time.
+/// Interval between measurements. A disk would have to write more than 2.5 GiB/s to use up the default reserve (512
+/// MiB) in this time.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A callback that is called with true when disk space becomes low, and with false when enough space is free again.

@@ -10,11 +10,12 @@ use librocksdb_sys as ffi;
 use rocksdb::{AsRawPtr, Options};
 use std::ptr::NonNull;
 
-/// An offset that is added to both the manager's space limit and its compaction buffer size.
+/// A very large offset that is added to two settings of the manager: the space limit, and the compaction buffer size
+/// (the space that compactions must leave free).
 ///
 /// RocksDB rejects all writes once its SST files reach the space limit, and the offset makes that limit unreachable.
-/// Compactions are still limited: RocksDB starts one only if its output, the existing files and the buffer together fit
-/// within the limit, so the offset cancels out.
+/// Compactions are still limited: RocksDB starts one only if `output + existing files + buffer <= limit`. The offset is
+/// on both sides of this comparison, so it cancels out.
 const LIMIT_OFFSET_BYTES: u64 = 1 << 50;
 
 /// An owned reference to a RocksDB `SstFileManager`, which tracks the total size of the SST files.

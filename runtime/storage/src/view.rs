@@ -14,7 +14,7 @@ use wukong_api::store::{Family, Load, Query, QueryResult, Snapshot, execute_load
 
 /// Maximum number of rows in an inline load. An inline load blocks its shard, and this many rows take about 50 µs.
 const INLINE_ROWS_MAX: usize = 64;
-/// The cost of the seek at the start of a range query, as the number of rows that it counts toward `INLINE_ROWS_MAX`.
+/// The cost of the seek at the start of a range query. The seek counts as this many rows toward `INLINE_ROWS_MAX`.
 const INLINE_SEEK_COST_ROWS: usize = 4;
 /// Maximum sum of the byte limits of the range queries in an inline load.
 const INLINE_BYTES_MAX: usize = 256 * 1024;

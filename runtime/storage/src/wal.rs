@@ -7,10 +7,13 @@
 //!   normal power loss can cause this.
 //! - Some kinds of corruption make it run forever.
 //!
-//! The WAL never has more than one unsynced batch (see [`crate::engine`]), so only the last record of the last file can
-//! be unsynced. An invalid record in the last file is a *torn tail* if no valid record follows it, and if the stored
-//! number of the last synced write (see `synced_seq.rs`) does not cover it. A torn tail was never acknowledged, so it
-//! is truncated. Any other invalid record is corruption.
+//! The WAL never has more than one unsynced batch (see [`crate::engine`]), so only the last batch of the last file can
+//! be unsynced. An invalid record in the last file is a *torn tail* if both of these conditions hold:
+//! - No valid record after it starts another batch.
+//! - It comes after the *synced sequence number*, the highest sequence number that is known to be durable (see
+//!   `synced_seq.rs`).
+//!
+//! A torn tail was never acknowledged, so it is truncated. Any other invalid record is corruption.
 
 use crate::error::OpenError;
 use crate::synced_seq::accept_loss_hint;

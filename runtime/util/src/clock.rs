@@ -1,4 +1,5 @@
-//! Reads the monotonic clock and the wall clock for the core, which cannot read clocks itself.
+//! Reads the monotonic clock and the wall clock for the server's core logic, which does no I/O and cannot read clocks
+//! itself.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 use wukong_api::time::{Instant, Now, WallTime};

@@ -1,7 +1,9 @@
 //! A small seeded fuzzer for unit tests of code that parses network input.
 //!
-//! A test runs a fixed number of rounds, or for the duration that `make fuzz` sets. Each round has its own seed. The
-//! libFuzzer crate in `fuzz/` must not depend on the runtime crates, so the parsers in those crates are fuzzed with
+//! By default, a test runs a fixed number of rounds. Under `make fuzz`, it runs for a given duration instead. Each
+//! round has its own seed.
+//!
+//! The libFuzzer crate in `fuzz/` must not depend on the runtime crates, so the parsers in those crates are fuzzed with
 //! this module instead.
 
 use std::time::{Duration, Instant};
@@ -59,7 +61,7 @@ impl FuzzRng {
         choices[self.below(choices.len())]
     }
 
-    /// Returns random bytes. Their number is also random, and less than `max`.
+    /// Returns a random number of random bytes: fewer than `max`, or none if `max` is 0.
     pub fn bytes(&mut self, max: usize) -> Vec<u8> {
         (0..self.below(max)).map(|_| self.u64() as u8).collect()
     }

@@ -1,14 +1,16 @@
 //! The externally visible result of a simulation run, without the details that depend on timing.
 //!
-//! A scenario with scripted clients and no faults must give the same result in `sim`, which simulates the runtime, and
-//! in `sim-runtime`, which uses the production networking code.
+//! A scenario with scripted clients and no faults must give the same result in two simulators: `sim`, which simulates
+//! the runtime, and `sim-runtime`, which uses the production networking code. A scripted client sends a fixed number of
+//! messages.
 //!
 //! The comparison includes:
 //!
 //! - the CONNACK reason codes of each user and the SENDACK reason codes of each message;
 //! - the stored messages of each channel, in order per sender (and in total order if the scripted senders take turns);
 //! - the messages that clients read from each channel at the end of the run;
-//! - the messages that each user received, and how many times a single connection received each one.
+//! - the messages that each user received, and for each message the highest number of times that one connection
+//!   received it.
 //!
 //! The comparison excludes:
 //!

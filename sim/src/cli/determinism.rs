@@ -1,9 +1,12 @@
-//! `sim determinism` and `sim trace`: checks that a seed always produces the same run.
+//! `sim determinism` checks that a seed always produces the same run. It starts `sim trace`, which prints the trace of
+//! one run, in child processes.
 //!
-//! The *trace* of a run is a running hash of its events. It is printed at regular *checkpoints*. Two processes that run
-//! the same seed must print identical traces. Optionally, another build of the simulator is compared too.
+//! The *trace* of a run is a running hash of the inputs and outputs of its shards. The hash is printed at regular
+//! *checkpoints*. Two processes that run the same seed must print identical traces. Optionally, another build of the
+//! simulator is compared too.
 //!
-//! The *hash seed* seeds the core's hash maps. A different hash seed must not change the behavior that clients see.
+//! The *hash seed* seeds the core's hash maps. A different hash seed may change the trace, but must not change the
+//! *visible hash*, which covers only the behavior that clients see.
 
 use super::load;
 use super::seeds::run_process;
@@ -82,7 +85,8 @@ fn trace_in_child(
     Ok(run_process(binary, &args)?.lines().map(str::to_owned).collect())
 }
 
-/// Runs each seed in several processes and compares the traces. Returns `true` if they all match.
+/// Runs each seed in several processes. Returns `true` if the traces match and a different hash seed gives the same
+/// visible hash.
 ///
 /// `other_binary` is another build of the simulator that must produce the same traces.
 #[must_use]

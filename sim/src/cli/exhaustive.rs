@@ -45,7 +45,8 @@ pub struct ExhaustiveArgs {
 }
 
 impl ExhaustiveArgs {
-    /// Runs the selected searches and prints their results. Returns `true` if no state violates an invariant.
+    /// Runs the selected searches and prints their results. Returns `true` if no visited state violates an invariant,
+    /// even if a search stopped at the state limit.
     #[must_use]
     pub fn run(&self) -> bool {
         let mutant = match self.mutant.as_deref().map(find_raft_mutant).transpose() {

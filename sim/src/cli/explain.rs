@@ -1,7 +1,8 @@
 //! `sim raft explain` prints the events that caused a failure. `sim raft explore` stops a run at a given event and
 //! continues it in several *branches*, each with different random choices and faults.
 //!
-//! Both commands run a [`Plan`], which is the scenario of a Raft simulation run.
+//! Both commands run a [`Plan`], which is the scenario of a Raft simulation run. They can also enable a *mutant*, which
+//! is a deliberate bug in the Raft code.
 
 use super::seeds::save_failure;
 use crate::raft::cluster::RunOptions;
@@ -78,7 +79,8 @@ pub struct ExplainArgs {
 }
 
 impl ExplainArgs {
-    /// Runs the plan and prints the causal chain as a table.
+    /// Runs the plan and prints a table of the events that led to the violation, or to the state of the selected
+    /// replica.
     ///
     /// # Errors
     /// Returns an error if the plan cannot be loaded, or if the run does not contain the requested violation or

@@ -30,8 +30,9 @@ pub fn failures_dir() -> PathBuf {
 /// exist.
 #[must_use]
 pub fn scenarios_in(folder: &str) -> Vec<PathBuf> {
-    // Read the variable at run time, not at compile time, so that one build works for any clone (see .ci/run). Without
-    // cargo, the working directory must be the repository root.
+    // Read `CARGO_MANIFEST_DIR` at run time, not at compile time, so that one build works in any clone of the
+    // repository (see .ci/run). If the binary is not started by cargo, the variable is not set, and the working
+    // directory must be the repository root.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| "sim".into());
     let folder = Path::new(&package).join("../tests/scenarios").join(folder);
     let mut files: Vec<_> = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|e| e.path()).collect();
@@ -81,7 +82,8 @@ fn summary(scenario: &Scenario, o: &Outcome) -> String {
     )
 }
 
-/// Replays a scenario file, or the flight recordings of a real server. Returns `true` if the replay passes.
+/// Replays a scenario file, or the flight recordings (recorded shard inputs) of a real server. Returns `true` if the
+/// scenario violates no invariant, or if the replay matches the recordings.
 ///
 /// If `path` is a directory, all recordings in it are replayed together. If `path` is one recording, all recordings in
 /// the same directory are replayed.

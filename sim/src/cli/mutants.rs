@@ -1,7 +1,8 @@
-//! `sim mutants`: mutation testing of the oracles.
+//! `sim mutants`: mutation testing of the oracles (the checks that validate a simulation run).
 //!
 //! A mutant is a deliberate bug that can be enabled in the core. An oracle must detect each mutant within a limited
-//! number of runs.
+//! number of runs. The output reports a mutant as `caught`, as `SURVIVED` (no run failed), or as `UNPROVEN` (a scenario
+//! could not be loaded, or also fails without the mutant).
 
 use wukong_core::mutants::RaftMutant;
 
@@ -11,8 +12,8 @@ pub(super) fn find_raft_mutant(name: &str) -> Result<RaftMutant, String> {
     mutant.ok_or_else(|| format!("unknown Raft mutant `{name}`; expected one of {:?}", RaftMutant::ALL))
 }
 
-/// Tests the mutants for a cluster of `nodes` nodes, on two threads. If `only` is set, tests only the mutant with that
-/// name. Returns `true` if all tested mutants were caught.
+/// Tests the single-node mutants if `nodes` is 1, and the cluster and retention mutants otherwise. Uses two threads. If
+/// `only` is set, tests only the mutant with that name. Returns `true` if all tested mutants were caught.
 #[cfg(feature = "mutants")]
 #[must_use]
 pub fn run_mutants(only: Option<&str>, nodes: u8, seeds_max: u64, events: u64) -> bool {
@@ -37,8 +38,8 @@ pub fn run_mutants(only: Option<&str>, nodes: u8, seeds_max: u64, events: u64) -
     survived == 0
 }
 
-/// Enables a mutant and runs its handwritten scenarios and then generated ones, until a run fails. Returns whether the
-/// mutant was caught, and the line to print.
+/// Enables a mutant and runs scenarios until one fails: first those handwritten for this mutant, then generated ones.
+/// Returns whether the mutant was caught, and the line to print.
 #[cfg(feature = "mutants")]
 fn test_shard_mutant(mutant: wukong_core::mutants::Mutant, nodes: u8, seeds_max: u64, events: u64) -> (bool, String) {
     use super::load;

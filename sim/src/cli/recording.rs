@@ -1,4 +1,7 @@
 //! Replays the flight recordings that a real server writes with `wukongim run --record DIR`.
+//!
+//! A flight recording contains the inputs of one shard and hashes of its outputs. The replay gives the same inputs to a
+//! new shard and checks that the outputs are the same.
 
 use bytes::Bytes;
 use std::path::Path;
@@ -6,8 +9,8 @@ use wukong_core::flight::{RecorderKey, Recording, ReplayEvent, replay};
 
 /// The magic bytes at the start of a recording file.
 pub const MAGIC: &[u8] = b"WKFLIGHT";
-/// Name of the file that holds the key of the recordings, as 64 hexadecimal digits. The file is in the recording
-/// directory.
+/// Name of the file that holds the key that encrypts the secrets in the recordings, as 64 hexadecimal digits. The file
+/// is in the recording directory.
 const KEY_FILE: &str = "recorder.key";
 
 /// Replays the recordings of all shards of one run. Returns `true` if the replay matches the recordings.

@@ -1,8 +1,10 @@
 //! Helpers shared by the commands that run many seeds.
 //!
-//! A *sweep* runs a range of seeds. A *plan* is the scenario that is generated from one seed. The helpers parse the
-//! common options, run worker threads, record progress so that a sweep can resume, save failed plans, and run the
-//! simulator as a child process.
+//! A *sweep* runs a range of seeds. A *plan* is the scenario that is generated from one seed. A *coverage counter*
+//! counts how often the runs reached a state of interest.
+//!
+//! The helpers parse the common options, run worker threads, record progress so that a sweep can resume, save failed
+//! plans, and run the simulator as a child process.
 
 use super::failures_dir;
 use crate::raft::coverage::Coverage;

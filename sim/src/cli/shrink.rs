@@ -121,7 +121,8 @@ impl Shrinker {
             |p| &mut p.burst,
         ];
         for (i, weight) in weights.iter().enumerate() {
-            // The minimum of the last two fields (`peers` and `burst`) is 1.
+            // Set each field to its minimum, which is 1 for the last two fields (`peers` and `burst`) and 0 for the
+            // others.
             let min = u32::from(i >= 14);
             let mut candidate = self.best.clone();
             candidate.populations.iter_mut().for_each(|p| *weight(p) = min);

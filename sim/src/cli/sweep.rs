@@ -1,5 +1,8 @@
 //! `sim sweep`: runs the generated scenarios of many seeds and checks their combined coverage.
 //!
+//! Coverage counters count how often the runs reached states of interest. A large sweep must reach every *required*
+//! state at least once, and every oracle must perform at least one check.
+//!
 //! By default, the sweep stops at the first failure and saves its scenario.
 
 use super::failures_dir;
@@ -40,7 +43,7 @@ const SEEDS_FACTOR_MAX: u64 = 4;
 /// Number of seeds between two progress lines.
 const PROGRESS_INTERVAL: u64 = 250;
 
-/// Flags that add a workload to every generated scenario.
+/// Flags that change the workload of every generated scenario.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct WorkloadFlags {
     /// Add hook receivers and interceptors to every scenario, not only to some
@@ -107,7 +110,8 @@ impl Totals {
 /// Runs `seeds` generated scenarios of at least `events` inputs each, and prints a report. Runs additional seeds if
 /// required coverage is still missing.
 ///
-/// Returns `true` if all runs passed and the required coverage was reached.
+/// Returns `true` if all runs passed and the required coverage was reached. A small sweep does not need to reach that
+/// coverage (see `COVERAGE_SEEDS_MIN`).
 #[must_use]
 pub fn sweep(seeds: u64, events: u64, nodes: u8, workload: WorkloadFlags, options: SweepOptions) -> bool {
     let started = Instant::now();

@@ -1,5 +1,9 @@
 //! The state and the event loop of a simulated cluster: its nodes, links, clients and event heap.
 //!
+//! The cluster has several Raft *groups*: one for the slot, which stores metadata, and one for each channel. The slot
+//! leader chooses the leader and the members of each channel, and stores them in the slot as an *assignment*. A *step*
+//! is the handling of one input by a replica of a group.
+//!
 //! The cluster runs a [`Plan`], whose *episodes* are faults with a start time and a duration. A plan may also have
 //! *branches*: points at which the run continues with new random seeds and additional episodes. If recording is
 //! enabled, the events are stored as *facts* together with their causes (see [`super::recorder`]).
@@ -50,14 +54,14 @@ pub enum Control {
 pub struct Header {
     /// Index of the link in [`Cluster::links`].
     pub link: u32,
-    /// The link's connection number at send time. A reset of the link changes that number, and the message is then
-    /// dropped on arrival.
+    /// The link's connection number at send time. If the link is reset before the message arrives, the link's number no
+    /// longer matches, and the message is dropped.
     pub connection: u32,
     /// The group that the message belongs to.
     pub group: u16,
     /// The recorded event (fact) in which the message was sent, or `NO_FACT` if the run is not recorded.
     pub cause: FactId,
-    /// The generation of the group at the sender.
+    /// The generation of the group at the sender. It increases when a channel is deleted and created again.
     pub generation: u64,
 }
 
@@ -112,7 +116,8 @@ pub enum Event {
         /// The node's `boot_id` when the ping was scheduled. The event is ignored if the node has crashed since then.
         boot_id: u32,
     },
-    /// Runs the periodic invariant checks and the simulated operator. This event occurs every 250 ms.
+    /// Runs the periodic invariant checks and the simulated operator, which creates channels and changes the members of
+    /// groups. This event occurs every 250 ms.
     Check,
 }
 
@@ -174,11 +179,13 @@ pub struct Cluster {
     pub episode_active: Vec<bool>,
     /// Number of the plan's branches that have been taken.
     pub branches_taken: usize,
-    /// All slot commands proposed so far, each with its channel. Log entries refer to a command by its index here.
+    /// All commands proposed to the slot so far. Each command changes the assignment of the channel that it is paired
+    /// with. Entries of the slot's log refer to a command by its index here.
     pub commands: Vec<(GroupNo, AssignCommand)>,
     /// The content of each slot snapshot, by snapshot id.
     pub snapshots: BTreeMap<u64, Arc<SlotState>>,
-    /// The ghost state that the oracles check against.
+    /// The ghost state: a global record of leaders and committed entries, which the replicas cannot see. The oracles
+    /// check the replicas against it.
     pub ghost: Ghost,
     /// The generation and durable log end that each replica had when its disk was wiped. The oracles need them because
     /// the replica may have acknowledged entries up to that log end.
@@ -204,7 +211,8 @@ pub struct Cluster {
     /// A buffer that [`Self::on_synced`] reuses to avoid allocations. For each group, it holds the generation and token
     /// of the last write in the completed sync.
     pub last_writes: Vec<Option<(u64, WriteToken)>>,
-    /// Whether the current step handles a `Fetch` message.
+    /// Whether the current step handles a `Fetch` message, with which a follower requests entries. The oracles use this
+    /// flag to recognize the response to a fetch.
     pub handling_fetch: bool,
     /// Whether the recovery phase has started. No new faults start in that phase.
     pub recovering: bool,
@@ -317,8 +325,8 @@ impl Cluster {
         self.report_violation_with_facts(invariant, message, &[]);
     }
 
-    /// Reports a violation of `invariant`. `related` names the earlier facts that the current event contradicts.
-    /// Violations after the first 16 are dropped.
+    /// Reports a violation of `invariant`. `related` names the earlier facts that the current event contradicts. Only
+    /// the first 16 violations of a run are kept.
     pub fn report_violation_with_facts(&mut self, invariant: &'static str, message: String, related: &[FactKind]) {
         if self.violations.len() < 16 {
             self.record_failure(related);
@@ -338,7 +346,8 @@ impl Cluster {
         }
     }
 
-    /// Processes events up to the time `until` or the first violation, and then advances the clock to `until`.
+    /// Processes events up to the time `until`, or until an invariant is violated. In both cases, it then advances the
+    /// clock to `until`.
     pub fn run_to(&mut self, until: u64) {
         if self.run_until(until, u64::MAX) {
             self.now = self.now.max(until);

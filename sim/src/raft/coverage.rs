@@ -1,4 +1,4 @@
-//! Coverage counters, which show whether a sweep reached the states that it is meant to test.
+//! Coverage counters, which show whether a sweep (a run of many seeds) reached the states that it is meant to test.
 
 use std::collections::BTreeMap;
 

@@ -2,6 +2,9 @@
 //!
 //! The durable state of each Raft group contains exactly the writes that have completed. In a crash, a prefix of the
 //! writes in flight becomes durable, and the rest is lost.
+//!
+//! A log consists of *items*. An item is an entry or an *epoch marker*, which a new leader appends at the start of its
+//! epoch (Raft term). A marker does not use up an index.
 
 use super::GroupNo;
 use std::collections::VecDeque;
@@ -155,8 +158,8 @@ impl DurableState {
         }
     }
 
-    /// Returns the state that a starting process loads. If an entry is corrupt, the log is first truncated to just
-    /// before that entry.
+    /// Returns the state that a starting process loads. If an entry is corrupt, first removes that entry and all later
+    /// items from the log, and sets `needs_repair`.
     pub fn recover(&mut self) -> StoredState {
         if let Some(at) = self.corrupt_at.take()
             && at > self.items.log.base.index

@@ -2,8 +2,12 @@
 //! network, disks and clients.
 //!
 //! The slot leader runs one [`Controller`] per channel. The controller chooses the channel's leader and members, and
-//! stores them in the slot as an [`Assignment`]. A *local input* is an input that a step produces for a replica on the
-//! same node, such as the result of a log read.
+//! stores them in the slot as an [`Assignment`]. Before it chooses a leader, it sends the replicas a *fence*, which
+//! makes them reject messages from older epochs. The *generation* of a channel increases when the channel is deleted
+//! and created again.
+//!
+//! A *step* is the handling of one input by a replica. A *local input* is an input that a step produces for a replica
+//! on the same node, such as the result of a log read.
 
 use super::cluster::{Cluster, Control, Event, Header};
 use super::disk::{DurableState, PendingWrite};
@@ -71,7 +75,8 @@ impl Cluster {
         self.handling_fetch = matches!(&input, Input::Message(m) if matches!(m.message, Message::Fetch(_)));
         live.raft.step(local_now, input);
         if live.raft.is_leader() {
-            // The simulator distributes committed entries immediately.
+            // In the real server, the `distributed` watermark shows up to which entry the messages have been pushed to
+            // their recipients. The simulator has no recipients, so it moves the watermark to the commit index.
             live.raft.advance_distributed(live.raft.hw());
         }
         node.deadlines[g] = live.raft.deadline();
@@ -191,8 +196,11 @@ impl Cluster {
         (header, arrivals)
     }
 
-    /// Delivers a Raft message. The message is dropped if the link was reset, the node is down, or the node has no
-    /// replica of the message's generation. It is deferred if the node is paused.
+    /// Delivers a Raft message. The message is dropped if the link was reset or the node is down, and deferred if the
+    /// node is paused.
+    ///
+    /// A `Fence` or `BeginEpoch` message first creates the channel's replica if necessary. A message for a replica is
+    /// dropped if the node has no replica of the message's generation.
     pub fn on_message(&mut self, header: Header, message: Box<Envelope>) {
         let Header { connection, generation, cause, .. } = header;
         let (link, g) = (header.link as usize, usize::from(header.group));
@@ -414,7 +422,8 @@ impl Cluster {
         self.maybe_start_controllers(n);
     }
 
-    /// Starts a controller for each channel, once node `n` leads the slot and has committed the marker of its epoch.
+    /// Starts a controller for each channel, once node `n` leads the slot and has committed its epoch marker (the first
+    /// log item of a new leader).
     fn maybe_start_controllers(&mut self, n: NodeNo) {
         let is_slot_leader = self.nodes[n].is_slot_leader();
         if !is_slot_leader || self.nodes[n].controllers_active {
@@ -422,7 +431,7 @@ impl Cluster {
         }
         self.nodes[n].controllers_active = true;
         let now = self.now;
-        // Give every node a full ping timeout before it is considered lost.
+        // Pretend that every node has just sent a ping, so that each has the full timeout before it is considered lost.
         self.nodes[n].last_pings.iter_mut().for_each(|(at, _)| *at = now);
         let local_now = self.nodes[n].local_time(now);
         let table: Vec<(GroupNo, Arc<Assignment>)> =

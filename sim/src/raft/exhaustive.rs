@@ -5,8 +5,8 @@
 //! modeled by never delivering a message. Time advances only when a timer fires.
 //!
 //! The group is either *elected* (the slot, which elects its own leader) or *assigned* (a channel, whose leader is
-//! chosen by the slot leader). To recognize states that it has already visited, the search compares *digests*, which
-//! are hashes of the `Debug` text.
+//! chosen by the slot leader). To recognize states that it has already visited, the search compares *digests*. A digest
+//! is a hash of the `Debug` text of a replica or a message.
 
 use super::cluster::{Cluster, Control, Event, RunOptions};
 use super::coverage::Coverage;
@@ -45,7 +45,7 @@ pub struct Bounds {
     /// Maximum number of elections, started by a timeout or by the slot leader.
     pub elections: u8,
     /// Maximum number of timer ticks that do not start an election, such as those for heartbeats, retries and
-    /// quiescence.
+    /// quiescence (stopping the timers of an idle group).
     pub ticks: u8,
     /// Maximum number of reads.
     pub reads: u8,
@@ -104,7 +104,7 @@ struct SearchState {
     limits: Bounds,
     /// The part of `limits` that this path has not used yet.
     remaining: Bounds,
-    /// Number of commands that the slot leader has applied.
+    /// Number of entries of `cluster.commands` (changes to the channel's assignment) that the slot leader has applied.
     applied: usize,
     /// Cached digest of each replica's state.
     digests: [u64; REPLICAS],
@@ -330,8 +330,9 @@ impl SearchState {
             if self.remaining.crashes > 0 && has_replica {
                 actions.extend((0..=writes).map(|surviving| Action::Crash(n as u8, surviving as u8)));
             }
-            // The replicas are interchangeable, so the first election need not be tried on each of them. Only node 0
-            // may start it, or node 1 if node 0 is the initial leader.
+            // The replicas are interchangeable, so the first election need not be tried on each of them. Until that
+            // election, only the timer of node 0 may fire. If node 0 is the initial leader, the timer of node 1 may
+            // fire too.
             let is_first_election = self.group == SLOT && self.remaining.elections == self.limits.elections;
             let may_be_first = n == 0 || self.limits.start_with_leader && n == 1;
             let timer_budget =
@@ -353,7 +354,8 @@ impl SearchState {
         actions
     }
 
-    /// Applies `action` and checks the new state. Returns `false` if the action exceeds the bounds.
+    /// Applies `action` and checks the new state. Returns `false` if the action exceeds the bounds, in which case the
+    /// caller must discard the state. Violations are added to `cluster.violations`.
     fn apply(&mut self, action: Action) -> bool {
         let g = self.group;
         let touched = match action {

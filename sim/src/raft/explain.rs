@@ -1,7 +1,8 @@
 //! Explains a violation by following the causes of the failing event backwards.
 //!
 //! [`super::recorder`] records each event as a *fact*, together with the earlier facts that caused it. The search for
-//! causes starts at the *roots*: the failing event and the facts that it contradicts.
+//! causes starts at the *roots*: the failing event and the facts that it contradicts. The facts that the search finds
+//! form the *causal chain*.
 
 use super::cluster::{Cluster, RunOptions};
 use super::plan::Plan;
@@ -24,7 +25,8 @@ pub enum ExplainTarget<'a> {
         node: NodeNo,
         /// The group of the replica.
         group: GroupNo,
-        /// The simulated time at which the run stops, in milliseconds.
+        /// The simulated time at which the run stops, in milliseconds. If this time is after the plan's duration, the
+        /// whole recovery phase runs too.
         until: u64,
     },
 }
@@ -36,7 +38,7 @@ pub struct ChainLink {
     pub fact: FactId,
     /// The way in which `fact` caused `effect`.
     pub kind: CauseKind,
-    /// The later fact. It equals `fact` if `fact` is a root, which has no effect in the chain.
+    /// The later fact. If `fact` is a root, the chain has no later fact for it, and this field equals `fact`.
     pub effect: FactId,
 }
 
@@ -170,8 +172,8 @@ impl CausalChain {
         self.links.iter().map(|l| &self.facts[l.fact as usize])
     }
 
-    /// Returns the start time (in nanoseconds) and description of each fault that overlaps the chain in time and
-    /// affects a node in the chain.
+    /// Returns the start time (in nanoseconds) and description of each relevant fault. A fault is relevant if it
+    /// overlaps the time span of the chain and affects a node that appears in the chain.
     fn relevant_episodes(&self) -> Vec<(u64, String)> {
         let nodes: BTreeSet<NodeNo> = self.facts().filter_map(|f| f.node).collect();
         let (Some(first), Some(last)) = (self.facts().map(|f| f.at).min(), self.facts().map(|f| f.at).max()) else {

@@ -31,8 +31,8 @@ pub struct ExploreResult {
 
 /// Runs `plan` until it has handled `event` inputs, and then starts the given number of branches from that state.
 ///
-/// Each branch stops after about `steps` inputs. If it reaches the end of the plan first, or if `steps` is 0, it runs
-/// to the end, including the recovery phase. The oracles check every branch.
+/// Each branch stops after about `steps` inputs. If `steps` is 0, or if the branch reaches the plan's duration first,
+/// the branch also runs the fault-free recovery phase that ends every run. The oracles check every branch.
 ///
 /// # Errors
 /// Returns an error if the run fails or ends before the branch point.

@@ -104,7 +104,7 @@ impl Cluster {
         }
     }
 
-    /// Fails all pending writes of node `n`. If a replica enters `Role::Failed` as a result, the node crashes, and it
+    /// Fails all pending writes of node `n`. If a replica enters `Role::Failed` as a result, the node crashes and
     /// restarts 300 ms later.
     pub fn on_sync_failed(&mut self, n: NodeNo) {
         self.coverage.hit("sync failed");
@@ -180,8 +180,9 @@ impl Cluster {
         }
     }
 
-    /// Checks that a quiesced group was not woken for a peer that is already up to date (invariant I30 and mutant M35
-    /// in docs/spec/cluster-and-raft.md).
+    /// Called after `PeerUp` for `peer` has woken a quiesced group (an idle group whose timers were stopped). Reports a
+    /// violation if the wakeup was unnecessary, because `peer` was already up to date and quiesced. See invariant I30
+    /// and mutant M35 in docs/spec/cluster-and-raft.md.
     fn check_wakeup(&mut self, n: NodeNo, g: GroupNo, peer: Replica, peer_quiesced: bool) {
         self.coverage.hit("woken from quiescence");
         let Some(live) = self.nodes[n].groups[g].as_ref() else { return };
@@ -195,8 +196,8 @@ impl Cluster {
         }
     }
 
-    /// Injects the fault of episode `e` and schedules its end. The episode is skipped in the recovery phase, or if it
-    /// could destroy the data of a quorum.
+    /// Injects the fault of episode `e` and schedules its end. Skips the episode if the recovery phase has started, or
+    /// if the fault could destroy the data of a quorum.
     pub fn start_episode(&mut self, e: usize) {
         let episode = self.episodes[e];
         if self.recovering || !self.is_allowed(episode.kind) {
@@ -252,7 +253,7 @@ impl Cluster {
         }
     }
 
-    /// Called when node `n` is ready to hand over channel `g`.
+    /// Called when node `n` is ready to hand over its leadership of channel `g`.
     ///
     /// During an `IsolatedHandover` episode, isolates the node for 2 s. The node's `HandoverReady` report is then lost,
     /// and the slot leader has to start an election.
@@ -295,10 +296,11 @@ impl Cluster {
         }
     }
 
-    /// Returns `true` if the fault may be injected now.
+    /// Returns `true` if the fault may be injected now. Only wipes and corruptions are restricted.
     ///
     /// Raft tolerates data loss only on a minority of the voters. A wipe or corruption is therefore allowed only if, in
-    /// every group, a majority of the voters still have their data afterwards.
+    /// every group, a majority of the voters still have their data afterwards. In addition, all nodes must be alive,
+    /// and every group must have its target voters.
     fn is_allowed(&self, kind: FaultKind) -> bool {
         let (FaultKind::Wipe(n) | FaultKind::Corrupt(n)) = kind else { return true };
         let has_lost_data = |r: &Replica| {
@@ -379,7 +381,7 @@ impl Cluster {
         self.net_conditions = conditions;
     }
 
-    /// Takes node `n` down and erases its disk. The node gets a new store id.
+    /// Takes node `n` down and erases its disk. The node gets a new store id, so Raft treats it as a different replica.
     fn wipe(&mut self, n: NodeNo) {
         self.coverage.hit("disk wiped");
         self.take_down(n);
@@ -397,8 +399,8 @@ impl Cluster {
         node.wipes += 1;
         node.incarnation = 0;
         node.durable.iter_mut().for_each(|d| *d = None);
-        // The node still knows the initial voters from its configuration. It is not one of them, because it has a new
-        // store id.
+        // The node still knows the slot's initial voters from its startup configuration. With its new store id, the
+        // node is no longer one of those voters.
         let initial_voters: Vec<Replica> = (0..self.plan.voters).map(|v| super::replica(v, 0)).collect();
         self.nodes[n].durable[SLOT] = Some(DurableState::new(0, Arc::new(Config::with_voters(initial_voters))));
     }
@@ -432,6 +434,7 @@ impl Cluster {
     fn transfer_leadership(&mut self, to: NodeNo) {
         if let Some(n) = self.slot_leader() {
             let target = self.nodes[to].me();
+            // No client waits for the outcome. The `ctx` is one of the two ids that are reserved for the operator.
             self.step(n, SLOT, Input::Transfer { ctx: super::workload::COMMAND_CTX_BASE - 1, target });
             self.arm_timer(n);
         }

@@ -2,6 +2,9 @@
 //! acknowledged.
 //!
 //! The replicas cannot see this state. The oracles use it as ground truth.
+//!
+//! An *epoch* is a Raft term. A new leader starts its epoch by appending an *epoch marker* to the log. An *assignment*
+//! is the row in the slot that names a channel's leader and members.
 
 use super::incarnations::IncarnationTracker;
 use super::visibility::VisibleEntries;
@@ -11,7 +14,8 @@ use wukong_core::ids::Incarnation;
 use wukong_core::raft::config::{Config, Replica};
 use wukong_core::store::rows::Assignment;
 
-/// Identifies one generation of a group: the group number and the generation.
+/// Identifies one generation of a group: the group number and the generation. A channel gets a new generation when it
+/// is deleted and created again.
 pub type GroupId = (usize, u64);
 
 /// An entry that a replica has reported as committed.
@@ -32,7 +36,8 @@ pub struct GroupGhost {
     pub leaders: BTreeMap<u64, (Replica, Incarnation)>,
     /// For each index, the epoch and content of the first entry that was created at that index.
     first_entries: Vec<Option<(u64, u64)>>,
-    /// The content of the entries that were created later at the same index in a different epoch, by epoch and index.
+    /// The content of each entry whose index already had an entry of a different epoch in `first_entries`. The key is
+    /// the epoch and the index.
     later_entries: BTreeMap<(u64, u64), u64>,
     /// The entries that have been visible to readers.
     pub visible: VisibleEntries,
@@ -74,7 +79,8 @@ pub struct Operation {
     pub boot_id: u32,
     /// `true` for a read, `false` for a proposal.
     pub is_read: bool,
-    /// The highest acknowledged index when the operation started. A read must return at least this index.
+    /// The highest acknowledged index when the operation started. A read must return an index that is at least this
+    /// high.
     pub acked_at_start: u64,
     /// Whether this is a lease read. When a lease read is served, the oracle checks that nothing has been committed in
     /// a later epoch.

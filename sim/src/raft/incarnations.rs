@@ -1,8 +1,8 @@
-//! Checks invariant I28: once a node has sent a message in a newer incarnation, it sends none in an older one. A node
-//! also sends no message in the name of a wiped store.
+//! Checks invariant I28 of docs/spec/cluster-and-raft.md: once a node has sent a message in a newer incarnation, it
+//! sends none in an older one. Also checks that a node never names a wiped store as the sender of a message.
 //!
-//! A *store* is a node's data directory, identified here by a [`Replica`]. Wiping the disk gives the node a new store,
-//! whose incarnation count starts again.
+//! A *store* is a node's data directory, identified here by a [`Replica`]. The *incarnation* is the number of process
+//! starts on a store. Wiping the disk gives the node a new store, whose incarnation count starts again.
 
 use wukong_core::ids::Incarnation;
 use wukong_core::raft::config::Replica;

@@ -24,8 +24,8 @@ pub struct LiveReplica {
     pub items: ItemLog,
     /// The latest commit index that the oracle has checked.
     pub hw: u64,
-    /// The commit index before the current step. A follower may keep this commit index even if its log is not known to
-    /// match the leader's log that far (invariant I15).
+    /// The commit index before the current step. A follower may advance its commit index only as far as its log is
+    /// known to match the leader's log (invariant I15), but it may always keep this earlier value.
     pub hw_before_step: u64,
     /// The epoch that the replica led before the current step, or `None` if it was not the leader.
     pub leader_epoch_before_step: Option<wukong_core::ids::Epoch>,
@@ -47,7 +47,7 @@ pub struct Node {
     pub index: usize,
     /// Number of times that the disk was wiped. This number is part of the store id, so a wiped node is a new replica.
     pub wipes: u32,
-    /// Number of process starts on the current store. A wipe resets it to 0.
+    /// Number of process starts on the current store (the data on the disk). A wipe resets it to 0.
     pub incarnation: u64,
     /// Number of crashes of this node. A scheduled event that carries an older value belongs to a previous process and
     /// is ignored.
@@ -125,7 +125,7 @@ impl Node {
     /// Converts a global time to this node's local clock.
     #[must_use]
     pub const fn local_time(&self, now: u64) -> Instant {
-        // The product fits in 64 bits for hours of simulated time.
+        // The product `now * drift_ppm` fits in 64 bits for hours of simulated time.
         Instant((now as i64 + now as i64 * self.drift_ppm / 1_000_000) as u64)
     }
 
@@ -146,7 +146,8 @@ impl Node {
         groups.chain(controllers).min().unwrap_or(Instant::NEVER)
     }
 
-    /// Returns `true` if this node leads the slot and has committed the marker of its epoch.
+    /// Returns `true` if this node leads the slot and has committed its epoch marker (the first log item of a new
+    /// leader).
     #[must_use]
     pub fn is_slot_leader(&self) -> bool {
         self.groups[SLOT].as_ref().is_some_and(|g| g.raft.is_leader() && g.raft.is_epoch_committed())

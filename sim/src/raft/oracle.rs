@@ -4,8 +4,13 @@
 //! The checks do not trust the content of messages. They inspect the simulated disks and logs directly, and compare
 //! them with the *ghost state*, a global record of leaders and log entries that the replicas cannot see.
 //!
+//! The cluster has one Raft group for the slot and one for each channel. The slot group elects its own leader and
+//! assigns the leaders of the channels. Before it assigns a channel leader, it *fences* a quorum of the channel's
+//! replicas: each of them makes the new epoch durable, and then rejects older leaders.
+//!
 //! Throughout this file, `n` is a node index and `g` is a group index. `hw` (high watermark) is the commit index, and
-//! an epoch is a Raft term.
+//! an epoch is a Raft term. A new leader first appends an *epoch marker*, which serves as Raft's no-op entry but has no
+//! index of its own.
 
 use super::cluster::Cluster;
 use super::ghost::{CommittedEntry, GroupId};
@@ -58,16 +63,16 @@ impl Cluster {
             },
             Output::Report(r) => self.track_report(id, r),
             Output::Alarm(Alarm::AckedEntriesLost) => {
-                // This alarm is expected after disk corruption, so it is not reported as a violation. It is also
-                // ignored in runs without corruption (KI-199).
+                // This alarm is expected after disk corruption, so it is not reported as a violation. As a known issue
+                // (KI-199), it is ignored even in runs without corruption.
             }
             Output::Alarm(alarm) => self.report_violation("alarm", format!("n{n} g{g}: {alarm:?}")),
             _ => {}
         }
     }
 
-    /// Records in the ghost state which epochs have committed their marker or were handed over, and updates the
-    /// coverage counters.
+    /// Records in the ghost state the epochs whose marker is committed, and the epochs whose leader is ready to hand
+    /// over. Also updates the coverage counters.
     fn track_report(&mut self, id: GroupId, report: &Report) {
         let ghost = self.ghost.group(id);
         match report {
@@ -314,8 +319,8 @@ impl Cluster {
         }
     }
 
-    /// Checks that appended items continue the log without gaps (I6), and that config changes are valid (I19, I20). All
-    /// of these violations are reported with the label I6.
+    /// Checks that appended items continue the log without gaps (I6), and that config changes are valid (I19, I20). A
+    /// violation of I19 or I20 is also reported with the label I6.
     fn check_append(&mut self, n: NodeNo, g: GroupNo, items: &[Item]) {
         let Some(live) = self.nodes[n].groups[g].as_ref() else { return };
         let mut end = live.items.log.end();
@@ -393,8 +398,9 @@ impl Cluster {
     /// Checks a new commit index.
     ///
     /// The index must not decrease (I10). The newly committed entries must continue the committed log in the ghost
-    /// state, or match it (I9, I24, I25). A leader must have a quorum (I11) and must not commit after a handover (I18).
-    /// A follower must not commit beyond the index up to which its log is known to match the leader's (I15).
+    /// state, or match it (I9, I24, I25). A leader must have a quorum (I11), and must not commit after it has reported
+    /// that it is ready to hand over (I18). A follower must not commit beyond the index up to which its log is known to
+    /// match the leader's (I15).
     fn check_commit(&mut self, n: NodeNo, g: GroupNo, hw: u64) {
         let id = self.group_id(n, g);
         let Some(live) = self.nodes[n].groups[g].as_mut() else { return };
@@ -573,7 +579,8 @@ impl Cluster {
         }
     }
 
-    /// Checks after each input that a quiesced leader has no deadline (I30).
+    /// Checks after each input that a quiesced leader (the leader of an idle group that has stopped its timers) has no
+    /// deadline (I30).
     ///
     /// Also updates `commit_epoch` in the ghost state as soon as the slot's epoch marker is committed. The lease check
     /// (I22) must know about a new epoch at that point, which is before any entry of the epoch is committed.
@@ -696,8 +703,9 @@ impl Cluster {
         }
     }
 
-    /// Checks that no recently acknowledged entry can be lost (I14): every quorum of voters that are neither wiped nor
-    /// corrupt must have at least one copy on disk. Only the last 64 acknowledged proposals are checked.
+    /// Checks that no recently acknowledged entry can be lost (I14). It is a violation if the voters that lack the
+    /// entry on disk form a quorum. Wiped and corrupt voters do not count toward that quorum. Only the last 64
+    /// acknowledged proposals are checked.
     fn check_acks(&mut self, id: GroupId) {
         let (g, generation) = id;
         let Some(ghost) = self.ghost.groups.get(&id) else { return };

@@ -3,6 +3,9 @@
 //! A plan is plain data, so it can be saved, edited, and shrunk to a smaller plan that still fails. Each fault is an
 //! [`Episode`] with a start time and a duration. A run has a *fault phase*, which contains all episodes, and then a
 //! fault-free *recovery phase*.
+//!
+//! The cluster has one Raft group for the slot and one for each channel. Nodes are numbered from 0. Channels are
+//! numbered from 1, because group 0 is the slot.
 
 use super::NodeNo;
 use wukong_check::rng::Rng;
@@ -36,14 +39,14 @@ pub enum FaultKind {
     Pause(NodeNo),
     /// Adds this many milliseconds to each disk sync of a node.
     SlowDisk(NodeNo, u64),
-    /// Makes the next disk sync of a node fail.
+    /// Makes the next disk sync of a node fail, unless the episode ends first.
     FailSync(NodeNo),
     /// Makes the log reads of a node fail with this probability (per mille). The node also fails to store some of the
     /// snapshots that it receives.
     ReadFaults(NodeNo, u32),
-    /// Crashes a node and erases its disk. It restarts with a new, empty store when the episode ends.
+    /// Crashes a node and erases its disk. The node restarts with a new, empty store when the episode ends.
     Wipe(NodeNo),
-    /// Crashes a node and corrupts one durable log entry. It restarts when the episode ends.
+    /// Crashes a node and corrupts one durable log entry. The node restarts when the episode ends.
     Corrupt(NodeNo),
     /// Transfers the slot leadership to this node.
     Transfer(NodeNo),
@@ -62,7 +65,7 @@ pub enum FaultKind {
     Recreate(usize),
     /// Makes a random subset of the nodes take snapshots and compact their logs.
     Compact,
-    /// Pauses all clients, so that the channels quiesce.
+    /// Pauses all clients, so that the channels become idle and quiesce (stop their heartbeats and timers).
     Idle,
 }
 
@@ -107,7 +110,7 @@ pub struct Plan {
     pub read_share: u32,
     /// Whether the slot group serves lease reads.
     pub lease: bool,
-    /// Whether replicas receive `PeerDown` when a node crashes, is isolated, or has its connections reset.
+    /// Whether replicas receive `PeerDown` at the start of a `Crash`, `Isolate` or `Reset` fault.
     pub notify_peer_down: bool,
     /// Maximum number of entries in one proposal.
     pub batch: u64,

@@ -42,7 +42,8 @@ impl Plan {
     }
 
     /// Parses a plan from text. A `#` starts a comment. An omitted setting gets its value from the generated plan of
-    /// seed 0, except that `duration` is 0 and pipelining and `notify-peer-down` are off.
+    /// seed 0, with three exceptions: `duration` defaults to 0, `pipeline` to 1 (no pipelining), and `notify-peer-down`
+    /// to 0.
     ///
     /// # Errors
     /// Returns an error if the header is missing, a line is invalid, the cluster size is out of range, or a fault

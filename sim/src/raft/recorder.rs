@@ -3,6 +3,8 @@
 //! Each recorded event is a [`Fact`], which lists the state changes that the event made and the earlier facts that
 //! caused it. [`super::explain`] follows these causes to explain a violation. If recording is disabled, the methods in
 //! this module record nothing.
+//!
+//! Throughout this file, `n` is a node index, `g` is a group index, and `hw` (high watermark) is the commit index.
 
 use super::cluster::Cluster;
 use super::ghost::GroupId;
@@ -69,8 +71,8 @@ pub struct Fact {
     pub changes: String,
     /// The earlier facts that caused this one.
     pub causes: Vec<(FactId, CauseKind)>,
-    /// Whether the event matters for an explanation. This is `true` for a cluster-wide event and for a change of the
-    /// role, log or commit index, but not for an event that only moves a timer.
+    /// Whether the event matters for an explanation. For example, this is `true` for a cluster-wide event and for a
+    /// change of the role, log or commit index. It is `false` for an event that only changes a timer's deadline.
     pub significant: bool,
 }
 
@@ -563,7 +565,8 @@ impl Cluster {
         }
     }
 
-    /// Records that the slot leader on node `n` received `value`, a message for its controller of channel `g`.
+    /// Records that the slot leader on node `n` received `value`, a message for the controller of channel `g`. A
+    /// controller is the part of the slot leader that runs the elections and membership changes of one channel.
     pub fn record_control(&mut self, n: NodeNo, g: GroupNo, value: &dyn Debug) {
         if self.recorder.is_some() {
             self.record(

@@ -12,9 +12,9 @@ const RECOVERY_TIMEOUT_MS: u64 = 20_000;
 impl Cluster {
     /// Runs the recovery phase and checks liveness.
     ///
-    /// First, the cluster must become healthy within `RECOVERY_TIMEOUT_MS`: all nodes are running, and every group
-    /// commits new proposals and has its target voters. Then the clients stop, and the replicas of each group must
-    /// converge within the same time limit.
+    /// First, the cluster must become healthy within `RECOVERY_TIMEOUT_MS`: all nodes are running, no member is
+    /// corrupt, and every group commits new proposals and has the voters that the simulated operator requested. Then
+    /// the clients stop, and the replicas of each group must converge within another `RECOVERY_TIMEOUT_MS`.
     pub fn run_recovery(&mut self) {
         self.recovering = true;
         let acked_before: Vec<u64> = (0..=self.plan.channels).map(|g| self.ack_count(g)).collect();
@@ -132,7 +132,9 @@ impl Cluster {
             .is_some_and(|a| a.voters.contains(&me))
     }
 
-    /// Returns a description of the first replica that has not converged, or `None` if all have.
+    /// Returns a description of the first replica that has not converged, or `None` if all have. A replica has
+    /// converged if its whole log is committed and durable, its log ends at the same position as the other logs of the
+    /// group, and it has no pending request or leadership transfer.
     fn find_divergence(&self) -> Option<String> {
         for g in 0..=self.plan.channels {
             let mut first_end = None;

@@ -24,7 +24,8 @@ pub struct Outcome {
     pub episodes: u64,
     /// Simulated duration of the run, in nanoseconds.
     pub simulated_ns: u64,
-    /// A hash of the run's events, for checking determinism. Two runs of the same plan have the same hash.
+    /// A hash of the time, node and group of every input, for checking determinism. Two runs of the same plan have the
+    /// same hash. The hash is updated only if `RunOptions::trace` is set.
     pub trace: u64,
     /// Number of replica outputs that the oracles checked.
     pub checks: u64,

@@ -12,7 +12,7 @@ use wukong_core::tables::assignment::{AssignCommand, reduce};
 pub enum Payload {
     /// A client's entry, identified by a key that is unique within the run.
     Op(u64),
-    /// A slot command, identified by its index in `Cluster::commands`.
+    /// A slot command, which changes the assignment of a channel. The value is its index in `Cluster::commands`.
     Command(u64),
 }
 

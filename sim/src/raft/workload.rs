@@ -1,4 +1,5 @@
-//! The simulated clients, and the proposals of slot commands.
+//! The simulated clients, and the proposals of slot commands. A slot command is an entry of the slot group's log that
+//! changes the leader or members of a channel.
 //!
 //! Each client sends operations (proposals and reads) to the node that it believes to be the leader. The results are
 //! recorded in the *ghost state*, the simulator's global record of leaders and log entries, and are checked against it.
@@ -15,7 +16,7 @@ use wukong_core::tables::assignment::AssignCommand;
 
 /// The first `ctx` value for slot commands. `ctx` is the request id that a replica returns with the result.
 ///
-/// Client operations count up from 0, and the simulated operator uses the two values just below this one.
+/// The ids of client operations count up from 0. The simulated operator uses the two ids just below this constant.
 pub const COMMAND_CTX_BASE: u64 = 1 << 40;
 
 /// A simulated client.
@@ -108,7 +109,8 @@ impl Cluster {
         self.arm_timer(node);
     }
 
-    /// Proposes `entries` new entries to the replica of group `g` on `node`, on behalf of client `c`.
+    /// Proposes `entries` new entries to the replica of group `g` on `node`, on behalf of client `c`. If no client has
+    /// the index `c`, no client waits for the result.
     pub fn propose(&mut self, c: usize, node: NodeNo, g: GroupNo, entries: u64) {
         let op = self.start_operation(c, node, g, false, false, entries);
         let first_key = self.ghost.operations[op as usize].first_key;
@@ -282,8 +284,8 @@ impl Cluster {
         self.queue_input(n, SLOT, Input::Propose { ctx: COMMAND_CTX_BASE + number, batch });
     }
 
-    /// Proposes the creation of each channel that does not exist yet or was deleted. Does nothing unless a majority of
-    /// the slot's voters is alive.
+    /// Proposes the creation of each channel that does not exist yet or was deleted, through the slot replica on node
+    /// `n`. Does nothing unless a majority of the slot's voters is alive.
     pub fn create_missing_channels(&mut self, n: NodeNo) {
         for g in 1..=self.plan.channels {
             if self.nodes[n].slot.assignments.get(&g).is_none_or(|a| a.deleted) {

@@ -1,10 +1,10 @@
 //! Runs a `sim` scenario against the production runtime, on the deterministic executor madsim.
 //!
 //! The simulator's `World` provides the clients, faults, disks and oracles, while production reactors (event loops) run
-//! the shards. `World` is behind a mutex that is only held briefly. One task, the bridge's event loop, advances `World`
-//! to the current simulated time. The same task executes the `RuntimeCommand`s that `World` queues, such as killing a
-//! node or opening a connection. The nodes report to `World` through `ObservedShard` (shard inputs and outputs) and
-//! `DiskHandle` (disk operations).
+//! the shards. The [`Bridge`] connects the two, and keeps `World` behind a mutex that is only held briefly. One task,
+//! the bridge's event loop, advances `World` to the current simulated time. The same task executes the
+//! `RuntimeCommand`s that `World` queues, such as killing a node or opening a connection. The nodes report to `World`
+//! through `ObservedShard` (shard inputs and outputs) and `DiskHandle` (disk operations).
 
 use super::cluster::{self, Outcome};
 use super::store::{DiskBackend, lock};
@@ -66,7 +66,7 @@ impl Bridge {
     }
 
     /// Advances `World` to the current simulated time and calls `f` on it. Wakes the event loop if a command is queued,
-    /// or if `f` scheduled an event before the one that the loop is waiting for.
+    /// or if `f` scheduled an event that is earlier than all other events of `World`.
     pub fn with_world<T>(&self, f: impl FnOnce(&mut World) -> T) -> T {
         let mut world = lock(&self.world);
         world.run_until(self.start.elapsed().as_nanos() as u64);
@@ -185,8 +185,8 @@ impl Bridge {
         }
     }
 
-    /// Restarts the process of `node` after `RESTART_DELAY_MIN`. Does nothing if `World` kills the node or starts a
-    /// newer incarnation during that delay.
+    /// Starts a new process on `node` after `RESTART_DELAY_MIN`, unless this is the node's first incarnation. Does
+    /// nothing if `World` kills the node or starts a newer incarnation during that delay.
     async fn start_process(&self, node: usize, cluster: &cluster::Cluster) {
         let running_incarnation = |w: &mut World| w.is_up(node).then(|| w.incarnation(node));
         let expected = self.with_world(running_incarnation);

@@ -1,5 +1,5 @@
-//! The chat workload of plans that have no scenario. Users connect over the simulated network with the real codec and
-//! real encryption.
+//! The chat workload of a runtime simulation whose [`Plan`] has no `sim` scenario to provide the clients. Users connect
+//! over the simulated network with the real codec and real encryption.
 //!
 //! Each user sends numbered messages to random other users, resends its unacknowledged messages on every new
 //! connection, and acknowledges the messages that it receives. If a node fails to serve a user, the user reconnects to
@@ -280,7 +280,7 @@ impl User {
     fn on_send_ack(&mut self, ack: &SendAck) -> bool {
         let chat = &self.cluster.chat;
         if ack.reason != ReasonCode::SUCCESS {
-            // The node may be partitioned from the others, so choose a node again.
+            // The node may be partitioned from the others, so reconnect to a random node.
             self.conn_healthy = false;
             // The message was not stored, or its outcome is unknown. The next connection resends it.
             chat.refused.fetch_add(1, Ordering::Relaxed);

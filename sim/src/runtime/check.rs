@@ -1,5 +1,5 @@
-//! The final checks of plans that have no scenario: message integrity, replica convergence and link recovery. They run
-//! after all faults have ended.
+//! The final checks of a `sim-runtime` run: message integrity, replica convergence and link recovery. They run after
+//! all faults have ended. A run that executes a `sim` scenario uses the scenario's oracles instead.
 
 use super::chat::{Intent, uid};
 use super::cluster::Cluster;
@@ -22,12 +22,13 @@ use wukong_core::store::{Family, Record};
 use wukong_net::inbox::PendingCall;
 use wukong_proto::Text;
 
-/// Time limit for each recovery step: acknowledging all messages, reading a channel, and converging the replicas.
+/// Time limit for each of these recovery steps: all messages are acknowledged, a channel is read, the replicas
+/// converge.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for all links between nodes to come up. It covers the idle timeout that detects a broken link, the
 /// maximum reconnect backoff, and a margin for network retransmissions.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(20);
-/// Time for which the links are observed after they are all up.
+/// After all links are up, the check watches them for this long to see that they are stable.
 const LINK_OBSERVE_TIME: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval between replica comparisons. It is long because each comparison copies all logs.
@@ -36,7 +37,7 @@ const COMPARE_INTERVAL: Duration = Duration::from_secs(2);
 const PAGE_SIZE: i64 = 1_000;
 
 /// Waits until every message is acknowledged, and then simulates a power loss on one node after another. Checks that
-/// each message is stored exactly once, with the seq and ID from its SENDACK, and that the replicas converge.
+/// each message is stored exactly once, with the seq and message ID from its SENDACK, and that the replicas converge.
 pub async fn check_chat(cluster: &Arc<Cluster>, user_tasks: Vec<JoinHandle<()>>) {
     cluster.chat.stop_sending.store(true, Ordering::Relaxed);
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
@@ -147,8 +148,8 @@ fn check_channel(cluster: &Cluster, (a, b): (usize, usize), intents: &[&Intent],
             report_violation(format!("INV-10: stored {record:?} does not match sent {intent:?}"));
         }
         let previous = last_client_seq.insert(intent.from, intent.client_seq).unwrap_or(0);
-        // A rejected message is resent later, so newer messages may overtake it. Check the order only if nothing was
-        // rejected.
+        // A rejected message is resent later, so newer messages may overtake it. Check the order only if no SEND of the
+        // whole run was rejected.
         if previous >= intent.client_seq && cluster.chat.refused.load(Ordering::Relaxed) == 0 {
             report_violation(format!(
                 "INV-42: {} is stored after message {previous} of the same sender",
@@ -212,8 +213,9 @@ async fn call_api(cluster: &Cluster, node: usize, request: ApiRequest) -> Option
     timeout(RECOVERY_TIMEOUT, response_rx).await.ok()?.ok()
 }
 
-/// Checks that every node has a stable link to the current incarnation of every other node, and that frames arrive.
-/// Also checks that no running process has dropped frames or seen a protocol violation on its links.
+/// Checks that every node has a stable link to the current incarnation of every other node, and that at least one frame
+/// arrives in the cluster. Also checks that no running process has dropped frames or seen a protocol violation on its
+/// links.
 pub async fn check_links(cluster: &Arc<Cluster>) {
     let deadline = Instant::now() + RECONNECT_TIMEOUT;
     while let Some(missing) = find_missing_link(cluster) {

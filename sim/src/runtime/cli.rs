@@ -1,7 +1,8 @@
 //! Command line of `sim-runtime`. It runs generated plans or `sim` scenarios on several threads, and repeats some runs
 //! to check that they are deterministic.
 //!
-//! A *sweep* runs the generated plans of a range of seeds. It is the default command.
+//! A [`Plan`] describes one run: its cluster, workload and faults. A *sweep* generates and runs one plan for each seed
+//! in a range. It is the default command.
 
 use super::cluster::{Outcome, run_plan};
 use super::compare::{self, CompareArgs};

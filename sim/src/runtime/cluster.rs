@@ -1,7 +1,8 @@
 //! Executes one plan: creates the simulated hosts, starts the clients, injects the faults and runs the final checks.
 //!
 //! A plan runs one of three workloads: chat users, link testers (which replace the shards to test the links between
-//! nodes), or a `sim` scenario. A scenario brings its own clients, faults and checks, and runs through the `Bridge`.
+//! nodes), or a `sim` scenario. A scenario brings its own clients, faults and checks. They run in the simulator's
+//! `World`, which the `Bridge` connects to the simulated hosts.
 
 use super::bridge::{self, Bridge};
 use super::chat::ChatState;

@@ -78,9 +78,10 @@ pub fn main(args: &CompareArgs) -> bool {
     failed == 0
 }
 
-/// Runs `scenario` in both simulators and compares the results that clients observe.
+/// Runs `scenario` in both simulators and compares the results that clients observe. Returns the number of history
+/// entries that match.
 ///
-/// `adjust_plan` can modify the `sim-runtime` plan, for example to enable a mutant.
+/// `adjust_plan` can modify the `sim-runtime` plan, for example to enable a mutant (a deliberate bug).
 ///
 /// # Errors
 /// Returns an error message if the scenario has no scripted users, if either run has a violation, or if the results

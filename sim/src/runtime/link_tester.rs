@@ -66,6 +66,7 @@ pub struct LinkTester {
     link_stats: Arc<Mutex<LinkStats>>,
     rng: Rng,
     links: BTreeMap<NodeId, Link>,
+    /// The highest incarnation seen so far for each peer, by the peer's store ID.
     newest_incarnations: BTreeMap<StoreId, Incarnation>,
     /// Next sequence number to send, by node, link class and receiving shard.
     next_seqs: BTreeMap<(NodeId, LinkClass, u8), u64>,

@@ -1,5 +1,8 @@
 //! Simulated hosts and process startup. This module connects the production reactors (the event loops of the shards)
 //! and peer links to the simulated disk and network.
+//!
+//! If the run executes a `sim` scenario, `Cluster::bridge` is set. The simulator's `World` then provides the disks,
+//! incarnation numbers and shard configurations.
 
 use super::bridge::DiskHandle;
 use super::cluster::Cluster;
@@ -207,8 +210,8 @@ impl Cluster {
 
 /// Returns the callback that runs when a shard halts after a storage failure.
 ///
-/// A scenario can inject disk failures, so a halt is expected in a scenario: the process exits and is restarted. A
-/// generated plan injects no disk failures, so a halt is a violation.
+/// A scenario can inject disk failures, so a halt is expected in a scenario: the process exits and is restarted.
+/// Without a scenario, the disks never fail, so a halt is a violation.
 fn halt_callback(cluster: &Arc<Cluster>, index: usize) -> HaltCallback {
     let cluster = cluster.clone();
     Arc::new(move |shard, fault| match &cluster.bridge {

@@ -1,5 +1,8 @@
 //! Wraps a real shard during a scenario. The wrapper lets the simulator's `World` see each input and output at the
 //! moment it occurs, and crash the process between any two outputs.
+//!
+//! The wrapper also implements two *mutants*, which are deliberate bugs that the checks must detect: `LoseWrite` and
+//! `RefuseStored` (see [`RuntimeMutant`]).
 
 use super::bridge::Bridge;
 use super::plan::RuntimeMutant;
@@ -15,7 +18,7 @@ use wukong_core::time::{Instant, Now, WallTime};
 use wukong_core::{Input, Output, Shard};
 use wukong_proto::{Frame, ReasonCode, SendAck, decode_one, encode_send_ack};
 
-/// A mutant affects one in this many of the client writes to which it applies.
+/// A mutant affects every Nth write to a client, counting only the writes to which it applies. This constant is N.
 const MUTATE_ONE_IN: u64 = 10;
 
 /// A shard that reports its inputs and outputs to a `Bridge`.
@@ -93,8 +96,8 @@ impl ObservedShard {
     /// Returns `true` if the connection certainly belongs to a simulated client: it is already matched, or the client
     /// connection with its address is still open.
     ///
-    /// Any other connection may be one of the sockets that `Bridge::connect_and_relay` discards because they reuse the
-    /// address of an earlier client connection.
+    /// Any other connection may be a discarded socket. `Bridge::connect_and_relay` discards each socket that gets the
+    /// address of an earlier client connection, so such an address would match the wrong client.
     fn is_known(&self, conn_id: ConnId) -> bool {
         self.conns.contains_key(&conn_id)
             || self.addresses.get(&conn_id).is_some_and(|peer| self.bridge.is_conn_open(*peer))
@@ -104,8 +107,8 @@ impl ObservedShard {
         if let Input::ConnOpened { conn: conn_id, peer, .. } = input {
             self.addresses.insert(*conn_id, *peer);
         }
-        // Match a connection to a client only when it sends data, because a discarded socket never does (see
-        // `is_known`).
+        // Only an input with data may create a new match between a connection and a client, because a discarded socket
+        // never sends data (see `is_known`).
         let has_data = matches!(input, Input::ConnReceived { .. });
         let conn =
             conn_of(input).and_then(|c| if has_data { self.resolve_conn(c) } else { self.conns.get(&c).copied() });

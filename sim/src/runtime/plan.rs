@@ -1,12 +1,12 @@
-//! The plan of a `sim-runtime` run: cluster shape, workload and faults, generated from a seed or derived from a
-//! scenario.
+//! The plan of a `sim-runtime` run: cluster shape, workload and faults. A plan is generated from a seed or derived from
+//! a scenario of the `sim` simulator.
 
 use std::time::Duration;
 use wukong_check::clock::US;
 use wukong_check::rng::Rng;
 use wukong_check::scenario::{Scenario, Size};
 
-/// The state machine that the reactors run.
+/// The state machine that the reactors (the event loops of the shards) run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MachineKind {
     /// The real `wukong_core::Shard`, with chat clients.
@@ -152,8 +152,8 @@ impl Plan {
     #[must_use]
     pub fn from_scenario(mut scenario: Scenario) -> Self {
         // All madsim hosts share one clock, so clocks cannot drift. Impostors (devices that log in without the correct
-        // token) are disabled because all clients share one IP address. Their failed logins would exhaust the login
-        // limit of that address for all clients.
+        // token) are disabled because all clients share one IP address. The server limits failed logins per address, so
+        // the impostors would lock out all other clients.
         scenario.run.drift = 0;
         scenario.populations.iter_mut().for_each(|p| p.impostors = 0);
         // Use large output buffers. The runtime passes all available input to a shard at once, and the responses would

@@ -2,7 +2,8 @@
 //!
 //! A *persist* is a shard's request to write a batch, and a *load* is a request to read. A persist reaches the disk
 //! immediately, unsynced, and then waits in a queue that all shards share. The storage task works in rounds: it takes
-//! all queued persists, marks them as written, syncs once, and completes them in order.
+//! all queued persists, marks them as written, syncs once, and completes them in order. Marking a persist as written
+//! simulates the end of the database write, which later loads of the same shard may have to wait for.
 //!
 //! A load sees every persist that its shard started earlier. If the node is killed, unsynced writes may be lost.
 
@@ -22,9 +23,10 @@ use wukong_core::store::{Load, WriteBatch, execute_load};
 use wukong_core::{Completion, PersistClass};
 use wukong_net::inbox::Inbox;
 
-/// Time for which lazy persists wait, so that they can share a sync with later persists.
+/// Time for which lazy persists (`PersistClass::Lazy`) wait, so that they can share a sync with later persists.
 const LAZY_DELAY: Duration = Duration::from_secs(1);
-/// Probability, in per mille, that a load which need not wait for a persist completes inline, as on a block cache hit.
+/// Probability, in per mille, that `Store::load` returns its result immediately, as on a block cache hit. It applies
+/// only to loads that do not have to wait for a persist.
 const INLINE_LOAD_SHARE: u32 = 500;
 /// Minimum and maximum latency of a database write, in microseconds.
 const WRITE_US: (u64, u64) = (5, 60);
@@ -245,7 +247,7 @@ impl Store for ShardStore {
     fn persist(&mut self, op: OpId, batch: WriteBatch, class: PersistClass) {
         self.persists_started += 1;
         // Write to the disk now, so that the batch can survive a crash. Later loads of this shard still wait until the
-        // storage task has marked the persist as written.
+        // storage task has marked the persist as written, unless `Load::needs_only_durable` exempts them.
         let batch_no = self.storage.disk.write(&batch);
         lock(&self.storage.queue).persists.push_back(PendingPersist { shard: self.shard, op, batch_no, class });
         self.storage.wakeup.notify_one();

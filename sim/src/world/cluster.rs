@@ -82,6 +82,7 @@ impl<M: SimStateMachine> World<M> {
             "n{n} shard {shard}: link to n{other} (incarnation {incarnation}) is {}",
             if up { "up" } else { "down" }
         ));
+        // Record the loss of a link to a process that is still running.
         if self.nodes[n].process.shards[usize::from(shard)].linked_peers.contains(&(other, incarnation))
             && self.is_alive(other, incarnation)
         {
@@ -99,8 +100,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Decodes a batch of shard messages that is sent to another node, and records three things in the history:
-    /// forwarded SENDs, forwarded SENDs that were not accepted, and kicks (requests to disconnect a client).
+    /// Decodes a batch of shard messages on its way to another node. Records three things in the history: forwarded
+    /// SENDs, the responses to forwarded SENDs that were not accepted, and kicks (requests to disconnect a client).
     pub(super) fn record_remote_msgs(&mut self, trace: &ShardMsgTrace, batch: &Bytes) {
         let (from, to) = (node_index(trace.from.node()), node_index(trace.to.node()));
         for msg in decode(batch, Clocks::default()).unwrap_or_default() {
@@ -168,8 +169,10 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Returns `true` if two running nodes are not linked, or if no majority is running, either of all nodes or of the
-    /// replicas of some slot.
+    /// Returns `true` in any of these cases:
+    /// - No majority of the nodes is running.
+    /// - No majority of the replicas of some slot is running.
+    /// - Two running nodes are not linked.
     fn is_partitioned(&self) -> bool {
         let up: Vec<usize> = (0..self.nodes.len()).filter(|n| self.is_up(*n)).collect();
         let is_linked = |a: usize, b: usize| {

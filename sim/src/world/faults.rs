@@ -28,8 +28,8 @@ impl<M: SimStateMachine> World<M> {
         let Some(fault) = self.scenario.faults.get(index as usize).cloned() else { return };
         self.coverage.faults += u64::from(!is_end);
         // A hook fault needs no action here, because the simulated hook receivers look it up in the scenario on each
-        // call. It is not recorded in the history either: the oracles tolerate more during a recorded fault, and a hook
-        // fault must not have that effect.
+        // call. It is not recorded in the history either, because the oracles relax their checks during a recorded
+        // fault, and a hook fault must not relax them.
         if fault.kind == FaultKind::Hook {
             return;
         }
@@ -300,8 +300,9 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Arms a crash of node `n`. The crash fires at the next trigger event after `f.after` such events have passed, or
-    /// after 5 seconds at the latest. With the default trigger and `f.after == 0`, it fires immediately.
+    /// Arms a crash of node `n`. The first `f.after` trigger events pass, and the crash fires at the next one, or after
+    /// 5 seconds at the latest. With the default trigger (`Trigger::Outputs`) and `f.after == 0`, the crash fires
+    /// immediately.
     fn arm_crash(&mut self, n: usize, f: &FaultFields) {
         if !self.is_up(n) {
             return;

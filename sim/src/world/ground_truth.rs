@@ -6,7 +6,9 @@
 //! - An *intent* is a message that a simulated client or backend meant to send. Each payload starts with a *tag*, the
 //!   index of an intent, so that a stored message can be traced back to its intent.
 //! - A *membership row* adds a channel to a user's conversations. A *command cursor row* holds the seq up to which a
-//!   user has acknowledged the commands of a channel.
+//!   user has acknowledged the commands (`sync_once` messages) of a channel.
+//! - A *push* carries messages to the shard that holds their recipients' connections. A channel's `distributed`
+//!   watermark is the seq up to which no message needs to be pushed again after a crash.
 
 use super::World;
 use super::process::Node;
@@ -340,9 +342,9 @@ impl<M: SimStateMachine> World<M> {
 
     /// Returns the intent of a stored message whose payload has this `tag`, or `None` if no intent matches.
     ///
-    /// Usually the tag is the intent. A batch send, however, sends one payload to several channels: it has one intent
-    /// per channel, and the tag is the first of them. The matching intent is then the one whose channel node `n` stores
-    /// at `location`.
+    /// Usually the tag is the index of the intent. A batch send, however, sends one payload to several channels: it has
+    /// one intent per channel, and the tag is the index of the first of them. In that case, the result is the intent
+    /// whose channel has its log at `location` on node `n`.
     fn find_intent(&mut self, n: usize, tag: IntentIx, location: (SlotId, ChannelNo)) -> Option<IntentIx> {
         let batch_len = self.history.intents.get(tag as usize)?.batch;
         (tag..tag + batch_len.max(1)).find(|i| {
@@ -421,9 +423,10 @@ impl<M: SimStateMachine> World<M> {
 
     /// If `msg` is a push from one shard of node `n` to another, marks its stored messages as in flight.
     pub(super) fn on_push_sent(&mut self, n: usize, msg: &ShardMsg) {
-        // A standalone node sends `Push`, and a cluster sends `SlotPush`. A `SlotPush` is only counted. Its sender may
-        // give up on it and push the same messages to another shard, so `distributed` may correctly advance while the
-        // first push is still in flight. The delivery oracle (INV-14) checks that the messages arrive.
+        // A standalone node sends `Push`, and a cluster sends `SlotPush`. A `SlotPush` is counted but not marked as in
+        // flight. Its sender may give up on it and push the same messages to another shard, so `distributed` may
+        // correctly advance while the first push is still in flight. The delivery oracle (INV-14) checks that the
+        // messages arrive.
         self.coverage.pushes_between_shards += u64::from(matches!(msg, ShardMsg::Work(Work::SlotPush(_))));
         if let ShardMsg::Work(Work::Push(push)) = msg {
             self.coverage.pushes_between_shards += 1;

@@ -44,11 +44,12 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Checks that every dirty channel is loaded (INV-14). A dirty channel may have undelivered messages, so the node
-    /// must load it after a restart even if no request uses it.
+    /// Checks that every dirty channel is loaded into memory (INV-14). A channel is *dirty* if a marker row on disk
+    /// says that its head row may be behind its log. Such a channel may have undelivered messages, so the node must
+    /// load it after a restart even if no request uses it.
     pub(super) fn check_dirty_channels_loaded(&mut self) {
         // Skip the check after read errors, because a channel that failed to load stays unloaded until a request needs
-        // it. Also skip it in a cluster, where the check that the replicas converge replaces it.
+        // it. Also skip it in a cluster, where the check for replica convergence is used instead.
         let had_read_errors =
             self.history.faults.iter().any(|(kind, ..)| matches!(kind, FaultKind::LoadError | FaultKind::ReadError));
         let ([node], None, false) = (&self.nodes[..], &self.runtime, had_read_errors) else { return };
@@ -102,8 +103,8 @@ impl<M: SimStateMachine> World<M> {
         self.phase = Phase::Finished;
     }
 
-    /// Checks that the presence registries contain each open, logged-in connection exactly once, and no closed
-    /// connection (INV-25 to INV-27). Describes the first mismatch, if any.
+    /// Checks that the presence registries (the slots' records of who is online) contain each open, logged-in
+    /// connection exactly once, and no closed connection (INV-25 to INV-27). Describes the first mismatch, if any.
     fn find_registry_mismatch(&self) -> Option<String> {
         if self.runtime.is_some() {
             return None;

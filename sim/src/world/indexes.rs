@@ -4,8 +4,10 @@
 //! There are four kinds of index rows:
 //! - An *id row* maps a message ID to the message's log and seq.
 //! - A *dedup row* maps a sender and a `client_msg_no` to the message, so that a resend is detected.
-//! - An *audience row* marks a message as restricted, or allows one user to see that message.
+//! - An *audience row* marks a message as restricted to certain users, or allows one user to see that message.
 //! - A *sender row* holds the seq of the last message that a user sent to a channel.
+//!
+//! A channel's *head row* summarizes its log. The channel is *dirty* while its head row may be behind the log.
 
 use super::World;
 use super::ground_truth::{channel_head_by_key, channel_log_by_key, channels_on_disk};
@@ -20,8 +22,9 @@ use wukong_core::store::{Family, keys};
 #[derive(Debug, Default)]
 struct SenderSeqs {
     seqs: Vec<u64>,
-    /// The lowest seq that the sender row may hold. While the channel is dirty, the row need not reflect messages above
-    /// the high watermark in the head row, because the server reads those messages again when it loads the channel.
+    /// The lowest seq that the sender row may hold. While the channel is dirty, the sender row need not reflect
+    /// messages above the head row's high watermark, because the server reads those messages again when it loads the
+    /// channel.
     min_last_seq: u64,
 }
 

@@ -113,7 +113,8 @@ impl<M: SimStateMachine> World<M> {
         let is_reduced = config.conversations_max < wukong_core::limits::CONVERSATIONS_MAX;
         self.history.conversations_max = is_reduced.then_some(config.conversations_max as usize);
         // Give the oracles the page sizes that the scenario selects, not those in `config`. In `config`, other settings
-        // also reduce the page sizes for a user's rows and for snapshots, but those two do not delay messages.
+        // may also reduce two page sizes: for a user's rows and for snapshots. Those reductions do not delay messages,
+        // so the oracles must not allow extra time for them.
         (self.history.page_sizes, self.history.shards) = (self.scenario.node.page_sizes(), self.scenario.node.shards);
         (self.history.shard_output_buffer_max, self.history.rate_limits) =
             (config.output_buffer_max as u64, config.user_limits);
@@ -164,8 +165,8 @@ impl<M: SimStateMachine> World<M> {
         if self.scenario.populations.is_empty() && self.scenario.steps.is_empty() {
             self.heap.push(self.scenario.run.length.0, Event::Check { stage: 0 });
         }
-        // The end of the active phase is detected only after an event. This event ensures that there is one, even if a
-        // scripted run has no other events left.
+        // The simulator checks whether the active phase (the workload and the faults) is over only after it handles an
+        // event. This event ensures that such a check happens, even if a scripted run has no other events left.
         let end = self.scenario.run.length.0;
         self.heap.push(end, Event::Check { stage: 0 });
     }

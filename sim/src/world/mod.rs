@@ -6,6 +6,8 @@
 //! *script*.
 //!
 //! A run has an active phase with workload and faults, a recovery phase without faults, and final checks (see `Phase`).
+//! The run's events are recorded in a *history*, which the oracles check afterward.
+//!
 //! Unless stated otherwise, times and durations are nanoseconds of simulated time, and `n` is an index into
 //! `World::nodes`.
 
@@ -88,7 +90,7 @@ pub enum Event {
         /// The input to deliver.
         input: Input,
     },
-    /// A load is executed against the current contents of the disk, and completes.
+    /// A load (a disk read that a shard has started) runs against the current contents of the disk, and completes.
     LoadDone {
         /// Index of the node.
         node: usize,
@@ -108,7 +110,7 @@ pub enum Event {
         /// Incarnation of the process that the event is for.
         incarnation: u64,
     },
-    /// The periodic timer that syncs lazily written batches fires.
+    /// The periodic sync timer fires. It syncs the batches that were written without a request for a sync.
     LazySync {
         /// Index of the node.
         node: usize,
@@ -125,7 +127,7 @@ pub enum Event {
         /// The connection that carries the item.
         conn: ConnIx,
     },
-    /// The kernel reports to the shard that it has accepted written bytes.
+    /// The simulated kernel tells the shard that it has accepted bytes that the shard wrote to a connection.
     WriteCredit {
         /// The connection that was written to.
         conn: ConnIx,
@@ -163,12 +165,12 @@ pub enum Event {
         /// Index into `Scenario::steps`, or `u32::MAX - conn` to unfreeze connection `conn`.
         index: u32,
     },
-    /// A token is stored through the API.
+    /// A login token is stored through the API.
     SetToken {
         /// Index into `World::pending_tokens`.
         index: u32,
     },
-    /// An API call that is retried until it completes is polled, and is sent again if necessary.
+    /// The simulator checks on an API call that it retries until completion, and sends the call again if necessary.
     PollRetriedCall {
         /// Index into `World::retried_calls`.
         index: u32,
@@ -210,7 +212,8 @@ pub enum Event {
         /// Minimum time between two restarts, in nanoseconds.
         interval: u64,
     },
-    /// A crash that is waiting for a trigger event (an `ArmedCrash`) fires, because the event did not occur in time.
+    /// The deadline of an `ArmedCrash` is reached. Such a crash waits for a trigger event. If the trigger has not
+    /// occurred yet, the node crashes now.
     CrashDeadline {
         /// Index of the node.
         node: usize,
@@ -282,7 +285,8 @@ pub enum Event {
 pub struct RunOptions {
     /// `true` to record the history and check it with the oracles.
     pub oracles: bool,
-    /// Inclusive range of input numbers for which inputs, outputs and the event log are printed. `None` prints nothing.
+    /// Inclusive range of input numbers for which inputs, outputs and the event log are printed. The inputs of all
+    /// shards are numbered consecutively (see `World::inputs`). `None` prints nothing.
     pub print: Option<(u64, u64)>,
     /// Inclusive range of simulated time, in nanoseconds, for which the event log is printed. `None` prints nothing.
     pub event_log: Option<(u64, u64)>,
@@ -471,7 +475,7 @@ impl<M: SimStateMachine> World<M> {
             Event::LinkDown { link, session, side } => self.on_link_down(link, session, side),
             Event::LinkFrame { link, side, packet } => self.on_link_frame(link, side, packet),
             Event::LinkTimeout { link, session } => self.on_link_timeout(link, session),
-            // Ignore stale events of a process that has ended.
+            // Ignore stale events, which were scheduled for an earlier process or for one that has ended.
             Event::Turn { .. }
             | Event::Wake { .. }
             | Event::Arrive { .. }
@@ -522,8 +526,8 @@ impl<M: SimStateMachine> World<M> {
         self.nodes[n].clock.now(self.now).wall.0
     }
 
-    /// Returns how early or late a timeout of the core may fire, in nanoseconds. The result includes all shard pauses
-    /// injected so far.
+    /// Returns how early or late a timeout of the core may fire, in nanoseconds: 2 s plus an allowance for the shard
+    /// pauses that were injected so far.
     #[must_use]
     pub fn timeout_slack(&self) -> u64 {
         2 * SEC + self.history.pause_max

@@ -5,6 +5,9 @@
 //!
 //! Bytes that a shard writes are *drained* once the simulated kernel accepts them. A `ConnDrained` input then *credits*
 //! them back to the shard, which subtracts them from the size of its output buffer.
+//!
+//! Some runs use the production runtime instead (`World::runtime` is `Some`). In those runs, this module passes the
+//! client's data to that runtime and does not deliver it to the shard itself.
 
 use super::runtime_adapter::RuntimeCommand;
 use super::{Event, World};
@@ -25,7 +28,8 @@ use wukong_proto::Frame;
 /// Maximum number of bytes that the runtime reads from a socket at once.
 const READ_BYTES_MAX: usize = 64 * 1024;
 
-/// Returns an ID for a shard that is unique across all nodes, for use by the oracles.
+/// Returns an ID for a shard that is unique across all nodes, for use by the oracles. Supports up to 16 nodes with up
+/// to 16 shards each.
 pub const fn global_shard_id(node: usize, shard: u8) -> u8 {
     (node as u8) << 4 | shard
 }
@@ -39,7 +43,7 @@ pub const fn global_process_id(node: usize, incarnation: u64) -> u64 {
 /// frame.
 #[derive(Clone, Copy, Debug)]
 pub enum InputMarker {
-    /// A SEND for this intent, that is, for this message that the client means to send.
+    /// A SEND for this intent. An intent is one message that the client wants to send, including all retries.
     Send(IntentIx),
     /// A RECVACK for this message ID.
     RecvAck(i64),
@@ -97,7 +101,7 @@ pub struct ClientConn {
     pub session: Option<Box<Session>>,
     /// `true` while the client does not read from its socket.
     pub frozen: bool,
-    /// Number of inputs of this connection that the shard has deferred.
+    /// Number of inputs of this connection that the shard has deferred because of backpressure.
     pub deferred_inputs: u32,
     /// `true` if CONNECT carried a token that was never stored.
     pub wrong_token: bool,
@@ -118,7 +122,8 @@ pub struct ClientConn {
     socket_buffer_free: u64,
     /// Bytes that the server has written but the kernel has not accepted.
     blocked_bytes: u64,
-    /// Bytes that were written but not yet credited back to the shard, as of the last write.
+    /// Bytes that were written but not yet credited back to the shard, as of the last write. Subtract `credited_bytes`
+    /// to get the current value.
     uncredited_bytes: u64,
     /// Bytes that were credited back to the shard (`ConnDrained`) since the last write.
     credited_bytes: u64,
@@ -358,7 +363,7 @@ impl<M: SimStateMachine> World<M> {
         c.server_open = false;
         let (n, shard, conn_id) = (c.node, c.shard, ConnId(u64::from(conn)));
         // If the core requested the close, the shard reads no more bytes. If the client ended the connection, the
-        // unread bytes are lost in 30% of the cases.
+        // unread bytes are lost in 30% of the cases (300 per thousand).
         let closing = c.closing;
         if closing || self.rng.net.chance(300) {
             self.discard_unread_bytes(n, shard, conn_id);
@@ -443,6 +448,8 @@ impl<M: SimStateMachine> World<M> {
         c.server_written += u64::from(bytes);
         c.undrained_writes.push_back((self.now, c.server_written));
         info.buffered_since = c.undrained_writes.front().map_or(self.now, |(at, _)| *at);
+        // Estimate how many of the buffered bytes are RECV frames. The estimate assumes that all frames of a write have
+        // the same size.
         info.buffered_push_bytes = info.buffered_push_bytes.min(buffered);
         let recvs = frames.iter().filter(|frame| matches!(frame, Frame::Recv(_))).count();
         info.buffered_push_bytes += u64::from(bytes) * recvs as u64 / frames.len().max(1) as u64;
@@ -599,7 +606,8 @@ impl<M: SimStateMachine> World<M> {
                 continue;
             }
             self.record_event(HistoryEvent::ConnBroken { conn });
-            // The FIN is queued, so data that the kernel had accepted may still arrive before it.
+            // The FIN is queued behind the frames that are already in flight, so the client still receives those
+            // frames.
             self.send_to_client(conn, ToClient::Fin);
         }
     }

@@ -4,8 +4,11 @@
 //! are numbered, and such a number is called a *session*. A connection has one FIFO stream for each direction and each
 //! [`LinkClass`] (kind of traffic).
 //!
-//! When a connection ends, all frames in flight are lost. The two ends are notified independently of each other, both
-//! when a connection is established and when it ends.
+//! When a connection ends, all frames in flight are lost. The two ends (also called *sides*) are notified independently
+//! of each other, both when a connection is established and when it ends.
+//!
+//! A partition holds frames back in one direction. If the partition ends before the connection times out, those frames
+//! are delivered late.
 
 use super::runtime_adapter::RuntimeCommand;
 use super::{Event, World};
@@ -104,6 +107,8 @@ impl<M: SimStateMachine> World<M> {
         (index, usize::from(a > b))
     }
 
+    /// Schedules a connection attempt between node `n` and every other node. Does nothing under the production runtime,
+    /// which opens its own connections.
     pub(super) fn dial_all(&mut self, n: usize) {
         if self.runtime.is_some() {
             return;
@@ -175,8 +180,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Ends the current connection and notifies each end within `delay_max` nanoseconds. If `redial` is set, schedules
-    /// a new connection.
+    /// Ends the current connection. Each end that knows of the connection is notified within `delay_max` nanoseconds.
+    /// If `redial` is set, schedules a new connection attempt.
     pub(super) fn break_link(&mut self, link: usize, delay_max: u64, redial: bool) {
         let l = &mut self.node_links[link];
         if !l.up {
@@ -197,8 +202,9 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Handles a request from a shard of node `n` to reset its link to node `to`. Reports a violation if there was no
-    /// recent fault or overload that explains the reset.
+    /// Handles a request from a shard of node `n` to reset its link to node `to`. Ignores the request unless `n` knows
+    /// of a connection to this `incarnation` of `to`. Reports a violation if no recent fault or overload explains the
+    /// reset.
     pub(super) fn on_peer_reset(&mut self, n: usize, to: usize, incarnation: Incarnation) {
         let (link, side) = self.link_between(n, to);
         if self.node_links[link].notified_up[side] && self.node_links[link].peer_incarnation[side] == incarnation.0 {
@@ -322,7 +328,7 @@ impl<M: SimStateMachine> World<M> {
     pub(super) fn break_all_links(&mut self, n: usize) {
         for other in (0..self.nodes.len()).filter(|o| *o != n) {
             let link = self.link_between(n, other).0;
-            // Usually, the peer notices the end of the process almost immediately. Otherwise, it takes up to 3 s.
+            // In 70% of the cases, the peer notices the end of the process within 3 ms. Otherwise, it takes up to 3 s.
             let delay = if self.rng.net.chance(700) { 3 * MS } else { 3_000 * MS };
             self.break_link(link, delay, false);
         }

@@ -1,5 +1,8 @@
 //! Simulates the server process of a node: starts its shards, and handles crashes and restarts. `turns.rs` runs the
 //! shards' turns (the iterations of their event loops).
+//!
+//! A crash or a hang can be *armed*: it then waits for a *trigger*, which is a given number of events of one kind, such
+//! as disk syncs or SENDACKs. This lets a fault occur in the middle of an operation.
 
 use super::cluster::node_index;
 use super::deferred_inputs::DeferredInputs;
@@ -24,7 +27,7 @@ use wukong_core::{BootInfo, Effect, Input, Output};
 
 /// The ID of every simulated cluster.
 pub const CLUSTER_ID: u128 = 42;
-/// Interval between anti-entropy rounds, which compare quiesced channels across replicas.
+/// Interval between anti-entropy rounds, which compare the replicas of quiesced (idle) channels.
 pub const ANTI_ENTROPY_INTERVAL: Duration = Duration::from_secs(8);
 
 /// A shard's state machine with its input queues and scheduling state.
@@ -48,12 +51,12 @@ pub struct SimShard<M> {
     /// `true` if, after its last turn, the shard reported that it was ready.
     pub ready: bool,
     /// Value of the shard's `recvs_caught_up` counter after its last turn. That counter is the number of messages that
-    /// were read from the log for lagging connections.
+    /// were read from the log for lagging connections, whose clients read too slowly.
     pub recvs_caught_up: u64,
     /// The peers that the shard considers linked, according to its `PeerUp` and `PeerDown` inputs. Each is a node index
     /// and an incarnation.
     pub linked_peers: Vec<(usize, u64)>,
-    /// Number of loads that the shard has started and whose completion it has not handled yet.
+    /// Number of loads (disk reads) that the shard has started and whose completion it has not handled yet.
     pub(super) loads_in_flight: u32,
     /// Start of the current period in which every turn has ended with the maximum number of loads in flight
     /// (`PageSizes::loads`), in nanoseconds. `None` if the last turn ended below the maximum.
@@ -97,8 +100,9 @@ impl<M: SimStateMachine> SimShard<M> {
         self.machine.wants_input() && wants_bytes
     }
 
-    /// Finds the oldest deferred input that the shard accepts now, and returns the key of its queue in `deferred`.
-    /// Returns `None` if there is no such input. The inputs of one connection stay in order.
+    /// Finds the oldest deferred input that the shard accepts now, and returns the key of its queue in `deferred`: the
+    /// connection, or `Some(None)` for an input without a connection. Returns `None` if there is no such input. The
+    /// inputs of one connection stay in order.
     pub fn next_deferred(&self) -> Option<Option<ConnId>> {
         if self.deferred.is_empty() || !self.machine.wants_input() {
             return None;
@@ -154,8 +158,9 @@ pub struct Node<M> {
     pub process: Process<M>,
     /// The crash that is waiting for its trigger, if any.
     pub armed_crash: Option<ArmedCrash>,
-    /// The `hang` fault that is waiting for its trigger, if any. The values are the number of RECVs that the node may
-    /// still write, the kind of RECVs to count, and the duration of the pause in nanoseconds.
+    /// The `hang` fault that is waiting for its trigger, if any. This fault pauses the node. The values are the number
+    /// of RECVs that are still allowed (the next RECV after those starts the pause), the kind of RECVs to count, and
+    /// the duration of the pause in nanoseconds.
     pub(super) armed_hang: Option<(u32, Trigger, u64)>,
     /// The slots that the node led when its leadership was last recorded.
     pub(super) served_slots: Vec<SlotId>,
@@ -269,7 +274,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Logs an observation from a shard of node `n`, and reports a violation if it indicates a bug.
+    /// Handles an observation, which is a diagnostic report from a shard of node `n`. Logs or tracks it, and reports a
+    /// violation if it indicates a bug.
     pub(super) fn on_observation(&mut self, n: usize, observation: &Observation) {
         if !matches!(observation, Observation::ShardMsgSent(..) | Observation::ShardMsgReceived(_)) {
             self.log_event(format_args!("n{n} reports {observation:?}"));
@@ -316,8 +322,9 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Counts an event toward the armed crash of node `n`, and fires the crash when the count is reached. `trigger` is
-    /// the kind of the event. A crash that waits for `Trigger::Outputs` counts events of all kinds.
+    /// Counts a shard output or another event toward the armed crash of node `n`, and fires the crash when the count is
+    /// reached. `trigger` is the kind of the event, or `None` for an output without a trigger kind of its own. If the
+    /// crash waits for `Trigger::Outputs`, every call counts.
     pub(super) fn count_down_crash(&mut self, n: usize, trigger: Option<Trigger>) {
         let Some(armed) = &mut self.nodes[n].armed_crash else { return };
         if armed.trigger != Trigger::Outputs && trigger != Some(armed.trigger) {
@@ -451,8 +458,8 @@ impl<M: SimStateMachine> World<M> {
     pub(super) fn discard_unread_bytes(&mut self, n: usize, shard: u8, conn_id: wukong_core::ids::ConnId) {
         if let Some(sim_shard) = self.nodes[n].process.shards.get_mut(usize::from(shard)) {
             self.conns[conn_id.0 as usize].deferred_inputs -= sim_shard.deferred.discard_bytes(conn_id) as u32;
-            // Drop the bytes in the inbox too, because they cannot be parsed without the deferred bytes that were just
-            // dropped.
+            // Drop the bytes in the inbox too. They follow the deferred bytes in the stream, so they cannot be parsed
+            // without them.
             sim_shard.inbox.retain(|(_, i)| !matches!(i, Input::ConnReceived { conn: c, .. } if *c == conn_id));
         }
     }
@@ -488,7 +495,8 @@ pub(super) const fn trigger_of(output: &Output) -> Option<Trigger> {
 fn add_shard_counters(coverage: &mut Coverage, history: &mut History, counters: &Counters) {
     coverage.add_counters(counters);
     history.overload_refusals += counters.queue_refusals + counters.disk_refusals;
-    // Do not count rejected forwarded SENDs as overload. Overload excuses failures, and the `availability` oracle must
-    // be able to report these rejections.
+    // In a cluster, `queue_refusals` includes the SENDs that were rejected instead of being forwarded. Subtract them.
+    // The oracles tolerate failures during overload, but the `availability` oracle must be able to report these
+    // rejections.
     history.overload_refusals -= if history.is_cluster() { counters.forwards_refused } else { 0 };
 }

@@ -2,7 +2,8 @@
 //!
 //! All faults end, and clients reconnect and receive their outstanding responses. The clients then send *probe
 //! messages*, which show that the server works again. Next, the *final reads* fetch all data through the API. Last, the
-//! replicas and the memory use are checked.
+//! replicas are compared. A run with `RecoveryLength::Long` also stays idle for a while and then checks that memory was
+//! released.
 //!
 //! Each step is a numbered stage of `Event::Check`. `World::run_check_stage` lists the stages.
 
@@ -33,7 +34,7 @@ const FINAL_READS_TIMEOUT: u64 = 60 * SEC;
 /// Time to wait after the clients have recovered, in nanoseconds, so that all stored messages are delivered before the
 /// final reads.
 const DELIVERY_WAIT: u64 = 8 * SEC;
-/// Time for an idle channel to quiesce (10 s) and be evicted (60 s), plus a margin, in nanoseconds.
+/// Time for an idle channel to quiesce (10 s) and be evicted from memory (60 s), plus a margin, in nanoseconds.
 const EVICTION_WAIT: u64 = 100 * SEC;
 
 /// Number of users that start their final reads per second. If all users of a large run read at once, the server would
@@ -50,8 +51,7 @@ pub struct RecoveryState {
     first_final_read: usize,
     /// Time at which the latest batch of final reads started.
     reads_started_at: u64,
-    /// Index of the first user in the next batch of final reads. The same index selects the first channel in that
-    /// batch.
+    /// Index of the first user and of the first channel in the next batch of final reads.
     next_reader: usize,
     /// `true` once all clients have recovered and the final checks have started.
     pub recovered: bool,
@@ -66,9 +66,9 @@ pub struct RecoveryState {
     probed: bool,
     /// `true` if all final reads succeeded.
     pub final_reads_ok: bool,
-    /// Time at which the idle check started, or 0 if it has not started.
+    /// Time at which the idle check (`check_idle`) started, or 0 if it has not started.
     pub(super) idle_check_started_at: u64,
-    /// `true` once the idle check has started to wait for the eviction of streamed text.
+    /// `true` once the idle check has started to wait until the shards drop the buffered text of streamed messages.
     pub(super) awaits_stream_expiry: bool,
 }
 
@@ -144,9 +144,10 @@ impl<M: SimStateMachine> World<M> {
         self.schedule(2 * SEC, Event::Check { stage: 1 });
     }
 
-    /// Runs one stage of `Event::Check`. Each stage polls until it is complete and then starts the next one.
+    /// Runs one stage of `Event::Check`. A stage that waits schedules itself again until it is complete, and then
+    /// starts the next stage.
     ///
-    /// The stages run in this order:
+    /// The numbers are only identifiers. The stages run in this order:
     /// - 0: keeps the event heap non-empty until the active phase ends.
     /// - 1: waits until clients and nodes have recovered.
     /// - 2: waits until the pending hook events are delivered, then starts the final reads.
@@ -270,8 +271,8 @@ impl<M: SimStateMachine> World<M> {
         true
     }
 
-    /// Returns `true` until the convergence timeout expires. The timeout restarts whenever a row count changes, because
-    /// some scenarios send snapshots in chunks of only three rows, which takes a long time.
+    /// Returns `true` as long as the convergence timeout has not expired. The timeout restarts whenever a row count
+    /// changes, because some scenarios send snapshots in chunks of only three rows, which takes a long time.
     fn may_still_converge(&mut self) -> bool {
         if self.poll_row_counts_changed() {
             self.recovery.rows_stable_since = None;
@@ -294,8 +295,9 @@ impl<M: SimStateMachine> World<M> {
         self.recovery.first_final_read = self.history.calls.len();
         if self.nodes.len() > 1 && !self.scenario.node.anti_entropy {
             let channels = 0..self.history.channels.len() as u32;
-            // If the scenario deletes channels, the highest acknowledged seq may belong to a deleted generation of the
-            // channel. In that case, assume that every channel has unacknowledged messages.
+            // For each channel that may have unacknowledged messages, record the length of the log that a majority
+            // holds. If the scenario deletes channels, the highest acknowledged seq may belong to an earlier, deleted
+            // generation of the channel. In that case, record the length for every channel.
             let may_have_unacked = |(acked, written)| acked < written || self.history.has_deletes;
             let unacked_channels = channels.filter(|c| may_have_unacked(self.seq_bounds(*c)));
             self.history.cluster.majority_log_len =
@@ -348,12 +350,13 @@ impl<M: SimStateMachine> World<M> {
         for channel in channels {
             let Some((a, b)) = self.channel_readers(channel) else { continue };
             let (_, last_seq) = self.seq_bounds(channel);
-            // Read at least two pages. The last request extends past the end of the log.
+            // Choose a page size of just over half the log, so that the read needs two or more pages. The last request
+            // extends past the end of the log.
             let page_size = (1 + last_seq / 2).min(SYNC_MESSAGES_MAX as u64);
             let query = |start, limit, pull_up| MessageSync { start, limit, pull_up, ..MessageSync::default() };
             self.sync_messages(a, channel, query(0, SYNC_MESSAGES_MAX, false), true);
-            // Each reader may see messages that are hidden from the other, so both must read the whole log. If the log
-            // fits into one response, the request above has already done that for reader `a`.
+            // Each of the two readers may see messages that are hidden from the other, so both must read the whole log.
+            // If the log fits into one response, the request above has already done that for reader `a`.
             let extra_reader = Some(a).filter(|_| last_seq > SYNC_MESSAGES_MAX as u64);
             for reader in extra_reader.into_iter().chain([b]) {
                 let mut start = 1;
@@ -366,8 +369,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Every 16 seconds, issues new tokens to devices that cannot log in. If two calls stored a token concurrently, the
-    /// server may have kept one token while the device uses the other.
+    /// Every 16 seconds, issues new tokens to devices that are not logged in yet. If two calls stored different tokens
+    /// concurrently, the server may have kept one token while the device uses the other.
     fn renew_tokens(&mut self) {
         let elapsed_secs = (self.now - self.recovery.started_at) / SEC;
         if !self.scenario.node.token_auth || elapsed_secs < 16 || !elapsed_secs.is_multiple_of(16) {
@@ -417,7 +420,8 @@ impl<M: SimStateMachine> World<M> {
         for key in keys.into_iter().filter(|k| !matches!(k.kind, t::PERSON | t::TEMP)) {
             self.call(ApiRequest::ReadChannel { channel: key.clone() }, false, Vec::new());
             for list in ListKind::ALL {
-                // Use larger pages if groups have offline members, because such groups have hundreds of members.
+                // Use larger pages if the scenario adds offline members to groups, because such groups have hundreds of
+                // members.
                 let small_limit = if self.scenario.groups.iter().any(|g| g.offline > 0) { 200 } else { 2 };
                 for limit in [FULL_LIST_LIMIT, small_limit] {
                     let (channel, after) = (key.clone(), wukong_proto::Text::default());
@@ -482,7 +486,8 @@ impl<M: SimStateMachine> World<M> {
     fn check_memory_released(&mut self) {
         let open_conns =
             self.conns.iter().filter(|c| c.incarnation == self.incarnation(c.node) && c.server_open).count();
-        // A user is counted once, by the leader of the user's slot, regardless of where the user is connected.
+        // The shards count each online user once, on the leader of the user's slot, regardless of where the user is
+        // connected.
         let mut users: Vec<u32> = self
             .conns
             .iter()
@@ -507,8 +512,8 @@ impl<M: SimStateMachine> World<M> {
                 format!("the shards count {online} users as online, but {} are connected", users.len()),
             );
         }
-        // Clients that read have received everything by now. Output may remain buffered for a client that disappeared
-        // without the server noticing.
+        // Clients that are still reading have received everything by now. Output may remain buffered for a client that
+        // disappeared without the server noticing.
         let (reported_bytes, buffered_bytes) = (sum(|c| c.output_buffer_bytes) as u64, self.total_buffered_bytes());
         if reported_bytes != buffered_bytes {
             self.report_violation(
@@ -531,8 +536,9 @@ impl<M: SimStateMachine> World<M> {
         self.check_idle();
     }
 
-    /// Checks the head rows of the quiesced channels on node `n`. The log end, the high watermark and `distributed`
-    /// must all equal the last seq, unless the replica is allowed to lag (INV-14).
+    /// Checks the head rows (the stored summaries of the logs) of the quiesced channels on node `n`. The log end, the
+    /// high watermark and the `distributed` watermark must all equal the channel's last seq (INV-14). If the replica is
+    /// allowed to lag, they may instead all equal its own log end.
     fn check_heads(&mut self, n: usize) {
         let repaired = self.repaired_channels();
         for channel in 0..self.history.channels.len() as u32 {

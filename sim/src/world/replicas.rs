@@ -1,8 +1,11 @@
-//! Checks replication. A message that any replica reports as committed must never be lost or changed, and all replicas
-//! must be equal at the end of a run.
+//! Checks replication. A message that any replica reports as committed must never be lost or changed. At the end of a
+//! run, the replicas must be equal, with the exceptions that `repaired_channels` and `keeps_deleted_log` describe.
 //!
-//! A channel can be deleted and created again, so commits are tracked per generation of a channel. The log of a deleted
-//! generation is called obsolete or stale until its rows are removed.
+//! A channel can be deleted and created again, so commits are tracked per generation of a channel. The rows of a
+//! deleted generation's log remain on disk for a while. The log is *obsolete* once the node has marked it for removal.
+//! It is *stale* while the channel's head row (the stored summary of its log) still refers to it.
+//!
+//! A message is *distributed* once the leader has pushed it to its recipients.
 
 use super::World;
 use super::ground_truth::{CHANNEL_REPLICAS, channel_head_by_key, channel_log, channels_on_disk};
@@ -228,8 +231,8 @@ impl<M: SimStateMachine> World<M> {
     }
 
     /// Records the last commits of a log that is being marked as obsolete. The leader may have committed and
-    /// acknowledged messages in the current turn, and `check_replicas` has not seen them yet. Here, every record that
-    /// is durable on a majority counts as committed.
+    /// acknowledged messages in the current turn, which `check_replicas` has not seen yet. This function therefore
+    /// treats every record that is durable on a majority as committed.
     fn record_final_commits(&mut self, n: usize, obsolete_key: &[u8]) {
         let slot = SlotId(u16::from_be_bytes([obsolete_key[0], obsolete_key[1]]));
         let Some(channel_no) = keys::parse_obsolete_log(&Bytes::copy_from_slice(obsolete_key)) else { return };

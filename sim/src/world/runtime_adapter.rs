@@ -253,8 +253,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Assigns a connection to the process that first reads from it. The client may have opened the connection while an
-    /// earlier process was running.
+    /// Assigns a connection to the server process that first reads from it. The incarnation that was recorded when the
+    /// client opened the connection may belong to an earlier process.
     fn bind_conn_to_process(&mut self, incarnation: u64, conn: ConnIx) {
         let c = &mut self.conns[conn as usize];
         if !c.server_open {
@@ -263,8 +263,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Observes an output of a shard. `conn` is the client connection that the output belongs to, if it is known.
-    /// Persists and API responses are reported separately, through `write_batch` and `on_api_response`.
+    /// Observes an output of a shard. `conn` is the client connection that the output belongs to, if it is known. Disk
+    /// writes and API responses are reported separately, through `write_batch` and `on_api_response`.
     pub fn on_runtime_output(&mut self, n: usize, conn: Option<ConnIx>, output: &Output) {
         match (output, conn.map(|conn| ConnId(u64::from(conn)))) {
             (Output::Write { frames, .. }, Some(conn_id)) => self.on_write_output(conn_id, frames),
@@ -325,14 +325,15 @@ impl<M: SimStateMachine> World<M> {
 }
 
 impl World<ShardMirror> {
-    /// Copies the status of `real_shard` into its mirror after a turn, and runs the checks that follow a turn.
+    /// Copies the status of `real_shard` into its mirror after a turn (one iteration of the shard's event loop), and
+    /// runs the checks that follow a turn.
     pub fn update_mirror(&mut self, n: usize, shard: u8, real_shard: &Shard) {
         let (slots, shards) = (self.scenario.node.slots, self.scenario.node.shards);
         let is_own_slot = |slot: SlotId| shard_of(slot, shards).0 == shard;
         let served_slots =
             (0..slots).map(SlotId).filter(|s| is_own_slot(*s) && SimStateMachine::leads_slot(real_shard, *s)).collect();
-        // Until the final reads of the run are complete, the checks need only the status of the replicas that
-        // `ReplicaTracker` watches.
+        // Until the final reads at the end of the run have succeeded, the checks need the status of only those channel
+        // replicas that `ReplicaTracker` watches. After that, they need all channels.
         let is_needed = |channel| self.recovery.final_reads_ok || self.replicas.is_watched(n, shard, channel);
         let keys = (0..).zip(&self.history.channels).filter(|(channel, _)| is_needed(*channel)).map(|(_, c)| &c.key);
         let channels =

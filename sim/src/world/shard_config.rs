@@ -58,6 +58,8 @@ impl<M: SimStateMachine> World<M> {
         if node.nodes > 1 {
             self.add_cluster_config(&mut config);
         }
+        // The scenario's `Size` settings shrink caches and limits, so that a short run reaches them. `Large` keeps the
+        // default, and `Zero` selects the smallest value, which is not always 0.
         match node.overlay {
             Size::Zero => config.overlay_rows_max = 0,
             Size::Small => config.overlay_rows_max = 3,
@@ -79,6 +81,9 @@ impl<M: SimStateMachine> World<M> {
             Size::Large => {}
         }
         if let Some(lag_threshold) = node.lag_threshold() {
+            // A connection is *lagging* when its output buffer exceeds `outbound_lagging`. It then misses pushed
+            // messages and later reads them from the log. At `outbound_max`, the connection is closed.
+            //
             // `outbound_max` leaves space for the responses to a burst of requests. A client that keeps reading must be
             // able to catch up before it reaches this limit, even if the server reads only one message at a time from
             // the log.
@@ -113,7 +118,8 @@ impl<M: SimStateMachine> World<M> {
         }
         if node.log_entries > 0 {
             (config.slot_log_suffix, config.slot_log_max) = (node.log_entries, 2 * node.log_entries);
-            // Tiny snapshot chunks would take too long for groups with thousands of offline members.
+            // Send snapshots in tiny chunks of three rows. Use larger chunks if groups have offline members, because a
+            // snapshot with thousands of such members would take too long.
             config.page_sizes.snapshot = if self.scenario.groups.iter().any(|g| g.offline > 0) { 100 } else { 3 };
         }
     }

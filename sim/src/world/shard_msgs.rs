@@ -27,8 +27,9 @@ impl InFlightMsgs {
     /// description.
     pub fn on_arrived(&mut self, msg: &ShardMsgTrace) -> Option<(&'static str, String)> {
         let (queue, mut intended_to) = (self.queue(msg), None);
-        // Skip messages that were addressed to another incarnation of the receiving node. That node must have dropped
-        // them.
+        // Skip earlier messages that were addressed to another incarnation of the receiving node, because the node is
+        // expected to drop them. If one of them has the checksum of `msg`, remember its address: it may have been
+        // delivered to the wrong process.
         while let Some(other) = queue.front().filter(|sent| sent.to != msg.to) {
             intended_to = intended_to.or((other.checksum == msg.checksum).then_some(other.to));
             queue.pop_front();

@@ -1,7 +1,7 @@
 //! Simulates the storage thread of a node, including disk faults.
 //!
-//! A persist is a shard's request to write a batch, and a load is a request to read. All shards share one queue of
-//! persists. Queued batches are synced together (group commit), and persists complete in order.
+//! A *persist* is a shard's request to write a batch, and a *load* is a request to read. All shards of a node share one
+//! queue of persists. Queued batches are synced together (group commit), and successful persists complete in order.
 
 use super::net::global_shard_id;
 use super::{Event, World};
@@ -235,7 +235,8 @@ impl<M: SimStateMachine> World<M> {
 
     /// Executes `load` on the disk of node `n`, applies the active read faults, and returns the completion.
     pub fn read_with_faults(&mut self, n: usize, load: &Load) -> Completion {
-        // Some loads only have to see synced data. In a cluster, hide the unsynced writes from half of them.
+        // Some loads only have to see synced data. In a cluster, hide the unsynced writes from half of these loads.
+        // Read faults are not applied to that half.
         if self.nodes.len() > 1 && load.needs_only_durable() && self.rng.disk.chance(500) {
             return Completion::Loaded(execute_load(&SyncedView(&self.nodes[n].storage.disk), load));
         }
@@ -265,8 +266,8 @@ impl<M: SimStateMachine> World<M> {
     }
 
     /// Returns the index of the query in `load` that must fail because of an entry in `Storage::load_errors`, if any.
-    /// For half of these failures, also schedules a change of a random group's members, which happens before the load
-    /// is retried.
+    /// For half of these failures, also schedules a change to the members of a random group. That change starts before
+    /// the load is retried.
     fn inject_load_error(&mut self, n: usize, load: &Load) -> Option<usize> {
         let load_errors = &mut self.nodes[n].storage.load_errors;
         for i in 0..load_errors.len() {

@@ -1,5 +1,8 @@
-//! The tap observes everything that the server sends to clients and backends. It decodes each frame and API response at
-//! the moment it leaves the shard, and checks it against the current contents of the disks.
+//! The tap observes everything that the server sends to clients and backends. It decodes and records each frame and API
+//! response at the moment it leaves the shard. If a frame or response refers to a stored message, the tap checks that
+//! message against the current contents of the disks.
+//!
+//! An *intent* is the history's record of one message that a client or backend wants to send.
 
 use super::World;
 use crate::state_machine::SimStateMachine;
@@ -149,6 +152,8 @@ impl<M: SimStateMachine> World<M> {
         }
         let user = device.user;
         let json = device.json;
+        // CONNACK has a version byte only for JSON-RPC and from protocol version 4 on. The server's highest version is
+        // 6.
         let version_ok = ack.server_version == (json || device.version >= 4).then_some(device.version.min(6));
         let key_pair_index = device.key_pair_index;
         if !version_ok {
@@ -166,6 +171,7 @@ impl<M: SimStateMachine> World<M> {
                     reason: "a CONNACK without usable keys, or with keys for JSON-RPC",
                 });
             }
+            // A visitor (a user whose uid ends with `___vstr`) may be allowed to log in without a stored token.
             let is_visitor = wukong_check::history::model::verdict::is_visitor(&self.history.users[user as usize]);
             if self.conns[conn as usize].wrong_token && !is_visitor {
                 self.record_event(HistoryEvent::ProtocolViolation {
@@ -222,11 +228,14 @@ impl<M: SimStateMachine> World<M> {
                     }) {
                         violations.0 |= ViolationFlags::ROW_MISMATCH;
                     }
+                    // When the first message of a person channel is acknowledged, the memberships of its users must be
+                    // durable.
                     if ack.message_seq == 1 && !self.has_durable_memberships(channel) {
                         violations.0 |= ViolationFlags::NO_MEMBERSHIP;
                     }
                     self.record_acked(channel, ack.message_seq);
                 }
+                // A SEND without a valid channel, with a wrong signature or with an invalid size must not succeed.
                 _ => violations.0 |= ViolationFlags::UNSOLICITED,
             }
         }
@@ -263,8 +272,8 @@ impl<M: SimStateMachine> World<M> {
             }
         }
         self.tap_send_result(call, &response);
-        // In a cluster, a call that this node has refused may still take effect later at another node. There is then no
-        // upper bound for the seqs that the call can see.
+        // In a cluster, a call that this node has refused may still take effect later on another node. The end of the
+        // call therefore gives no upper bound for the seqs that the call can see.
         if self.nodes.len() > 1 && matches!(response, ApiResponse::Refused(_)) {
             highest.fill(u64::MAX);
         }

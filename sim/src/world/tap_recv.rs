@@ -25,6 +25,7 @@ impl<M: SimStateMachine> World<M> {
             Some(keys) => keys.decrypt(&recv.payload).ok().map(Bytes::from),
             None => conn_state.json.then(|| recv.payload.clone()),
         };
+        // The payload starts with a tag that holds the index of the intent (the history's record of the sent message).
         let intent = plaintext.as_deref().and_then(tag).filter(|i| (*i as usize) < self.history.intents.len());
         if !plaintext.as_ref().is_some_and(|plaintext| self.check_payload(recv.message_id, plaintext)) {
             violations.0 |= ViolationFlags::PAYLOAD;

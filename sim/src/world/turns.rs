@@ -1,7 +1,7 @@
 //! Runs the turns of a shard: delivers its inputs and executes its outputs.
 //!
-//! A *turn* is one iteration of a shard's event loop. If `World::runtime` is `Some`, the production runtime runs the
-//! turns instead of this module.
+//! A *turn* is one iteration of a shard's event loop. A *load* is a disk read that a shard has started. If
+//! `World::runtime` is `Some`, the production runtime runs the turns instead of this module.
 
 use super::cluster::node_index;
 use super::net::global_shard_id;
@@ -63,7 +63,7 @@ impl<M: SimStateMachine> World<M> {
         let inputs_max = u64::from(self.scenario.time.inputs);
         let mut remaining = if inputs_max > 1 { self.rng.turn.between(1, inputs_max) } else { 1 };
         // If the shard's deadline has passed, `Input::Deadline` comes randomly before or after the other inputs. In 1
-        // of 64 turns, the shard also gets this input spuriously.
+        // of 64 turns, the shard also gets a spurious `Input::Deadline`, which it must tolerate.
         let choice = self.rng.turn.below(64);
         let deadline_first = deadline_due && choice & 1 == 0;
         if deadline_first || choice == 63 {
@@ -80,8 +80,9 @@ impl<M: SimStateMachine> World<M> {
         self.drain_outputs(n, shard);
     }
 
-    /// Returns the next input for a shard: a deferred input that it now accepts, or else one from its inbox. Inbox
-    /// inputs that it does not accept are deferred.
+    /// Returns the next input for a shard: a previously deferred input that the shard now accepts, or else an input
+    /// from its inbox. An inbox input is deferred if the shard applies backpressure to it, or if an earlier input of
+    /// the same connection is still deferred.
     fn next_input(&mut self, n: usize, shard: u8) -> Option<Input> {
         let ix = usize::from(shard);
         if let Some(key) = self.nodes[n].process.shards[ix].next_deferred() {
@@ -136,7 +137,8 @@ impl<M: SimStateMachine> World<M> {
         sim_shard.machine.handle(now, input);
     }
 
-    /// Executes all outputs of a shard. An armed crash can fire between any two outputs.
+    /// Executes all outputs of a shard. A crash fault that is waiting for its trigger (an `ArmedCrash`) can fire after
+    /// any output.
     fn drain_outputs(&mut self, n: usize, shard: u8) {
         let ix = usize::from(shard);
         let incarnation = self.nodes[n].process.incarnation;

@@ -74,6 +74,8 @@ fn replica_state_is_explained() {
 fn exhaustive_search_finds_no_violation() {
     let boot = Bounds { start_with_leader: false, entries: 0, crashes: 0, ..Bounds::default() };
     let appended = Bounds { elections: 0, crashes: 0, ..Bounds::default() };
+    // `assigned` is `true` for a channel, whose leader is chosen by the slot leader, and `false` for a group that
+    // elects its own leader.
     for (assigned, bounds) in [(false, boot), (false, appended), (true, appended)] {
         let result = search(assigned, bounds, None, 50_000);
         assert!(result.violation.is_none(), "{:?}", result.violation);

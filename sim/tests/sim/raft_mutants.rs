@@ -1,4 +1,6 @@
-//! Tests the Raft simulator's tools (`explain`, `explore` and the exhaustive search) against mutants.
+//! Tests the Raft simulator's tools against mutants (deliberate bugs). `explain` builds the causal chain that leads to
+//! a violation, `explore` continues a run in several random branches, and the exhaustive search visits all states
+//! within given bounds. A *plan* determines a run.
 
 use std::path::Path;
 use wukong_core::mutants::RaftMutant;

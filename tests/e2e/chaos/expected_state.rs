@@ -1,7 +1,7 @@
 //! Records the acks, deliveries and webhook calls of a chaos run, and compares them with the stored messages.
 //!
 //! A user *writes* a message once, which creates it. The user may then *send* it several times, until it is
-//! acknowledged.
+//! acknowledged. A *sync* is a read of a channel's messages through the HTTP API.
 
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -123,7 +123,7 @@ pub struct ExpectedState {
     /// The index of the node that received SIGTERM, while a `Shutdown` fault is active.
     pub stopping_node: Option<usize>,
     /// Messages that were unacknowledged when the stopping node closed their connection. Such a message is a violation
-    /// only if the stopping node had already accepted it.
+    /// only if the ack of its resend shows that the stopping node had already stored it.
     unacked_at_shutdown: BTreeSet<MessageKey>,
     /// If `true`, users write no new messages.
     pub writes_stopped: bool,
@@ -198,8 +198,8 @@ impl ExpectedState {
             }
             self.report.failover_times.push(elapsed);
         }
-        // Bits 12 to 21 of a message ID identify the node that accepted the SEND. If that is the stopping node, it
-        // stored the message but closed the connection without a SENDACK.
+        // Bits 12 to 21 of a message ID hold the ID (index + 1) of the node that accepted the SEND. If that is the
+        // stopping node, it stored the message but closed the connection without a SENDACK.
         if self.unacked_at_shutdown.remove(&key)
             && self.stopping_node.is_some_and(|node| (id >> 12) & 1023 == node as i64 + 1)
         {
@@ -239,6 +239,7 @@ impl ExpectedState {
         let key = MessageKey::parse(message["client_msg_no"].as_str().expect("client_msg_no is a string"));
         let (channel, seq) =
             (&mut self.channels[key.channel], message["message_seq"].as_u64().expect("message_seq is a number"));
+        // Report a seq that arrives for the first time after a higher seq. Duplicates are allowed.
         if channel.webhook_seqs.above_watermark.last() > Some(&seq)
             && channel.webhook_seqs.missing(seq).last() == Some(seq)
         {
@@ -261,8 +262,8 @@ impl ExpectedState {
         self.members().map(|member| member.written.len()).collect()
     }
 
-    /// Returns `true` if all messages that existed at an earlier call of `written_counts` are acknowledged. The
-    /// argument is the result of that call.
+    /// Returns `true` if all messages that are counted in `written_counts` are acknowledged. The argument is the result
+    /// of an earlier call of the method with the same name.
     pub fn has_acked(&self, written_counts: &[usize]) -> bool {
         self.members()
             .zip(written_counts)
@@ -414,8 +415,8 @@ impl fmt::Display for ChaosReport {
 
 #[test]
 fn each_kind_of_violation_is_detected() {
-    // User 0 writes two messages to user 1 through node 1, which stores them with the given `seqs`. `GROUPS` is the
-    // index of their person channel.
+    // User 0 writes two messages to user 1 through the node with ID 1 (index 0), which stores them with the given
+    // `seqs`. `GROUPS` is the index of their person channel.
     let first_violation = |seqs: [u64; 2], corrupt: fn(&mut ExpectedState, &mut Vec<StoredMessage>)| {
         let (mut expected, mut log) = (ExpectedState::new(), Vec::new());
         for seq in seqs {

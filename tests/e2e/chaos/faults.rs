@@ -143,8 +143,9 @@ impl Fault {
                 world.shared.expected().stopping_node = Some(victim);
                 assert_eq!(node.sigterm().code(), Some(0));
                 sleep(self.duration);
-                // Wait for the acks of resent messages before the victim restarts. While it is down, a message ID with
-                // the victim's node ID proves that the victim accepted the message before it exited.
+                // Wait for the acks of resent messages before the victim restarts. While the victim is down, it cannot
+                // assign message IDs. An ack with the victim's node ID therefore proves that the victim accepted the
+                // message before it exited.
                 assert!(world.wait_until_caught_up(), "the two remaining nodes did not catch up");
                 world.shared.expected().stopping_node = None;
             }

@@ -1,5 +1,6 @@
 //! Simulated users that behave like a correct client app. When a connection fails, they reconnect to another node and
-//! resend unacknowledged messages with the same `client_msg_no`. They sync their channels once after each login.
+//! resend unacknowledged messages with the same `client_msg_no`. Once after each login, they *sync* their channels,
+//! that is, fetch missed messages through the HTTP API.
 
 use super::NODES;
 use super::expected_state::{ExpectedState, MessageKey, USERS, Violation, uid};
@@ -21,8 +22,8 @@ const PAGE_SIZE: u32 = 500;
 /// State that is shared by the user tasks and the thread that injects faults.
 pub struct SharedState {
     expected: Mutex<ExpectedState>,
-    /// A notification on this channel makes every user write to each of their chat channels immediately. This keeps
-    /// measurements, such as the failover time, independent of the message rate.
+    /// A notification on this `watch` channel makes every user write a new message to each of their chat channels
+    /// immediately. This keeps measurements, such as the failover time, independent of the message rate.
     pub write_trigger: watch::Sender<()>,
     /// The TCP address and an HTTP API client for each node.
     nodes: Vec<(String, Api)>,
@@ -94,7 +95,8 @@ struct UserSession<'a> {
 }
 
 impl UserSession<'_> {
-    /// Runs the session until the connection fails. Returns `Ok` if the node stops responding.
+    /// Runs the session until the connection fails. Returns `Ok` if the node stops responding, and `Err` if the
+    /// connection is closed or the node violates the protocol.
     async fn run(&mut self, channels: &[usize], write_interval: Duration) -> Result<(), RecvError> {
         let unacked = self.shared.expected().unacked_messages(self.user);
         unacked.into_iter().for_each(|key| self.send(key));

@@ -2,7 +2,7 @@
 //!
 //! - `wukongim check-data` and `wukongim run` agree on whether the directory is usable.
 //! - No acknowledged message is lost silently.
-//! - A corrupt block does not make other data unavailable.
+//! - A corrupt block does not stop the server, and at least some other users can still send messages.
 
 mod cases;
 
@@ -108,10 +108,12 @@ fn pad_wal(server: &Server) {
     }
 }
 
-/// Removes each SST file without which `check-data` still succeeds.
+/// Removes the SST files that the database no longer uses. A file counts as unused if `check-data` still succeeds
+/// without it.
 ///
 /// RocksDB rewrites the first SST file of a column family soon after startup. A crash at that moment leaves both the
-/// old and the new file. Corrupting the unused one would have no effect, and the case would fail.
+/// old and the new file. Corrupting the unused one would have no effect, so a test case that expects an error would
+/// fail.
 fn remove_obsolete_sst_files(dir: &Path) {
     for sst_file in db_files(dir, ".sst") {
         let bytes = fs::read(&sst_file).expect("read the SST file");

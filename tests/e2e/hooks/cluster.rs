@@ -1,5 +1,8 @@
-//! Tests hooks, stream events and search in a cluster of three processes, one of which is killed and restarted
-//! (docs/operations/cluster.md).
+//! Tests hooks, stream events and search in a cluster of three processes, one of which is killed and, in some tests,
+//! restarted (docs/operations/cluster.md).
+//!
+//! `create_groups` creates one group per node, so `groups[2]` is in a slot that node 3 leads. `kill_third` kills that
+//! node. A *dead letter* is a hook event that the server has stopped retrying.
 
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -110,7 +113,8 @@ fn hook_tasks_and_dead_letters_survive_node_failure() {
     let (mut cluster, state, _receiver) = start_with_backend("");
     let (groups, other_groups, mut round) = (create_groups(&cluster, "g"), create_groups(&cluster, "h"), 0);
     send(&cluster.nodes[0], &groups[2..], "poison");
-    // A message becomes a dead letter only if the backend accepts other messages between its failures, so keep sending.
+    // Before the max retry age, a message becomes a dead letter only if the backend accepts other messages between the
+    // failed calls for that message. Therefore, keep sending.
     let id = wait_for("a dead letter", HOOK_TIMEOUT, || {
         round += 1;
         send(&cluster.nodes[0], &other_groups[2..], &format!("good {round}"));

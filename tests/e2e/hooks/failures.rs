@@ -1,5 +1,8 @@
 //! Tests hook delivery when the backend fails, and when the server stops or crashes during the outage
 //! (backend-integration 1.6).
+//!
+//! A *feed* is the server's queue of one kind of event for one backend. `wait_for_feed` polls its status in
+//! `GET /hooks`.
 
 use serde_json::{Value, json};
 use wukong_tests::support::hooks::receiver::{OK, Reply};
@@ -8,7 +11,8 @@ use wukong_tests::support::run_in_parallel;
 
 #[test]
 fn events_arrive_in_order_after_backend_recovers() {
-    // Each failure is the backend's reply (`None` stops the backend) and a text that the reported error must contain.
+    // Each failure is a pair: the backend's reply (`None` stops the backend), and a text that the reported error must
+    // contain.
     let common_failures = [
         (None, "no connection"),
         (Some(Reply::Error), "out of order"),

@@ -1,4 +1,7 @@
 //! Tests the operator's view of hooks: dead letters, metrics, settings and warnings.
+//!
+//! A *poison message* is one that the backend always rejects. It becomes a *dead letter*: the server stops retrying it,
+//! and stores it until an operator retries or drops it.
 
 use serde_json::{Value, json};
 use wukong_tests::support::hooks::receiver::{OK, Reply};
@@ -13,8 +16,8 @@ fn poison_messages_become_dead_letters_managed_by_cli() {
         w.send(json!({"channel_id": to, "client_msg_no": format!("bad-{to}")}));
     }
     let mut good_ids = vec![w.send(json!({}))["message_id"].take()];
-    // Before the max retry age, a message becomes a dead letter only if the backend accepts other messages between its
-    // failures, so keep sending.
+    // Before the max retry age, a message becomes a dead letter only if the backend accepts other messages between the
+    // failed calls for that message. Therefore, keep sending.
     let dead_letters = wait_for("four dead letters", HOOK_TIMEOUT, || {
         good_ids.push(w.send(json!({"channel_id": "flo"}))["message_id"].take());
         w.wait_for_items(NOTIFY, good_ids.len() - 1);

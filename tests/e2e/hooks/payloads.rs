@@ -1,5 +1,8 @@
 //! Tests which webhook events are sent, their payloads, and the options that change them (backend-integration 1.1, 1.3,
 //! 1.4, 1.7).
+//!
+//! A *command* is a message with the `sync_once` flag. The *audience* of a group message is the list of `subscribers`
+//! to which its sender restricts it.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -103,8 +106,8 @@ fn notify_and_offline_payloads_match_field_by_field() {
         let topic = with_fields(&group(), json!({"topic": "t1", "setting": 8, "expire": 3600}));
         verifier.send_and_expect(topic, json!({"message_seq": 2}), [same(), same()]);
         verifier.send_and_expect(json!({"header": header(1, 0, 0)}), json!({"message_seq": 0}), [none(), same()]);
-        // As in upstream, the event uses the second uid of the stored channel ID (`uid1@uid2`). Here, that is the
-        // sender's uid.
+        // For a command in a person channel, `msg.notify` names the channel after the second uid of the stored channel
+        // ID (`uid1@uid2`), as upstream does. Here, that is the sender's uid.
         verifier.send_and_expect(json!({"header": header(0, 0, 1)}), same(), [with_channel_id("ann____cmd"), same()]);
         verifier.send_and_expect(json!({"from_uid": ""}), same(), [same(), json!({"from_uid": "____system"})]);
         let subscriber_command = |no_persist| {

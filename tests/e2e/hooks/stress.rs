@@ -136,7 +136,8 @@ fn run_stress_test(test_name: &str, transport: &str) {
                 expected.insert((event.to_owned(), format!("g{group}"), ack.message_seq), ack.message_id);
             }
         }
-        // Make each receiver mode last longer than the server's maximum backoff.
+        // Pause after each burst, so that each receiver mode lasts longer than the server's maximum backoff between
+        // retries.
         std::thread::sleep(Duration::from_millis(30));
     }
     drop(receiver);

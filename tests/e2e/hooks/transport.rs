@@ -75,7 +75,7 @@ fn webhook_thread_has_lower_cpu_priority_than_interceptors() {
         // The nice value is the 19th field of `stat`.
         stat.split(' ').nth(18).unwrap().parse().unwrap()
     };
-    // Interceptors run on the thread `hooks`.
+    // Interceptors (hooks that a client waits for, such as `beforeSend`) run on the thread `hooks`.
     assert_eq!((nice("hooks"), nice("webhooks")), (nice("shard-0"), (nice("shard-0") + 10).min(19)));
 }
 

@@ -137,8 +137,8 @@ fn url_decode(text: &str) -> String {
 
 /// Returns the first `limit` of the `rows` that were created before the time `before` (0 means no bound), newest first.
 ///
-/// Every 600 consecutive rows get the same creation time. That is more than the importer's page size, so the importer
-/// must request larger pages.
+/// Each group of 600 consecutive rows gets the same creation time. That is more than the importer's initial page size.
+/// The importer pages by creation time, so it can get past such a group only by requesting a larger page.
 fn paginate(mut rows: Vec<Value>, before: usize, limit: usize) -> Value {
     rows.iter_mut().enumerate().for_each(|(index, row)| row["created_at"] = json!(1_000 - index / 600));
     rows.retain(|row| before == 0 || row["created_at"].as_u64() < Some(before as u64));
@@ -180,7 +180,8 @@ impl FakeSource {
         wait_for("a held request", HOLD_TIMEOUT, || self.data().has_held_request.then_some(()));
     }
 
-    /// Releases the held requests, and from now on holds the requests that contain `pattern`.
+    /// From now on, holds the requests that contain `pattern`, or no requests if it is `None`. Requests that are
+    /// already held are released unless they contain the new pattern.
     pub fn hold_requests(&self, pattern: Option<&'static str>) {
         let mut data = self.data();
         (data.hold_pattern, data.has_held_request) = (pattern, false);

@@ -44,6 +44,7 @@ impl Drop for ImportProcess {
     }
 }
 
+/// Turns `message` into a streamed message with one lane, `main`. The lane has the given `status` and `text`.
 fn set_stream(message: &mut Value, status: &str, text: &str) {
     let lane = json!({"event_key": "main", "status": status, "snapshot": {"kind": "text", "text": text}});
     (message["setting"], message["stream_data"]) = (json!(2), json!(BASE64_STANDARD.encode(text)));
@@ -58,6 +59,7 @@ fn set_stream(message: &mut Value, status: &str, text: &str) {
 fn start_sample_source(team_messages: usize) -> FakeSource {
     let mut data = SourceData::default();
     let devices = [("ann", 0, "a0"), ("ann", 1, "a1"), ("bob", 0, "b0"), ("eve", 0, "e0"), ("fay", 0, "")];
+    // Each device is `(uid, device flag, token)`. Each channel `record` below is `(ban, disband)`.
     data.devices = devices.map(|(uid, flag, token)| (uid.to_owned(), flag, token)).into();
     data.channel("eve", 1).record = Some((1, 0));
     data.channel("cid", 1).lists = [("denylist", vec!["bob"])].into();
@@ -95,6 +97,7 @@ fn column(rows: &Value, name: &str) -> Value {
     rows.as_array().unwrap_or_else(|| panic!("not an array: {rows}")).iter().map(|row| row[name].clone()).collect()
 }
 
+/// Logs in and returns the reason code of the refusal, or `None` if the login succeeded.
 fn login_refusal(server: &Server, uid: &str, device_flag: u8, token: &str) -> Option<ReasonCode> {
     match Connection::connect(&server.tcp(), &Login { device_flag, token: token.to_owned(), ..Login::new(uid) }) {
         Ok(_) => None,
@@ -135,6 +138,8 @@ fn assert_sample_imported(source: &FakeSource, server: &Server) {
     );
     assert_eq!([login_refusal(server, "ann", 0, "a0"), login_refusal(server, "ann", 1, "a1")], [None; 2]);
     assert!(login_refusal(server, "ann", 0, "a1").is_some() && login_refusal(server, "eve", 0, "e0").is_some());
+    // Each `outcome` is `(reason code, seq)`. The codes are `Success` (1), `SubscriberNotExist` (3), `InBlacklist` (4),
+    // `NotInWhitelist` (13) and `Ban` (19).
     for (from, to, kind, outcome) in [
         ("cid", "team", 2, (1, last_seq + 1)),
         ("robot", "team", 2, (1, last_seq + 2)),
@@ -154,6 +159,7 @@ fn assert_sample_imported(source: &FakeSource, server: &Server) {
 fn import_is_exactly_once_when_importer_and_server_are_killed() {
     let (source, dir, mut server) = (start_sample_source(2_100), TempDir::new(), Server::start(options()));
     let to = server.http();
+    // Kill the importer at three points. Before each kill, check that a second importer cannot use the same state file.
     for pattern in ["/cluster/channels?limit", "conversations?uid=cid", "\"start_message_seq\":501"] {
         source.hold_requests(Some(pattern));
         let _killed = ImportProcess::start(&source, &to, &dir, &[]);

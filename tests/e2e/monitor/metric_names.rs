@@ -46,8 +46,8 @@ fn selectors(expr: &str) -> Vec<(&str, &str)> {
 /// Other kinds of matchers are ignored.
 fn is_served(name: &str, matchers: &str) -> bool {
     let labels: Vec<&str> = matchers.split(',').map(str::trim).filter(|m| m.contains("=\"")).collect();
-    // A counter or gauge can be declared without having any series. For example, a metric with one series per
-    // interceptor has none if no interceptor is configured.
+    // A counter or gauge can be declared without having any series. For example, some metrics have one series per
+    // interceptor (a hook that can reject messages). They have no series if no interceptor is configured.
     let is_declared = served_metrics().iter().any(|(served, kind)| served == name && *kind != "histogram");
     let has_series = series(&SAMPLE_METRICS).any(|(served, _)| {
         served.split('{').next() == Some(name) && labels.iter().all(|label| served.contains(*label))

@@ -151,6 +151,7 @@ fn timeline_is_reported_incomplete_after_steps_are_overwritten() {
     for n in 0..10 {
         send_to_group(&mut client, &msg_no(n));
     }
+    // Wait for all steps of the last message: `sent`, `stored`, `accepted`, and 89 times `offline`.
     wait_for_json(&server, &format!("/timeline?client_msg_no={}", msg_no(9)), |last| {
         list(&last["steps"]).len() == 3 + 89
     });
@@ -160,7 +161,8 @@ fn timeline_is_reported_incomplete_after_steps_are_overwritten() {
     let newest = server.api().get("/timeline?uid=u7&limit=1").json();
     assert!(newest["more"] == true && newest["steps"][0]["client_msg_no"] == msg_no(9), "{newest}");
 
-    // Above `TIMELINE_OFFLINE_UIDS_MAX` offline recipients, the timeline records only their count.
+    // If a push has more than `TIMELINE_OFFLINE_UIDS_MAX` recipients, the timeline records only the number of offline
+    // recipients, not their uids.
     create_group(&server, (0..150).map(|n| format!("u{n}")).collect());
     send_to_group(&mut client, "large");
     wait_for_steps(&server, "client_msg_no=large&uid=u7", json!([{"step": "offline", "uid": "", "count": 149}]));

@@ -78,6 +78,7 @@ impl World {
         });
     }
 
+    /// Compares the stored messages with the messages that the senders sent and received.
     fn check_consistency(&self) -> ConsistencyReport {
         let mut api = self.server.api();
         let mut report = ConsistencyReport::default();

@@ -113,10 +113,10 @@ impl Sender {
         }
     }
 
-    /// Appends a new message to the log without sending it, and returns its index.
+    /// Appends a new message to `self.log` without sending it, and returns its index.
     fn new_message(&mut self) -> usize {
         let index = self.log.sent.len();
-        // Every 16th payload is large enough to be stored in a blob file.
+        // Every 16th payload is large enough to be stored in a RocksDB blob file.
         let padding = "#".repeat(if index % 16 == 15 { 6_000 } else { index * 37 % 300 });
         let payload = format!(r#"{{"type":1,"content":"{} {index} {padding}"}}"#, self.log.uid);
         let client_msg_no = sys::new_msg_no();

@@ -8,7 +8,8 @@ use std::process::{Command, Stdio};
 use wukong_tests::server_binary;
 use wukong_tests::support::{Api, HttpResponse, Options, Server, TIMEOUT};
 
-/// The routes that a cross-origin request must not reach: those that read or change data, and one that does not exist.
+/// A sample of the routes that a cross-origin request must not reach. It has routes that read or change data, and one
+/// route that does not exist.
 const ROUTES: &[(&str, &str)] = &[
     ("POST", "/message/send"),
     ("POST", "/message/sendbatch"),

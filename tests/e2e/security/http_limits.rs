@@ -12,8 +12,8 @@ use wukong_tests::support::{Options, Server, TIMEOUT};
 const MIB: usize = 1 << 20;
 /// Returns a lower bound for the server's HTTP connection limit, and a number of connections that exceeds that limit.
 ///
-/// Both depend on the file descriptor limit. The server inherits that limit from this process, which needs a descriptor
-/// for each connection too.
+/// Both numbers depend on the file descriptor limit, which the server inherits from this process. This process also
+/// needs a descriptor for each connection.
 fn capacity_and_flood_size() -> (usize, usize) {
     let limit = getrlimit(Resource::Nofile);
 
@@ -55,8 +55,8 @@ fn idle_and_slow_connections_do_not_block_backend() {
     for _ in 0..5 {
         assert_eq!(post_token(&server, &[]), 200);
     }
-    // Most of the slow connections are still open, so no timeout has closed them. The server must therefore have
-    // evicted a few of them to admit the requests above. Its default limit is 1,024 connections.
+    // Most of the slow connections are still open, so no timeout has expired yet. The server must therefore have
+    // evicted (closed) some of them to admit the requests above. Its default limit is 1,024 connections.
     let waiting = count_waiting(&slow_conns);
     assert!(
         (capacity..1_024).contains(&waiting),
@@ -130,5 +130,6 @@ fn memory_use_is_proportional_to_request_body_size() {
         started.elapsed()
     );
     assert!(before < 200, "{before} MiB after one body");
+    // Allow twice the size of each of the eight bodies, plus 100 MiB for the rest of the server.
     assert!(after < 8 * 31 * 2 + 100, "{after} MiB after eight bodies");
 }

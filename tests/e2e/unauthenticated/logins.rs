@@ -21,6 +21,8 @@ fn login_refusal(server: &Server, uid: &str, token: &str) -> Option<ReasonCode> 
 
 const AUTH_FAILED: Option<ReasonCode> = Some(ReasonCode::AUTH_FAIL);
 
+/// The *manager* is the built-in user `____manager`, which logs in with the manager token. A *visitor* is a user whose
+/// uid ends in `___vstr`.
 #[test]
 fn manager_needs_token_and_visitor_needs_it_only_if_registered() {
     let server = Server::start(Options::default());
@@ -115,7 +117,8 @@ fn proxy_protocol_sets_client_address_on_tcp_and_websocket_ports() {
             assert_eq!(reported_ip(server, b"", use_websocket), "127.0.0.1", "the header is optional");
         }
     }
-    // If the address in the PROXY header is a trusted proxy, its `X-Forwarded-For` header is trusted too.
+    // If the address in the PROXY header belongs to a trusted proxy, the server also trusts the `X-Forwarded-For`
+    // header of that connection.
     let [header, _] = proxy_headers("10.0.0.7");
     let mut client = RawClient::websocket_via_proxy(&trusting, &header, "X-Forwarded-For: 203.0.113.9\r\n");
     assert!(client.send_ws_message(&connect_frame("bob", "")));
@@ -224,6 +227,7 @@ fn failed_logins_are_logged_once_per_address() {
     for host in ["203.0.113.9", "203.0.113.10"] {
         for _ in 0..5 {
             let mut client = RawClient::websocket(&server, &format!("X-Forwarded-For: {host}\r\n"));
+            // The uid tries to forge a log line. The server must escape it.
             assert!(client.send_ws_message(&connect_frame(
                 "eve\n login refused for 127.0.0.1 (uid \"ann\", wrong token)",
                 "wrong"

@@ -79,10 +79,10 @@ fn silence(conn: &mut RawConn) -> CheckResult {
     }
 }
 
-/// Checks the outcome `expected`, which is the `expected` field of a vector.
+/// Checks that the server reacts as `expected` says. `expected` is the field of that name in a vector.
 ///
-/// `unauthenticated` is `true` if the vector was sent before login. `has_send` is `true` if it starts with a SEND
-/// frame.
+/// `unauthenticated` is `true` if the vector was sent before login. `has_send` is `true` if the vector starts with a
+/// SEND frame.
 pub fn outcome(conn: &mut RawConn, expected: &str, unauthenticated: bool, has_send: bool) -> CheckResult {
     let parse_reason = |prefix: &str| expected.strip_prefix(prefix)?.split(',').next()?.parse::<u8>().ok();
     if let Some(reason) = parse_reason("connack:") {

@@ -1,7 +1,8 @@
 //! Tests plugins in a cluster of three nodes, including node crashes and restarts (docs/operations/cluster.md).
 //!
-//! The tests use the probe plugin in `probe.py`, which records the calls that it receives. A plugin number is
-//! upstream's term for a plugin's id.
+//! The tests use the *probe* plugin in `probe.py`, which records the calls that it receives. A *plugin number* is
+//! upstream's term for a plugin's id. A *binding* makes a user a *bot*: the plugin receives the messages that are sent
+//! to that user.
 
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -54,6 +55,8 @@ fn plugin_config_and_bindings_are_consistent_across_nodes() {
     post(&cluster.nodes[0], "/plugin/bind", bot_binding("bob"));
     assert!(get(&cluster.nodes[0], "/hooks")["warnings"].is_null());
     let (groups, mut ann) = (create_groups(&cluster, "g"), login(&cluster.nodes[0], "ann", "", 0).unwrap());
+    // Makes probe `a` call the server's RPC `path`. The keys of `fields` are protobuf field numbers. `pick` selects a
+    // nested field of the result by its field numbers.
     let call = |path: &str, fields, pick: &str| {
         cluster.nodes[0].api().post(&format!("/plugins/a/call?path={path}&pick={pick}"), &fields).json()
     };
@@ -69,8 +72,9 @@ fn plugin_config_and_bindings_are_consistent_across_nodes() {
         assert!(text(&page[0]).contains(text(&probe_observed(node, "a", "socket"))));
     }
 
-    // Stop plugin a on node 3, so that a hook task for it stays pending there. After node 3 is killed, the task must
-    // reach plugin a on another node, although that node installed the plugins in a different order.
+    // Stop plugin `a` on node 3, so that a hook task (the stored record of an undelivered event) for that plugin stays
+    // pending. After node 3 is killed, the event must reach plugin `a` on another node, although that node installed
+    // the plugins in a different order.
     fs::remove_file(cluster.nodes[2].dir().join("plugins/a.wkp")).unwrap();
     wait_until("plugin a to stop", || get(&cluster.nodes[2], "/plugins")[0]["status"] != 1);
     send(&cluster.nodes[0], &groups[2..], "pending");

@@ -4,8 +4,9 @@
 //! commands. It appends `+` and its *plugin number* to any other payload, so the stored payload shows which plugins
 //! ran. A plugin number is upstream's term for a plugin's ID. It is a string, such as `a`.
 //!
-//! `send_to_bob` returns the reason code of the SENDACK: 1 is `Success` and 15 is `SystemError`. `processes` returns
-//! how many processes of a plugin were started, and how many are still alive.
+//! `World::start` installs one probe for each pair of plugin number and priority. `send_to_bob` returns the reason code
+//! of the SENDACK: 1 is `Success` and 15 is `SystemError`. `processes` returns how many processes of a plugin were
+//! started, and how many are still alive.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -118,7 +119,7 @@ fn server_restarts_leave_one_process_per_plugin() {
         w.wait_until_running("b");
     }
     // Each message should have passed through both plugins. On a busy host, however, the server may stop waiting for a
-    // plugin to start, and then logs a warning instead.
+    // plugin that starts slowly. The server then logs a warning, so count these warnings too.
     let intercepted_by_both = w.history().iter().filter(|payload| *payload == "hi+a+b").count();
     assert!(
         intercepted_by_both + w.server.log().matches("messages no longer wait for it").count() >= 10,

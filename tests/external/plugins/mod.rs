@@ -5,9 +5,13 @@
 //!
 //! Most tests use the probe plugin in `probe.py`, which records the calls that it receives. It runs certain message
 //! payloads, such as `crash`, as commands. To any other payload it appends `+` and its plugin number (its id).
+//! `World::start` installs one probe for each pair of plugin number and priority.
 //!
-//! The numeric keys in JSON objects are protobuf field numbers. Among the SENDACK reason codes, 1 is `Success` and 15
-//! is `SystemError`.
+//! A *bot* is a user who is bound to a plugin. The plugin receives the messages that are sent to that user.
+//!
+//! The numeric keys in JSON objects are protobuf field numbers. The last argument of `call`, such as `"1.5.11"`,
+//! selects a nested field of the result by its field numbers. Among the SENDACK reason codes, 1 is `Success` and 15 is
+//! `SystemError`.
 
 mod cluster;
 mod lifecycle;
@@ -106,6 +110,8 @@ fn bots_get_user_messages_and_persist_after_gets_stored_messages() {
     );
 }
 
+/// An *audience* is a list of `subscribers` in the send request. It restricts a message to those members of the
+/// channel.
 #[test]
 #[ignore = "needs Python 3"]
 fn audience_messages_are_hidden_from_plugins() {

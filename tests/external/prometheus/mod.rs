@@ -32,8 +32,8 @@ fn metrics_pass_promtool_check() {
     fs::write(&path, &*SAMPLE_METRICS).unwrap();
     let out = promtool().args(["check", "metrics"]).stdin(File::open(path).unwrap()).output().unwrap();
     let output = String::from_utf8([out.stdout, out.stderr].concat()).unwrap();
-    // Exactly one warning is expected: this metric's unit is not seconds. Its name is kept for compatibility with
-    // upstream.
+    // Exactly one warning is expected: the unit of `app_message_latency_milliseconds` is not seconds. That metric keeps
+    // its name for compatibility with upstream.
     assert!(output.trim().lines().count() == 1 && output.starts_with("app_message_latency_milliseconds"), "{output}");
 }
 

@@ -21,8 +21,9 @@ fn send_step(client: Client, from: &SdkUser, recipients: &[&SdkUser], send: impl
     }
 }
 
-/// If `client` is the Go SDK, stops the test harness from killing a cluster node (see `support::Victim`). After a
-/// failover, the new leader may push several messages at once, which that SDK cannot read.
+/// If `client` is the Go SDK, stops the test harness from killing a cluster node. The harness does that with
+/// `WUKONGIM_TEST_NODES=3+kill` (see `support::Victim`). After a failover, the new leader may push several messages at
+/// once, which the Go SDK cannot read.
 fn suspend_kills_for_go_sdk(server: &Server, client: Client) {
     if client == Client::Go {
         server.victim.suspend_kills();
@@ -104,7 +105,7 @@ pub fn non_member_and_wrong_token_are_rejected(client: Client) {
     eve.wait_for_all_acks();
     wait_for_received(&ann, 1);
     assert_eq!(received_texts(&ann), ["thank you"]);
-    // A login with a wrong token is rejected (status 3) with the reason code 2.
+    // The SDK must report a rejected login (status 3) with the reason code 2 (`AuthFail`).
     let wrong_token = SdkUser::start_with(client, "eve", "wrong", &server, None);
     let refused = wait_for("the login to be rejected", SDK_TIMEOUT, || wrong_token.state().statuses.first().copied());
     assert_eq!((refused.0, refused.1), (3, 2));
@@ -112,7 +113,8 @@ pub fn non_member_and_wrong_token_are_rejected(client: Client) {
 }
 
 pub fn kicked_client_does_not_reconnect(client: Client) {
-    // The Go SDK ignores the kick. The server closes its connection, and rejects its next login.
+    // The Go SDK ignores the DISCONNECT frame of a kick. It notices the kick only when the server closes its connection
+    // and rejects its next login, so shorten the delay before that close.
     let server = Server::service(if client == Client::Go {
         token_auth_options().shorten_timeout("token-kick-close", 500)
     } else {

@@ -9,7 +9,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 use wukong_tests::support::{Cluster, Server, consistency, wait_for};
 
-/// The node to which one user is connected is killed and does not restart. That user's SDK must call `/route` again and
+/// Kills the node to which one user is connected, and does not restart it. That user's SDK must call `/route` again and
 /// continue on another node.
 #[test]
 #[ignore = "needs Node.js and `scripts/clients.sh js`"]

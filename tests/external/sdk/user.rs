@@ -47,13 +47,15 @@ impl ReceivedMessage {
 pub struct SdkState {
     /// The messages sent and their outcomes.
     pub sender_log: SenderLog,
-    /// Maps a client seq to the index of the message in `sender_log.sent`.
+    /// Maps the client seq of a message (the number that matches a SENDACK to its SEND) to its index in
+    /// `sender_log.sent`.
     by_client_seq: HashMap<u64, usize>,
     /// If `true`, a message that arrives again with the DUP flag is not added to `received`. An application would drop
     /// it too (semantics 5.9.4). The field is set if the test harness kills a cluster node during the test.
     allow_redelivery: bool,
     pub received: Vec<ReceivedMessage>,
-    /// The command messages received, each with its content, channel id and channel type.
+    /// The command messages (sent with `sync_once`) that were received, each with its content, channel id and channel
+    /// type.
     pub commands: Vec<Value>,
     /// Connection status changes as (status, server reason code, time). The status is 0 (closed), 1 (connected), 3
     /// (login rejected) or 4 (kicked).
@@ -97,16 +99,17 @@ impl SdkState {
                 match number("reason") {
                     1 if sent.ack.is_none_or(|a| a == ack) => sent.ack = Some(ack),
                     1 => self.errors.push(format!("conflicting SENDACKs: {:?}, then {event}", sent.ack)),
-                    // Timeout or rate limit. The SDK does not resend the message, which may or may not be stored.
+                    // `SystemError` (usually a timeout) or `RateLimit`. The SDK does not resend the message, which may
+                    // or may not be stored.
                     15 | 22 => sent.refused = true,
                     // The sender is not a member, is on the deny list or is not on the allow list.
                     3 | 4 | 13 => {
                         sent.refused = true;
                         self.denied_reasons.push(number("reason"));
                     }
-                    // The SDK sent the message after it opened the socket but before the CONNACK, so it used the keys
-                    // of the previous session. The SDK resends the message after the CONNACK, so the message stays
-                    // pending until the second SENDACK.
+                    // `PayloadDecodeError`. The SDK sent the message after it opened the socket but before the CONNACK,
+                    // so it used the keys of the previous session. The SDK resends the message after the CONNACK. The
+                    // message stays pending until the second SENDACK.
                     9 => self.stale_key_rejections += 1,
                     _ => self.errors.push(format!("unexpected rejection: {event}")),
                 }
@@ -134,8 +137,8 @@ pub struct SdkUser {
     send_count: AtomicUsize,
     /// Holds `sdk.log`, the stderr of the driver.
     dir: TempDir,
-    /// The cluster node that the test harness kills, if there is one. Each request counts as a step toward the next
-    /// kill.
+    /// The cluster node that the test harness kills repeatedly, if there is one. [`Victim`] schedules the kills by
+    /// counting steps, and each request to the driver is one step.
     victim: Victim,
 }
 

@@ -85,7 +85,8 @@ impl World {
         })
     }
 
-    /// Waits until `GET /hooks` lists a feed for `event` that satisfies `predicate`, and returns that feed.
+    /// Waits until `GET /hooks` lists a feed for `event` that satisfies `predicate`, and returns that feed. A *feed* is
+    /// the server's queue of one kind of event for one backend.
     pub fn wait_for_feed(&self, event: &str, predicate: impl Fn(&Value) -> bool) -> Value {
         wait_for(&format!("the expected state of the {event} feed"), HOOK_TIMEOUT, || {
             let state = self.server.api().get("/hooks").json();

@@ -1,7 +1,8 @@
 //! Tests of the credit-based flow control of Raft links (cluster-and-raft 4.21).
 //!
-//! Node A sends items (Raft messages) to node B. Each class of items (control, data, bulk) has a *window*, which limits
-//! its unacknowledged bytes. *Credit* is the unused part of the window. B returns credit by acknowledging bytes.
+//! Node A sends items (Raft messages) to node B, batched into frames. Each item has a *class*: data (log entries), bulk
+//! (snapshot chunks) or control (everything else). Each class has a *window*, which limits its unacknowledged bytes.
+//! *Credit* is the unused part of the window. B returns credit by acknowledging bytes.
 
 use super::pair::{A, B, Pair, chunk, group_item, replica};
 use bytes::Bytes;
@@ -115,7 +116,8 @@ proptest! {
                     let item = item(class, number, size);
                     wire.sent[class as usize].push(item.clone());
                     wire.pair.send([item]);
-                    // A full queue drops items, so the final check would fail. `rules.rs` covers that case.
+                    // A full queue drops items, which would make the final check fail. Skip such a case; `rules.rs`
+                    // tests full queues.
                     if wire.pair.a.counters().dropped_full > 0 {
                         return Ok(());
                     }

@@ -1,8 +1,11 @@
 //! Tests Raft links under frame loss, duplication, reordering, reconnects and restarts. Every received item (Raft
 //! message) must have been sent, and the items of each Raft group must stay in order.
 //!
-//! A link compresses heartbeats and fetches, which it calls *rows*. The sender *offers* a full list of rows once, and
-//! later refers to that list by its *digest* (a hash). See `link/pack.rs`.
+//! In these tests, each Raft group is a *slot*. Node A leads all slots and sends heartbeats. Node B follows and sends
+//! *fetches* (requests for log entries).
+//!
+//! A link compresses heartbeats and fetches, and calls each of them a *row*. The sender *offers* (sends in full) a list
+//! of rows once, and later refers to that list by its *digest* (a hash). See `core/api/src/link/pack.rs`.
 
 use super::pair::{A, B, CLUSTER, frames, process, replica};
 use bytes::Bytes;
@@ -21,7 +24,7 @@ enum Action {
     /// A node sends a heartbeat (node A) or a fetch (node B) for some slots, and then flushes its link.
     Send {
         from: NodeId,
-        /// A bitmap of the slots that send.
+        /// A bitmap of the slots for which the node sends a heartbeat or fetch.
         slots: u16,
         /// A bitmap of the slots whose high watermark also advances.
         changed: u16,
@@ -66,7 +69,7 @@ fn actions() -> impl Strategy<Value = Vec<Action>> {
 struct Node {
     links: Links,
     incarnation: u64,
-    /// The (seq, high watermark) of each slot's heartbeats (node A) or fetches (node B).
+    /// For each slot, the sequence counter and the high watermark in its last heartbeat (node A) or fetch (node B).
     rows: [(u64, u64); SLOTS as usize],
     /// The context number of the last `ReadReq`, which makes each request unique.
     ctx: u64,
@@ -78,7 +81,8 @@ struct InFlightFrame {
     frame: Bytes,
 }
 
-/// For each node and slot: all items sent, and the index after the last item received.
+/// For each sending node and slot: all items that were sent, and the index in that list after the last item that was
+/// received.
 type SentItems = BTreeMap<(NodeId, u16), (Vec<Item>, usize)>;
 
 struct World {
@@ -244,8 +248,8 @@ proptest! {
     fn received_items_were_sent_and_keep_order(actions in actions()) {
         let mut world = World::new();
         actions.iter().for_each(|action| world.run(action));
-        // Reopen the link at both ends. The nodes then send their rows in full at first, and as a digest afterward. All
-        // rows must arrive.
+        // Reopen the link at both ends. Each node then sends its rows in full at first, and later sends only their
+        // digest. All rows must arrive, and each node must recognize a digest in at least three of the five rounds.
         world.deliver_all();
         world.open_link(A);
         world.open_link(B);

@@ -117,8 +117,8 @@ fn fetch() -> impl Strategy<Value = Fetch> {
     )
 }
 
-/// The number of Raft message kinds that `message` generates. The test `every_kind_is_generated` fails if two numbers
-/// below this value generate the same kind.
+/// The number of Raft message kinds that `message` generates. Its argument `kind` must be below this value. The test
+/// `every_kind_is_generated` checks that each such argument generates a different kind.
 pub const MESSAGE_KINDS: usize = 22;
 
 pub fn message(kind: usize) -> BoxedStrategy<Message> {

@@ -22,7 +22,7 @@ fn class_number(item: &Item) -> usize {
     LinkClass::ALL.iter().position(|c| *c == item.class()).expect("`LinkClass::ALL` should list every class")
 }
 
-/// Splits items by Raft group and link class, and keeps the order within each resulting list.
+/// Splits items by Raft group and link class (control, data or bulk), and keeps the order within each resulting list.
 fn by_group(items: &[Item]) -> Vec<(String, Vec<Item>)> {
     let mut groups: Vec<(String, Vec<Item>)> = Vec::new();
     for item in items {
@@ -104,7 +104,8 @@ proptest! {
     }
 }
 
-/// Simulates 64 idle slot groups for 10 s, at ten heartbeats per second. A leads the groups and B follows.
+/// Simulates 64 idle Raft groups (slots) for 10 s, at ten heartbeats per second. A leads the groups. B follows, and
+/// responds to each heartbeat with a fetch (a request for log entries).
 #[test]
 fn idle_groups_use_little_bandwidth() {
     let mut pair = Pair::new();

@@ -26,7 +26,7 @@ pub fn links(node: NodeId, incarnation: u64) -> Links {
     Links::new(replica(node), Incarnation(incarnation), CLUSTER, 1, ShardId(0))
 }
 
-/// Wraps a message from `from` (incarnation 1) to the other node.
+/// Wraps `message` in an envelope from the node `from` (incarnation 1) to the other node.
 pub fn envelope(from: NodeId, message: Message) -> Envelope {
     let to = if from == A { B } else { A };
     Envelope { from: replica(from), to: replica(to), from_incarnation: Incarnation(1), epoch: Epoch(3), message }
@@ -41,7 +41,7 @@ pub fn heartbeat(slot: u16, seq: u64, hw: u64) -> Item {
     group_item(A, slot, Message::Heartbeat { seq, hw })
 }
 
-/// Returns a fetch from B to A.
+/// Returns a fetch (a follower's request for log entries) from B to A.
 pub fn fetch(slot: u16, seq: u64) -> Item {
     group_item(B, slot, Message::Fetch(Fetch { seq, heartbeat_seq: seq, ..Fetch::default() }))
 }

@@ -1,10 +1,15 @@
 //! Example-based tests of Raft links. Each test checks one rule.
 //!
-//! Node A sends items (Raft messages) to node B. Each class of items (control, data, bulk) has its own queue and its
-//! own flow control *window*. *Credit* is the unused part of the window.
+//! Node A sends items (Raft messages) to node B, batched into frames. Each item has a *class*: data (log entries), bulk
+//! (snapshot chunks) or control (everything else). Each class has its own queue and its own flow control *window*.
+//! *Credit* is the unused part of the window.
 //!
-//! A link compresses heartbeats and fetches, which it calls *rows*. The sender *offers* a full *row list* once, and
-//! later refers to that list by its *digest* (a hash). See `link/pack.rs`.
+//! An *incarnation* counts the starts of a node, so it identifies one process. A new *session* begins whenever a link
+//! is reopened.
+//!
+//! A link compresses heartbeats and *fetches* (requests for log entries), and calls each of them a *row*. The sender
+//! *offers* (sends in full) a *row list* once, and later refers to that list by its *digest* (a hash). See
+//! `core/api/src/link/pack.rs`.
 
 use super::pair::{
     A, B, CLUSTER, MS, Pair, chunk, envelope, fetch, frames, group_item, heartbeat, links, process, replica,
@@ -366,8 +371,8 @@ fn list_is_resent_after_digest_miss() {
     // Any frame from B acknowledges the list.
     pair.b.send(A, SLOT, fetch(1, 1));
     pair.exchange();
-    // `without_list` is about to replace B. Advance its frame numbers beyond B's, so that A does not drop its frames as
-    // stale.
+    // `without_list` is a copy of B from before the list arrived, and is about to replace B. Advance its frame numbers
+    // beyond B's, so that A does not drop its frames as stale.
     for _ in 0..5 {
         without_list.send(A, SLOT, fetch(1, 1));
         frames(&mut without_list, pair.now);
@@ -385,8 +390,9 @@ fn list_is_resent_after_digest_miss() {
     assert_eq!(pair.a.counters().lists_offered, 2);
 }
 
-/// Some Raft groups are busy, and the groups send their heartbeats at different times. This costs extra bytes, but must
-/// rarely make the sender offer a new row list.
+/// Four of the 64 Raft groups are busy, so their rows change in every heartbeat. In addition, even and odd groups send
+/// their heartbeats in alternate steps. This traffic costs extra bytes, but the sender must offer a new row list only
+/// rarely.
 #[test]
 fn few_busy_groups_rarely_trigger_new_list() {
     let mut pair = Pair::new();

@@ -1,4 +1,15 @@
 //! Limits for replication, leadership, anti-entropy, slots and the links between nodes.
+//!
+//! The comments use these terms:
+//!
+//! - A *slot* is a Raft group that holds the metadata of one partition of the users and channels. A *slot command* is
+//!   an entry in its log. Each channel is a Raft group too.
+//! - An *epoch* is a Raft term. A *fetch* is a follower's request for log entries.
+//! - A *peer* is another node. A node is *linked* while the connection to it is up.
+//! - A *shard message* is any message between shards that is not part of Raft.
+//! - *Credit* is the amount that flow control still allows a sender to send.
+//! - A *quiesced* channel is idle and has stopped its timers and Raft messages. The *head row* is the stored summary of
+//!   a channel's log on one replica.
 
 use super::{CHANNELS_MAX, KIB, MIB, PUSH_ENTRIES_MAX, SHARD_MSG_CREDIT};
 use core::time::Duration;
@@ -45,13 +56,13 @@ pub const DIRTY_PAGE: u32 = 256;
 pub const DIRTY_ACTIVATION_BATCH: usize = 40;
 /// Delay before each batch of [`DIRTY_ACTIVATION_BATCH`] channels. This gives 2,000 channels per second.
 pub const DIRTY_ACTIVATION_INTERVAL: Duration = Duration::from_millis(20);
-/// Maximum number of entry bytes per message to a follower that has accepted nothing for a long time. At least one
-/// entry is sent.
+/// Maximum number of entry bytes in one message to an unresponsive follower, that is, one whose retry backoff has
+/// reached its maximum. At least one entry is sent.
 pub const PROBE_BYTES: usize = 4 * KIB;
 /// Maximum number of concurrent channel log reads per shard for lagging followers. Each read returns up to 1 MiB.
 pub const LOG_READS_MAX: u32 = 16;
-/// Number of channels that are notified in one batch when a peer comes back up. Only channels that the shard leads are
-/// notified.
+/// Number of channels that a shard notifies in one batch when a peer comes back up. The shard notifies only the
+/// channels that it leads.
 pub const PEER_UP_PAGE: u32 = 256;
 /// Delay between two batches of [`PEER_UP_PAGE`] channels. This gives 12,800 channels per second.
 pub const PEER_UP_PAGE_INTERVAL: Duration = Duration::from_millis(20);
@@ -60,7 +71,8 @@ pub const REPLICAS: usize = 3;
 /// Maximum number of voters of the cluster slot, the Raft group that stores cluster-wide state. The other nodes are
 /// learners.
 pub const CLUSTER_VOTERS_MAX: usize = 5;
-/// Delay between the start of one follower's campaign and the next follower's, after their links to the leader broke.
+/// Delay between the election campaigns of two followers whose links to the leader broke. The followers start one after
+/// the other, which avoids split votes.
 pub const ELECTION_STAGGER: Duration = Duration::from_millis(50);
 /// Delay from startup until the preferred leader of a slot starts an election. It is short enough that this node
 /// campaigns before other nodes that started at the same time.
@@ -68,8 +80,8 @@ pub const PREFERRED_ELECTION_DELAY: Duration = Duration::from_millis(750);
 /// Time without contact after which a follower is not eligible as the target of a slot transfer (a transfer of the
 /// slot's leadership).
 pub const SUCCESSOR_CONTACT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Maximum time for each drain phase of a slot transfer. The three phases wait for the completion of API calls, of
-/// SENDs and of other requests to the leader.
+/// Maximum time for each drain phase of a slot transfer. To *drain* a slot is to finish its operations in flight and to
+/// start no new ones. The three phases wait for API calls, for SENDs and for other requests to the leader.
 pub const TRANSFER_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time that the target of a slot transfer has to start serving after the slot was drained.
 pub const TRANSFER_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -78,9 +90,10 @@ pub const TRANSFER_TICK: Duration = Duration::from_millis(10);
 /// Part of [`SHUTDOWN_GRACE`](super::SHUTDOWN_GRACE) that is used to transfer slots to other nodes while clients
 /// stay connected.
 pub const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time for which the preferred node of a slot must be linked and caught up before the slot is transferred back to it.
+/// Time for which the preferred leader of a slot must be linked and caught up before the slot is *rebalanced*, that is,
+/// transferred back to that node.
 pub const BALANCE_DELAY: Duration = Duration::from_secs(5);
-/// Interval of the rebalancing check while a slot is waiting to return to its preferred node.
+/// Interval of the rebalancing check while a slot is waiting to return to its preferred leader.
 pub const BALANCE_TICK: Duration = Duration::from_millis(250);
 /// Backoff after a failed slot transfer.
 pub const BALANCE_BACKOFF: Duration = Duration::from_secs(30);
@@ -91,8 +104,8 @@ pub const BALANCE_LAG_MAX: u64 = 1_024;
 
 // Anti-entropy and bootstrap
 
-/// Interval between two anti-entropy scans, which compare the quiesced channels of a slot with another replica
-/// (cluster-and-raft 4.19).
+/// Interval between two anti-entropy scans (cluster-and-raft 4.19). A scan compares the quiesced channels of a slot
+/// with another replica, to find channels whose logs differ.
 pub const ANTI_ENTROPY_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Minimum delay before an anti-entropy scan after a process start, a new link or a leader change. The actual delay is
 /// up to twice as long. It gives active channels time to quiesce again.
@@ -147,18 +160,20 @@ pub const CONFIRM_ROUNDS_MAX: usize = 4;
 pub const READ_SET_MAX: usize = 4_096;
 /// Delay before a failed storage read is retried.
 pub const READ_RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum number of clean (already durable) rows that a slot caches in its overlay.
+/// Maximum number of clean (already durable) rows in a slot's *overlay*, the in-memory cache of its rows.
 pub const OVERLAY_ROWS_MAX: usize = 4_096;
-/// Maximum size in bytes of a row that the overlay caches while the row is neither pinned nor dirty.
+/// Maximum size in bytes of a row that the overlay caches. A larger row stays in the overlay only while it is pinned
+/// (in use) or dirty (not yet durable).
 pub const OVERLAY_ROW_BYTES_MAX: usize = KIB;
 
 // Links between nodes
 
-/// Flow control window in bytes for Control frames to one shard of a peer (cluster-and-raft 4.21). Control, Data and
-/// Bulk are the [link classes](crate::ids::LinkClass) of Raft traffic.
+/// Flow control window in bytes for Control frames to one shard of a peer (cluster-and-raft 4.21). Raft traffic has
+/// three [link classes](crate::ids::LinkClass): Data (log entries), Bulk (snapshot chunks) and Control (everything
+/// else).
 ///
-/// The windows bound how much a slow peer has to buffer. Control traffic never fills its window: idle groups use about
-/// 100 bytes per heartbeat, and a fence of 10,000 channels uses 1 MiB.
+/// The windows bound how much a slow peer has to buffer. Control traffic does not normally fill its window: idle groups
+/// use about 100 bytes per heartbeat, and fencing 10,000 channels before a leader change uses 1 MiB.
 pub const LINK_CONTROL_WINDOW: usize = 4 * MIB;
 /// Flow control window in bytes for Data frames to one shard of a peer.
 ///
@@ -173,8 +188,8 @@ pub const LINK_BULK_WINDOW: usize = 2 * MIB;
 /// The queue can hold one message from every channel of a shard. With a smaller queue, a burst from all channels would
 /// reset the link and then overflow the queue of the new link too.
 pub const LINK_CONTROL_QUEUE_MAX: usize = CHANNELS_MAX * 256;
-/// Maximum estimated number of Data bytes waiting for credit. Above it, the oldest items are dropped. Leaders have only
-/// one response in flight per group and follower.
+/// Maximum estimated number of Data bytes waiting for credit. Above it, the oldest items (Raft messages) are dropped. A
+/// leader has only one fetch response in flight per group and follower.
 pub const LINK_DATA_QUEUE_MAX: usize = 16 * MIB;
 /// Number of Data bytes waiting for credit at which Raft groups stop sending to that peer. They resume below half of
 /// this value (cluster-and-raft 4.21).
@@ -202,8 +217,8 @@ pub const SHARD_LINK_FRAGMENT_BYTES: usize = MIB;
 /// Maximum number of bytes that a shard queues for one peer, per class of work (such as logins or SENDs). Each shard of
 /// the peer gets an equal share. When the share of a target shard is full, no credit is available for that shard.
 pub const SHARD_LINK_WORK_BYTES: usize = 16 * MIB;
-/// Limit in bytes on the queue for a peer when a leader request or its response is added. A request or response that
-/// would exceed it is rejected.
+/// Limit in bytes on the queue for a peer. It is checked only for a request to a slot leader and for the response. If
+/// such a request or response would make the queue exceed the limit, it is rejected.
 pub const SHARD_LINK_REQUEST_BYTES: usize = 112 * MIB;
 /// Size in bytes up to which a request or response is exempt from [`SHARD_LINK_REQUEST_BYTES`]. A small response may
 /// report the outcome of a write, which must not be lost.
@@ -217,10 +232,11 @@ pub const SHARD_LINK_STALL_TIMEOUT: Duration = Duration::from_secs(3);
 pub const SHARD_LINK_ACK_DELAY: Duration = Duration::from_millis(200);
 /// Maximum time that credit for a remote shard waits to be piggybacked on an outgoing shard message.
 pub const SHARD_LINK_CREDIT_DELAY: Duration = Duration::from_millis(20);
-/// Time for which a peer process still counts as running after its link was reset and no new link is up.
+/// Time for which a peer process still counts as running after its link was reset on purpose. Such a link is expected
+/// to reopen within this time.
 pub const LINK_RESET_GRACE: Duration = Duration::from_secs(1);
-/// Number of preceding deliveries in a batch of shard messages that are searched for the same chat message. If one is
-/// found, the batch refers to it instead of encoding the message again.
+/// Number of preceding deliveries that the encoder of a batch of shard messages searches for the same chat message. If
+/// the encoder finds one, it writes a reference instead of encoding the chat message again.
 pub const SHARD_LINK_DEDUP_WINDOW: usize = 4 * PUSH_ENTRIES_MAX;
 /// Maximum nesting depth of enums in a shard message from a peer. A deeper message resets the link.
 pub const SHARD_MSG_DEPTH_MAX: usize = 32;

@@ -1,4 +1,8 @@
 //! Limits for client connections: timeouts, buffers, field lengths, rate limits, RECV retries and presence.
+//!
+//! A RECV is the frame that delivers a message to a client. *Presence* is the knowledge of which connections a user
+//! has. The *owner* of a connection is the shard that holds its socket. The *user authority* is the shard that leads
+//! the user's *slot* (a Raft group that holds one partition of the users and channels).
 
 use super::{KIB, MIB};
 use core::time::Duration;
@@ -20,15 +24,17 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(180);
 pub const KICK_CLOSE_DELAY: Duration = Duration::from_secs(2);
 /// Delay before the connection of a banned user is closed. It is zero, so no further input of that user is accepted.
 pub const BAN_CLOSE_DELAY: Duration = Duration::ZERO;
-/// Delay before a connection is closed after a token update for a master device has kicked it (semantics 3.3.1).
+/// Delay before a connection is closed after a token update has kicked it (semantics 3.3.1). An update that sets the
+/// device level *master* kicks all connections of the user with that device type.
 pub const TOKEN_KICK_CLOSE_DELAY: Duration = Duration::from_secs(10);
 /// Time that a graceful shutdown has to finish in-flight commits.
 pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 /// Time that connections closed at the end of [`SHUTDOWN_GRACE`] have to read their remaining output.
 pub const SHUTDOWN_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Maximum number of channels per write batch of the shutdown flush, which stores the channels' head rows.
+/// Maximum number of channels per write batch of the *shutdown flush*. This flush stores each channel's head row (the
+/// summary of its log).
 pub const SHUTDOWN_FLUSH_BATCH: u32 = 4_096;
-/// Delay before the shutdown flush revisits channels that were still distributing messages.
+/// Delay before the shutdown flush revisits channels that were still pushing messages to their recipients.
 pub const SHUTDOWN_FLUSH_INTERVAL: Duration = Duration::from_millis(20);
 
 // Connection buffers and field lengths
@@ -56,14 +62,14 @@ pub const OUTBOUND_LAGGING_BYTES: usize = 2 * MIB;
 pub const OUTPUT_BUFFER_TOTAL_MAX: usize = 256 * MIB;
 /// Maximum number of lagging connections per shard. Further connections that start lagging are closed.
 pub const LAGGING_CONNS_MAX: usize = 1_000;
-/// Maximum number of missed messages of a connection that has been lagging for [`LAGGING_TIMEOUT`]. Above it, the
-/// connection is closed and the client has to sync.
+/// Maximum number of missed messages (see [`OUTBOUND_LAGGING_BYTES`]) of a connection that has been lagging for
+/// [`LAGGING_TIMEOUT`]. Above it, the connection is closed, and the client has to fetch the messages from the history.
 pub const MISSED_MESSAGES_MAX: usize = 1_024;
-/// Multiplier of [`MISSED_MESSAGES_MAX`] for a connection that has been lagging for less than [`LAGGING_TIMEOUT`]. Each
-/// missed message takes 24 bytes.
+/// Multiplier of [`MISSED_MESSAGES_MAX`] for a connection that has been lagging for less than [`LAGGING_TIMEOUT`], so
+/// its client is assumed to be still reading. Each missed message takes 24 bytes.
 ///
-/// After a server crash, messages are redelivered in a burst. The multiplied limit exceeds that burst for a client that
-/// kept up before the crash.
+/// After a server crash, messages are redelivered in a burst. If a client kept up before the crash, the multiplied
+/// limit is larger than that burst, so the client is not disconnected.
 pub const MISSED_READING_FACTOR: usize = 16;
 /// Time after which the server assumes that a lagging client has stopped reading. At 100 KB/s, it takes about this long
 /// to drain half of [`OUTBOUND_LAGGING_BYTES`].
@@ -134,7 +140,8 @@ pub const USER_BURST_SECONDS: u32 = 5;
 pub const RATE_LIMIT_OFFLINE_USERS_MAX: usize = 65_536;
 /// Maximum length of one read pause of a rate-limited connection. After each pause, one SEND is let through.
 ///
-/// PINGs and other frames wait behind the SENDs. The limit ensures that they are handled before the client times out.
+/// During a pause, PINGs and other frames wait in the socket too. The limit is short so that the server keeps handling
+/// frames, because a client that gets no PONG times out.
 pub const RATE_LIMIT_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Number of usage reports per second from a connection that sends exactly at the rate limit.
 ///
@@ -147,8 +154,8 @@ pub const RATE_REPORTS_PER_SECOND: u64 = 100;
 /// Maximum number of payload bytes of RECVs without a RECVACK per connection. Further RECVs are sent without retry
 /// tracking.
 pub const UNACKED_BYTES_MAX: usize = 4 * MIB;
-/// Threshold for the total payload bytes of RECVs without a RECVACK per shard. Above it, each connection is limited to
-/// an equal share of this value.
+/// Threshold for the total payload bytes of a shard's RECVs that have no RECVACK yet. Above it, each connection may
+/// track only an equal share of this value for retries.
 pub const UNACKED_TOTAL_BYTES_MAX: usize = 128 * MIB;
 /// Maximum number of RECVs without a RECVACK per connection. Further RECVs are sent without retry tracking (semantics
 /// 5.7.4).
@@ -165,7 +172,8 @@ pub const RECV_RETRIES_MAX: u8 = 5;
 
 // Connection limits and presence
 
-/// Maximum number of connections per uid. Above it, the oldest connection of a slave device is closed.
+/// Maximum number of connections per uid. Above it, the user's oldest connection with the device level *slave* is
+/// closed, or the oldest *master* connection if there is no slave.
 pub const CONNS_PER_UID: usize = 64;
 /// Maximum number of connections per shard.
 pub const CONNS_MAX: usize = 1_000_000;
@@ -180,19 +188,21 @@ pub const ADDRESS_CONNECT_BURST: u32 = 20_000;
 /// Default maximum number of unauthenticated connections of one IP address at a node. Above it, the oldest one is
 /// closed.
 pub const ADDRESS_UNAUTHENTICATED_MAX: u32 = 10_000;
-/// Maximum number of logins per shard that are waiting for storage reads. Above it, the connection is closed and the
+/// Maximum number of logins per shard that are waiting for storage reads. The same limit applies separately to logins
+/// that are waiting for a quorum to confirm the slot's leader. The connection of a further login is closed, and the
 /// client reconnects.
 pub const LOGINS_MAX: usize = 16_384;
 /// Maximum number of connections in one presence resync message. In a *presence resync*, the owners report their
 /// connections to a new slot leader.
 pub const PRESENCE_RESYNC_PAGE: usize = 512;
-/// Time for which a new slot leader waits for the presence resyncs of linked nodes. After it, the leader continues
-/// without them.
+/// Time for which a new slot leader waits for the presence resyncs of the nodes that are connected to it. After this
+/// time, the leader continues without the missing resyncs.
 pub const PRESENCE_RESYNC_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before a slot leader proposes its `PresenceWatermarks` again after the proposal failed. The watermarks
 /// identify connections that may have missed a push or a kick.
 pub const PRESENCE_WATERMARKS_BACKOFF: Duration = Duration::from_millis(100);
-/// Time after which connections are closed if their node cannot reach a quorum, or the leader of their user's slot.
+/// Time after which a node closes a connection if the node cannot reach a quorum, or cannot reach the leader of the
+/// user's slot.
 pub const PARTITION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time over which the closing of connections is spread after a partition, so that their clients do not all log in to
 /// the other nodes at once.

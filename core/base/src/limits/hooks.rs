@@ -1,10 +1,19 @@
 //! Limits for hooks and interceptors (docs/guide/hooks.md).
+//!
+//! The comments use these terms:
+//!
+//! - A *receiver* is a target of hook calls: a webhook, a plugin or the search index. An *interceptor* is a receiver
+//!   that the server calls before it accepts a message.
+//! - An *item* is one hook event. A *feed* is one kind of event for one receiver.
+//! - A *hook task* is a stored row that records which items are still pending for a feed. It is written by a *slot
+//!   command*, an entry in the Raft log of a slot (a partition of the users and channels).
+//! - A *dead letter* holds items that the server has stopped retrying.
+//! - A *transient* message is delivered but not stored.
 
 use super::{KIB, MIB, PENDING_ACKS_MAX};
 use core::time::Duration;
 
-/// Default maximum number of items in one call to a receiver that accepts batches. An *item* is one hook event, and a
-/// *receiver* is a webhook, a plugin or the search index.
+/// Default maximum number of items in one call to a receiver that accepts batches.
 pub const HOOK_BATCH: u32 = 100;
 /// Default maximum number of calls in flight per shard to a receiver that accepts one item per call.
 pub const HOOK_CONCURRENCY: u32 = 16;
@@ -12,18 +21,23 @@ pub const HOOK_CONCURRENCY: u32 = 16;
 pub const HOOK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Default upper bound of the backoff after failed hook calls.
 pub const HOOK_BACKOFF_MAX: Duration = Duration::from_secs(10);
-/// Default max retry age. If the delivery of an older item fails, the item becomes a dead letter.
+/// Default *max retry age*. If the delivery of an item fails and the item is older than this, it becomes a dead letter.
 pub const HOOK_RETRY_AGE_MAX: Duration = Duration::from_secs(86_400);
-/// Default *batch delay*: the time for which stored messages are collected before they are passed to hooks. It applies
-/// only if other messages were passed just before. Operators can configure up to
-/// [`HEAD_FLUSH_INTERVAL`](super::HEAD_FLUSH_INTERVAL).
+/// Default *batch delay*: the time for which stored messages are collected before they are passed to hooks. The delay
+/// applies only if other messages were passed just before, so a message on an idle shard does not wait. Operators can
+/// configure a delay of up to [`HEAD_FLUSH_INTERVAL`](super::HEAD_FLUSH_INTERVAL).
 pub const HOOK_BATCH_DELAY: Duration = Duration::from_millis(500);
-/// Number of channels per step by which the batch delay grows on a busy shard.
+/// Number of waiting channels that scales the batch delay on a busy shard.
 ///
-/// The delay is multiplied by n if both conditions hold: n times this many channels are waiting for the delay, and the
-/// shard stores n times [`HOOK_BATCH_SCALE_RATE`] messages per second.
+/// The batch delay is multiplied by the largest n for which both conditions hold:
+///
+/// - At least n times this many channels are waiting for the delay to end.
+/// - The shard stores at least n times [`HOOK_BATCH_SCALE_RATE`] messages per second.
+///
+/// The factor n is at least 1 and at most [`HOOK_BATCH_SCALE_MAX`].
 pub const HOOK_BATCH_SCALE_CHANNELS: usize = 100;
-/// Number of messages per second per step by which the batch delay grows. See [`HOOK_BATCH_SCALE_CHANNELS`].
+/// Number of stored messages per second that scales the batch delay on a busy shard. See [`HOOK_BATCH_SCALE_CHANNELS`]
+/// for the formula.
 pub const HOOK_BATCH_SCALE_RATE: usize = 1_000;
 /// Maximum factor by which the batch delay grows on a busy shard.
 pub const HOOK_BATCH_SCALE_MAX: usize = 5;
@@ -33,8 +47,8 @@ pub const HOOK_BATCH_SLICE_MESSAGES: usize = 256;
 /// Short batching delay for urgent hook work: reporting offline recipients, recording that a receiver accepted items,
 /// and waiting for reads that may fill a call.
 pub const HOOK_LINGER: Duration = Duration::from_millis(5);
-/// Time for which a call that is not full waits for more items, if the previous call had at least [`HOOK_BATCH`] stored
-/// messages.
+/// Time after a large call during which a call that is not full waits for more items. A call is large if it has at
+/// least [`HOOK_BATCH`] stored messages.
 ///
 /// A full call usually ends in the middle of a channel's messages, and the remainder would otherwise need its own call.
 /// The overhead of one call equals the cost of about a hundred messages.
@@ -47,7 +61,7 @@ pub const HOOK_BACKOFF_MIN: Duration = Duration::from_millis(25);
 /// failure that counts toward [`HOOK_POISON_FAILURES_MAX`] doubles the backoff.
 pub const HOOK_POISON_BACKOFF: Duration = Duration::from_millis(250);
 /// Number of failures after which a poison candidate becomes a dead letter. A failure counts only if the receiver has
-/// accepted another item since the candidate's previous failure.
+/// accepted another item since the candidate's previous failure. Otherwise the receiver may simply be down.
 pub const HOOK_POISON_FAILURES_MAX: u8 = 5;
 /// Time after startup during which no item is abandoned for exceeding the max retry age, because the receiver may be
 /// starting too.
@@ -73,8 +87,8 @@ pub const HOOK_TASK_UNIT_BYTES: usize = 256;
 pub const HOOK_ROWS: usize = 512;
 /// Maximum size in bytes of the hook rows in one read or slot command. At least one row is always included.
 pub const HOOK_ROWS_BYTES: usize = 512 * KIB;
-/// Number of channels that record their hook tasks in one turn. The number is raised if processing all waiting channels
-/// would otherwise take longer than half of the batch delay.
+/// Number of channels that record their hook tasks in one turn of the shard's event loop. The number is raised if
+/// processing all waiting channels would otherwise take longer than half of the batch delay.
 pub const HOOK_CHANNELS_PER_TURN: usize = 32;
 /// Maximum number of recently appended log rows that a shard caches for its feeds.
 pub const RECENT_CACHE_ROWS: usize = 131_072;
@@ -85,8 +99,8 @@ pub const OFFLINE_RECIPIENTS_MAX: usize = 512;
 /// Maximum number of lists of offline recipients per channel that are not stored as hook tasks yet. At the limit, the
 /// channel's pushes wait until the lists are stored.
 pub const OFFLINE_LISTS_MAX: usize = 1_024;
-/// Maximum number of online status changes (status lines) of one user that wait for a receiver. Above it, the oldest
-/// line is dropped, except that the last line for each device flag is always kept.
+/// Maximum number of one user's online status changes (*status lines*) that wait for a receiver. Above it, the oldest
+/// line is dropped. However, the most recent line for each device type is always kept.
 pub const STATUS_LINES_MAX: usize = 1_024;
 /// Time for which the `msg.offline` event of a transient message is retried.
 pub const HOOK_TRANSIENT_RETRY_AGE_MAX: Duration = Duration::from_secs(60);

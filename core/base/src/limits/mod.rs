@@ -5,10 +5,11 @@
 //! assertions at the end of this file check the relations between the constants.
 //!
 //! Many comments refer to the path of a message. A client's SEND arrives at the *owner*, the shard that holds the
-//! socket. The owner forwards it to the *channel authority*, which stores the message. That shard sends a *push* (a
-//! batch of messages) to the *user authority* of each recipient, which passes it to the owners of the recipient's
-//! connections. A *transient* message takes the same path but is not stored. A shard needs *credit* to send such work
-//! to another shard. docs/reference/glossary.md defines the other general terms.
+//! socket. The owner forwards it to the *channel authority*, the shard that stores the channel's messages. That shard
+//! sends a *push* (a batch of messages) to the *user authority* of each recipient, the shard that knows the recipient's
+//! connections. The user authority passes the messages to the owners of these connections. A *transient* message takes
+//! the same path but is not stored. A shard needs *credit* (flow control permission) to send a SEND or a push to
+//! another shard. docs/reference/glossary.md defines the other general terms.
 
 mod channels;
 mod cluster;
@@ -34,11 +35,12 @@ const _: () = {
         SHARD_LINK_FRAGMENT_BYTES + KIB <= FRAME_MAX
             && SHARD_LINK_ACK_DELAY.as_millis() * 10 <= SHARD_LINK_STALL_TIMEOUT.as_millis()
     );
-    // A fetch takes at most 97 bytes in a pack. Both the pack of heartbeats and the pack of fetches may be full.
+    // A *pack* is a compressed batch of Raft heartbeats or fetches. A fetch takes at most 97 bytes in a pack. One frame
+    // may carry both a full pack of heartbeats and a full pack of fetches.
     assert!(2 * (PACK_ROWS_MAX * (97 + 1) + KIB) <= LINK_PACK_BYTES);
     assert!(APPEND_BYTES_MAX + 256 * KIB <= LINK_ITEM_MAX);
-    // The row with a message's events, and a log entry with all lane snapshots of a message, must fit in one append
-    // batch.
+    // Two values must each fit in one append batch: the row with a message's stream events, and a log entry with the
+    // full content (snapshot) of all streams of a message.
     let names =
         (EVENT_LANES_MAX + 1) * (4 * EVENT_NAME_MAX + EVENT_ERROR_MAX + 64) + EVENT_IDS_MAX * (EVENT_NAME_MAX + 16);
     assert!(EVENT_SNAPSHOT_BYTES_MAX + names <= APPEND_BYTES_MAX);
@@ -64,7 +66,8 @@ const _: () = {
     assert!(PAYLOAD_MAX + AUDIENCE_MAX * (UID_MAX + 2) + 4 * KIB < APPEND_BYTES_MAX);
     assert!(APPEND_ENTRIES_MAX >= CHANNEL_QUEUE_MAX);
     assert!(PENDING_ACKS_MAX < CHANNEL_QUEUE_MAX);
-    // An address with unauthenticated connections cannot be evicted, so all such addresses must fit in the table.
+    // The table of IP addresses cannot evict an address that has unauthenticated connections, so all such addresses
+    // must fit in the table.
     assert!(UNAUTHENTICATED_MAX < ADDRESSES_MAX);
     // A CONNECT with the longest token, device id and uid must fit. Its other fields take less than 80 bytes.
     assert!(TOKEN_MAX + DEVICE_ID_MAX + UID_MAX + 80 <= UNAUTHENTICATED_BYTES_MAX);
@@ -78,6 +81,6 @@ const _: () = {
         LEASE_EXPIRY_AFTER_ELECTION.as_millis() * 98
             >= (LEASE_QUORUM_TIMEOUT.as_millis() + LEASE_DURATION.as_millis()) * 102
     );
-    // The composed id of a person channel consists of two uids and an `@`.
+    // The stored id of a person channel (a one-to-one chat) consists of two uids and an `@`.
     assert!(2 * UID_MAX < CHANNEL_ID_MAX);
 };

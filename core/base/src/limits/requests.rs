@@ -1,4 +1,16 @@
 //! Limits for requests in flight, message events and API calls.
+//!
+//! The comments use these terms:
+//!
+//! - The *owner* of a connection is the shard that holds its socket.
+//! - A *slot* is a Raft group that holds one partition of the users and channels. A *slot command* is an entry in its
+//!   log. Any other *command* is a message for the client application (`sync_once`).
+//! - A *message event* updates a message that was already sent, for example with the next part of an AI reply. A *lane*
+//!   is one stream of such events. Its *snapshot* is its full content, and a *delta* is an event that appends to it.
+//! - A *sync* is an API call that returns a page of messages. A *lookup* returns messages by seq, id or
+//!   `client_msg_no`.
+//! - A *membership row* records in a user's slot that the user belongs to a channel. The *outbox* of a slot stores
+//!   member list changes until their membership rows are written.
 
 use super::{KIB, MIB, UID_MAX};
 use core::time::Duration;
@@ -21,20 +33,22 @@ pub const LEADER_REQUEST_TIMEOUT: Duration = CALL_TIMEOUT;
 /// Maximum number of leader requests per shard, counted separately for outbound and inbound requests. Further requests
 /// are rejected with `Busy`.
 pub const LEADER_REQUESTS_MAX: usize = 131_072;
-/// Maximum number of leader requests in flight per request queue of the requester. Further requests wait in that queue.
+/// Maximum number of leader requests in flight per request queue. The requester has one queue for each slot and class
+/// of request. Further requests wait in their queue.
 pub const LEADER_REQUESTS_IN_FLIGHT_MAX: usize = 1_024;
 /// Maximum number of redirects that a leader request follows. After one more, it fails with `Busy`.
 pub const LEADER_REDIRECTS_MAX: u32 = 2;
-/// Time to wait for a former leader that is still linked to report the outcome of writes. Later writes wait during this
-/// time, so that their order is preserved.
+/// Time to wait for a former leader to report the outcome of in-flight writes, if the link to that leader is still up.
+/// Later writes wait during this time, so that the order of writes is preserved.
 pub const LEADER_REQUEST_GRACE: Duration = Duration::from_millis(250);
 /// Maximum number of loads (storage read batches) in flight per shard. Further loads wait in the core.
 pub const LOADS_MAX: usize = 256;
 /// Maximum number of keys in one load.
 pub const LOAD_KEYS_MAX: usize = 4_096;
 
-/// Default number of credits for one target shard, that is, the number of work messages that may be in flight to it.
-/// Without credit, new work waits at its producer.
+/// Default number of *credits* for one target shard, that is, the number of work messages that may be in flight to it.
+/// A work message carries a login or a chat message to its next processing stage. Without credit, new work waits at its
+/// producer.
 pub const SHARD_MSG_CREDIT: usize = 8_192;
 
 // Message events and streams
@@ -47,12 +61,9 @@ pub const EVENT_PAYLOAD_MAX: usize = 256 * KIB;
 pub const EVENT_ERROR_MAX: usize = KIB;
 /// Maximum total size in bytes of the lane snapshots of one message, stored or in memory. An event that would exceed it
 /// is rejected.
-///
-/// A *lane* is one stream of updates to a message. Its *snapshot* is its full content, and a *delta* is an event that
-/// appends to it.
 pub const EVENT_SNAPSHOT_BYTES_MAX: usize = 512 * KIB;
-/// Maximum number of lanes per message, not counting the lane that finishes the message. An event that would open
-/// another lane is rejected.
+/// Maximum number of lanes per message, not counting the lane of the event that finishes the message. An event that
+/// would open another lane is rejected.
 pub const EVENT_LANES_MAX: usize = 64;
 /// Number of recent event ids per message that are retained to detect duplicates (semantics 7.4.3).
 pub const EVENT_IDS_MAX: usize = 256;
@@ -96,18 +107,17 @@ pub const CONVERSATION_MESSAGES_MAX: i64 = 1_000;
 ///
 /// Each conversation gets an equal share for its older messages. Its newest message is always included.
 pub const CONVERSATION_BYTES_MAX: usize = 32 * MIB;
-/// Maximum total size in bytes of the newest messages in a conversation list.
+/// Maximum total size in bytes of the newest messages in a conversation list, counting one message per conversation.
 ///
-/// Above it, only the most recent conversations are returned. A call that lists its conversations explicitly is
-/// rejected instead.
+/// Above it, only the most recent conversations are returned. A call that uses paging or names its conversations
+/// explicitly is rejected instead.
 pub const CONVERSATION_NEWEST_BYTES: usize = 64 * MIB;
 /// Maximum number of uids in one change to a channel's member, allow or deny list. A larger call is rejected; the
 /// caller can split it into several calls.
 pub const LIST_CHANGE_MAX: usize = 100_000;
 /// Maximum number of uids in one slot command.
 pub const COMMAND_UIDS_MAX: usize = 1_000;
-/// Maximum number of outbox entries (list changes whose membership rows are being written) in flight per shard. The
-/// others wait on disk.
+/// Maximum number of outbox entries per shard whose membership rows are being written. The other entries wait on disk.
 pub const OUTBOX_IN_FLIGHT_MAX: usize = 64;
 /// Maximum number of outbox entries that a new slot leader reads in one page.
 pub const OUTBOX_PAGE: u32 = 256;
@@ -134,15 +144,16 @@ pub const ONLINE_UIDS_MAX: usize = 10_000;
 pub const SAME_CLIENT_MSG_NO_MAX: u32 = 16;
 /// Maximum number of messages that one lookup call may name.
 pub const FIND_MESSAGES_MAX: usize = 1_000;
-/// Maximum number of users in the audience of one message. A larger audience is rejected as `Invalid`. Each user takes
-/// one index row.
+/// Maximum number of users in the *audience* of one message: the members who may see it, if the sender restricts the
+/// message. A larger audience is rejected as `Invalid`. Each user takes one row in the audience index.
 pub const AUDIENCE_MAX: usize = 1_000;
 /// Maximum number of audience index rows in one read.
 pub const AUDIENCE_PAGE: u32 = 1_024;
 /// Byte limit of one read of the audience index. [`AUDIENCE_PAGE`] rows fit even with uids of maximum length.
 pub const AUDIENCE_PAGE_BYTES: u32 = AUDIENCE_PAGE * (UID_MAX as u32 + 32);
-/// Maximum number of consecutive hidden messages (those whose audience excludes the viewer) that are read together with
-/// the messages around them. A longer run is not read, and the read continues after it in a separate load.
+/// Maximum number of consecutive hidden messages that a log read fetches and discards, instead of skipping them. A
+/// message is *hidden* if its audience excludes the user who reads. To skip a longer run, the read continues after the
+/// run in a separate load.
 pub const HIDDEN_READ_MAX: u32 = 16;
 /// Maximum number of recipients of one batch send.
 pub const SEND_BATCH_MAX: usize = 1_000;
@@ -166,7 +177,8 @@ pub const COMMAND_SYNC_CHANNELS_MAX: usize = 4_000;
 pub const CONVERSATIONS_MAX: u32 = 10_000;
 /// Maximum offset of a page of conversations. Pages beyond it are empty.
 pub const CONVERSATIONS_PAGED_MAX: usize = 100_000;
-/// Maximum number of rows that are read in one page from a user's rows or from the list of system accounts.
+/// Maximum number of rows in one page when an API call reads a user's rows (such as membership rows) or the list of
+/// system accounts.
 pub const ROWS_PAGE: u32 = 2_048;
 /// Maximum number of channels that one API call reads concurrently. Its other channels wait.
 pub const CALL_READS_MAX: usize = 256;

@@ -106,6 +106,7 @@ impl Cluster {
         leaders[0]
     }
 
+    /// Proposes one entry on node `n`, with `ctx` as the ID of the request. Returns `None` if there is no outcome yet.
     fn propose(&mut self, n: u16, ctx: u64) -> Option<Outcome> {
         self.step(n, Input::Propose { ctx, batch: [format!("m{ctx}").into()].into_iter().collect() });
         self.outcome(ctx)
@@ -184,6 +185,7 @@ fn leadership_is_transferred() {
 
 #[test]
 fn entries_compacted_during_log_read_are_not_sent() {
+    // With `tail_bytes: 0`, the leader keeps no committed entries in memory and must read them from its log.
     let mut t = Cluster::with_bounds(3, 3, Bounds { tail_bytes: 0, ..Bounds::default() });
     t.run_for_ms(3_000);
     let old = t.leader();

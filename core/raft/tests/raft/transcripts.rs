@@ -57,9 +57,9 @@ fn transcripts_match_recorded_output() {
     assert!(failures.is_empty(), "{failures}");
 }
 
-/// Scenario S99: under partitions, crashes, pauses and duplicated messages, committed entries never change, no proposal
-/// has two outcomes, no read is stale, and the replicas converge afterwards. `CHAOS=7` or `CHAOS=0..5000` selects the
-/// seeds.
+/// Scenario S99: runs random partitions, crashes, pauses and duplicated messages. Checks that committed entries never
+/// change, no proposal has two outcomes, no read is stale, and the replicas converge afterwards. `CHAOS=7` or
+/// `CHAOS=0..5000` selects the seeds.
 #[test]
 fn invariants_hold_under_random_faults() {
     let run = |seed: u64| run_elected(seed, None).and_then(|()| run_assigned(seed, None));
@@ -107,8 +107,9 @@ fn batching_does_not_change_log_contents() {
     assert!(contents.iter().all(|c| *c == contents[0]));
 }
 
-/// Scenarios S76, S81 and S84 with 200 groups. An idle group sends no messages and has no timers. After the group's
-/// leader crashes, one round of fences and one `assign` to the new leader make the group writable again.
+/// Scenarios S76, S81 and S84 with 200 groups. An idle group *quiesces*: it sends no messages and has no timers. After
+/// the group's leader crashes, one `fence` command (which makes the replicas reject the old epoch) and one `assign`
+/// command (which names the new leader) make the group writable again.
 #[test]
 fn quiesced_groups_send_nothing_and_fail_over_quickly() {
     let mut groups: Vec<World> = (0..200).map(|_| World::default()).collect();
@@ -142,8 +143,8 @@ fn quiesced_groups_send_nothing_and_fail_over_quickly() {
 #[test]
 fn transcripts_and_chaos_detect_mutants() {
     use wukong_base::mutants::RaftMutant as M;
-    // The list omits the mutants that are outside the Raft group, in the slot leader or in the code that drives the
-    // group: `FenceSkipped`, `FenceMinority`, `LeaveJointEarly` and `GenerationShared`.
+    // The list omits `FenceSkipped`, `FenceMinority`, `LeaveJointEarly` and `GenerationShared`. These bugs are not in
+    // the Raft group itself, but in the slot leader or in the code that drives the group.
     let mutants = [
         M::VoteSentBeforeDurable,
         M::VoteLost,

@@ -1,5 +1,5 @@
-//! Randomized tests of the cluster bootstrap protocol, in which empty nodes exchange their [`NodeInfo`] until they
-//! agree on a [`ClusterIdentity`].
+//! Randomized tests of the cluster bootstrap protocol, in which nodes with empty data directories exchange their
+//! [`NodeInfo`] until they agree on a [`ClusterIdentity`].
 //!
 //! The runs lose, duplicate and delay messages, crash processes before and after their disk writes, wipe disks, and
 //! start more nodes than the cluster needs.
@@ -74,8 +74,8 @@ impl World {
         Ok(())
     }
 
-    /// Runs `steps` random steps and returns the number of join errors. A node that gets a join error is restarted, as
-    /// a service manager would do.
+    /// Runs `steps` random steps and returns the number of join errors. If `wipes` is true, a step may also wipe a
+    /// node's disk. A node that gets a join error is restarted, as a service manager would do.
     fn run_with_faults(&mut self, steps: usize, wipes: bool) -> usize {
         let mut refused = 0;
         for _ in 0..steps {
@@ -119,6 +119,7 @@ impl World {
 
 fn faulty_runs(boot: fn(&NodeInfo) -> Bootstrap) -> impl Iterator<Item = World> {
     (0..SEEDS).map(move |seed| {
+        // A repeated id means that two nodes were configured with the same node id.
         let node_sets: [&[u16]; 3] = [&[1, 2, 3], &[1, 1, 2, 3], &[1, 2, 2, 3, 4]];
         let mut world = World::new(seed, node_sets[seed as usize % 3], boot);
         world.run_with_faults(500, true);

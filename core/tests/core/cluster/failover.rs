@@ -1,6 +1,6 @@
 //! Tests how quickly slots, channels and users are served again after their leader crashes.
 //!
-//! All times are simulated. Network transfers and disk syncs take no time.
+//! Node 0 is the first leader of slot 0. All times are simulated. Network transfers and disk syncs take no time.
 
 use super::leases::{slot_leader, sum_counter, three_node_cluster, wait_until};
 use super::{Cluster, TICK, replica, set_mutant};
@@ -93,8 +93,9 @@ fn slot_fails_over_when_leader_replica_is_corrupt() {
     assert_eq!(wait_until(&mut c, |c| c.node(1).responses.pop()), ApiResponse::Done);
 }
 
-/// Crashes the leader while 60 channels are dirty (recently written and not yet quiesced), then sends to one of them.
-/// Returns the number of slot log entries that the remaining nodes have written when that SEND is acknowledged.
+/// Crashes the leader while 60 channels are *dirty*: they were written recently, so a new slot leader must recover
+/// them. Then sends to one of them. Returns the number of slot log entries that the remaining nodes have written when
+/// that SEND is acknowledged.
 fn slot_entries_before_ack(mutant: Option<Mutant>) -> u64 {
     let mut c = three_node_cluster(1, 1, mutant);
     c.log_in(1, 1, "alice");
@@ -126,6 +127,8 @@ fn pushes_by_lagging_new_leader(mutant: Option<Mutant>) -> usize {
         c.log_in(1, i, &format!("u{i}"));
         assert_eq!(c.send_acked(0, 100, &format!("u{i}"), "before").0, OK);
     }
+    // Wait until the channels are idle and no longer dirty. Node 1 misses the next messages, so its own disk does not
+    // show that the channels become dirty again.
     c.advance(12 * SECOND);
     (0..9).for_each(|i| assert_eq!(c.node(1).take_frames(i).len(), 1));
     c.delayed.insert((0, 1));

@@ -1,8 +1,8 @@
 //! Tests that a slot's background work finishes without a leader change, even if one of its steps is delayed or
 //! rejected.
 //!
-//! This work consists of sending snapshots, completing outbox entries (stored updates for other slots), and *sweeps*. A
-//! sweep deletes an *obsolete list* page by page, that is, a member, allow or deny list that was replaced.
+//! This work consists of sending snapshots, completing outbox entries (stored updates for other slots), and *sweeps*.
+//! An *obsolete list* is a member, allow or deny list that was replaced. A sweep deletes such a list page by page.
 
 use super::failover::{MS, set_token_call};
 use super::leases::{call_all, slot_leader, sum_counter, three_node_cluster};
@@ -68,6 +68,7 @@ fn cluster_after_slow_restore(entries: u64) -> (Cluster, usize, usize) {
 
 #[test]
 fn leader_retains_bounded_log_for_follower_restoring_snapshot() {
+    // The first factor is `slot_log_max`, as set by `cluster_with_pending_snapshot`.
     let retained_entries = 2 * limits::SNAPSHOT_CATCH_UP_FACTOR;
     assert_eq!(snapshot_counts(&cluster_after_slow_restore(retained_entries * 2).0), (2, 2));
     let (mut c, leader, follower) = cluster_after_slow_restore(retained_entries / 2);
@@ -107,8 +108,8 @@ fn outbox_entry_completed_during_failed_transfer_is_removed() {
     let (channel, change) = (ChannelKey { id: "team".into(), kind: 2 }, ListChange::Add(vec!["ann".into()]));
     (c.node(1).hold_writes, c.node(2).hold_writes) = (true, true);
     call(&mut c, 1, ApiRequest::ChangeList { channel, list: ListKind::Members, change });
-    // The followers hold their writes. Release these one step at a time until the outbox entry is stored. Only the
-    // write of Ann's membership row is then uncommitted.
+    // The followers hold their writes. Release these writes one step at a time until the outbox entry is stored. The
+    // update that the entry describes, the write of Ann's membership row, then remains uncommitted.
     for _ in 0..10 {
         c.advance(TICK);
         if !has_rows(&mut c, keys::table::OUTBOX) {
@@ -163,7 +164,7 @@ fn obsolete_list_sweep_resumes_after_failed_transfer() {
 }
 
 /// Starts a leadership transfer during a sweep, and delays the read of the sweep's next page by `page_delay`
-/// nanoseconds. The transfer fails because no frames reach its target. Returns the final leader and whether the
+/// nanoseconds. The transfer fails because no frames reach the target node. Returns the final leader and whether the
 /// obsolete list still exists.
 fn sweep_during_transfer(page_delay: u64) -> (Option<usize>, bool) {
     let mut c = Cluster::with_config(3, 1, |config| config.page_sizes.sweep = 1);

@@ -1,5 +1,5 @@
-//! Tests that a follower that was offline, is slow or is low on disk space overloads neither itself nor its leaders,
-//! and catches up later.
+//! Tests followers that were offline, are slow or are low on disk space. Such a follower must overload neither itself
+//! nor its leaders, and must catch up later.
 
 use super::failover::{MS, OK};
 use super::leases::{call_all, sum_counter, three_node_cluster, wait_until};
@@ -126,8 +126,9 @@ fn unresponsive_follower_is_sent_little_data() {
     assert!(c.bytes_sent - before < 20_000, "{} bytes", c.bytes_sent - before);
 }
 
-/// Regression test. When a node returns, the channels that it missed contact it. With 21,000 or more channels, this
-/// traffic used to break every new link to the node. To run the test at that size:
+/// Regression test. When a node becomes reachable again, the leader of each channel whose messages it missed contacts
+/// it. With 21,000 or more channels, this traffic used to break every new link to the node. To run the test at that
+/// size:
 /// `FAILOVER_CHANNELS=25000 cargo test --release -p wukong-core --test core missed_many`
 #[test]
 #[allow(clippy::disallowed_methods)]

@@ -250,7 +250,7 @@ fn system_uid_change_during_link_stall_takes_effect() {
     }
 }
 
-/// A group that the lease holder leads. Carol is a member and uses connection 2 of that node.
+/// A group channel whose leader is the lease holder. Carol is a member and uses connection 2 of that node.
 struct GroupFixture {
     chat: ChatFixture,
     id: String,
@@ -288,7 +288,8 @@ impl GroupFixture {
     }
 
     /// Lets the holder's lease on the cached system uids expire, then sends two messages from Alice. She is not a
-    /// member, so she may send only if her uid is a system uid. Her messages therefore wait for a new lease.
+    /// member, so she may send only if her uid is a system uid. The holder needs a new lease to check that, so her
+    /// messages wait.
     fn queue_sends_on_expired_lease(&mut self) {
         self.chat.stall_link();
         self.chat.cluster.advance(SECOND);

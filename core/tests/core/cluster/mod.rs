@@ -82,8 +82,8 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a cluster with one slot per shard. With a single shard, the leader of that slot is therefore the
-    /// authority for all users and channels.
+    /// Starts a cluster that has as many slots as each node has shards. With a single shard, all users and channels
+    /// therefore belong to one slot and have the same leader.
     fn new(nodes: usize, shards: u8) -> Self {
         Self::with_config(nodes, shards, |_| {})
     }
@@ -529,8 +529,9 @@ fn anti_entropy_repairs_replica_that_missed_quiesced_writes() {
     let leader = c.wait_for_leader();
     c.log_in(leader, 1, "alice");
     assert_eq!(c.send_acked(leader, 1, "bob", "m1").1, 1);
-    // Let the channel quiesce first. Otherwise it would be marked as dirty on the crashed node, which would report it
-    // after the restart and get it repaired without anti-entropy.
+    // Let the channel quiesce (become idle) first. Otherwise the channel would still be marked as dirty on the node
+    // that crashes. After its restart, that node would report the channel, and the channel would be repaired without
+    // anti-entropy.
     c.advance(SECOND * 12);
     let offline = (leader + 1) % 3;
     c.crash(offline);

@@ -208,6 +208,7 @@ fn check_late_delivery(mutant: Option<Mutant>) {
     c.advance(SECOND / 20);
     c.delayed.clear();
     c.advance(3 * SECOND);
+    // Each pair is (seq, DUP flag).
     assert_eq!(c.node(owner).take_recvs(BOB), [(1, true), (2, false)]);
 }
 

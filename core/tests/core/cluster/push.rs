@@ -2,7 +2,7 @@
 //! 5.9).
 //!
 //! The group's leader sends each message in a *push* to the leaders of the recipients' slots. These leaders forward it
-//! to the *owners*, which hold the recipients' sockets.
+//! to the *owners*, the shards that hold the recipients' sockets.
 
 use super::{Cluster, TICK, set_mutant};
 use crate::support::{SECOND, group_send};
@@ -18,8 +18,8 @@ const READERS: u64 = 24;
 /// The connection id of the member who sends all messages.
 const WRITER: u64 = 100;
 
-/// A cluster with one group. Reader `r` has connection `r` on node `r % 3`. The writer is connected to the group's
-/// leader.
+/// A cluster with one group channel. Reader `r` has connection `r` on node `r % 3`. The writer is connected to the
+/// group's leader.
 struct GroupFixture {
     cluster: Cluster,
     group_leader: usize,
@@ -28,7 +28,8 @@ struct GroupFixture {
 }
 
 impl GroupFixture {
-    /// Creates the group. If `members_per_page` is less than the group's size, pushes scan the members page by page.
+    /// Creates the group. If `members_per_page` is less than the group's size, each push reads the member list in
+    /// several pages.
     fn new(members_per_page: u32, mutant: Option<Mutant>) -> Self {
         let mut cluster = Cluster::with_config(3, 2, |config| {
             (config.slots, config.shard_msg_credit) = (12, limits::CONNS_PER_UID);

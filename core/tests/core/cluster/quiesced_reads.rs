@@ -1,5 +1,6 @@
 //! Tests that reading a quiesced channel causes only disk reads and never misses an acknowledged message
-//! (cluster-and-raft 4.19). A channel quiesces after 10 idle seconds, and is evicted from memory after 60.
+//! (cluster-and-raft 4.19). A channel *quiesces* (stops its timers and Raft messages) after 10 idle seconds, and is
+//! evicted from memory after 60.
 //!
 //! A replica's *head row* says where its log ends. To confirm that its own log is complete, the slot leader may send a
 //! *head request*, which asks another replica for its head rows.
@@ -56,8 +57,8 @@ fn read_message_count(c: &mut Cluster, node_index: usize, channels: Range<usize>
     call_per_channel(c, node_index, channels, sync_request).into_iter().map(messages).sum()
 }
 
-/// Reads all channels and ten that do not exist, and asserts that this causes no elections, writes or wakeups. Returns
-/// the number of head requests.
+/// Reads the first `channels` channels and ten more that do not exist. Asserts that this causes no elections and no
+/// writes, and wakes no channel. Returns the number of head requests.
 #[allow(clippy::disallowed_macros)]
 fn assert_quiesced_reads(c: &mut Cluster, node_index: usize, channels: usize, phase: &str) -> u64 {
     let metrics = |c: &Cluster| {
@@ -122,8 +123,9 @@ fn restart_led_by(c: &mut Cluster, winner: usize, other: usize) {
     for _ in 0..3 * SECOND / TICK {
         c.node(winner).advance(TICK);
         c.run_until_idle();
-        // Stop right after the election. With more time, the winner would recover the channels that are dirty on
-        // `other`. The winner's log would then no longer be stale, which the tests rely on.
+        // Stop right after the election, because the tests need the winner's log to be stale. With more time, the
+        // winner would recover the channels that are marked as dirty (recently written) on `other`, and its log would
+        // catch up.
         if slot_leader(c, SlotId(0)) == Some(winner) {
             break;
         }

@@ -112,8 +112,9 @@ fn dirty_channel_page_is_retried_despite_reads_of_earlier_epoch() {
     for (from, to) in [(0, 1), (1, 0), (0, 1)] {
         transfer(&mut c, from, to, &should_hold);
     }
-    // Node 1 has become the leader twice, so it has started two scans of the dirty channels. Let the scan of the
-    // earlier epoch reach its second page, then fail the first page of the current epoch.
+    // Node 1 has become the leader twice, so it has started two scans of the table of dirty (recently written)
+    // channels. Let the scan of the earlier epoch reach its second page, then fail the first page of the current
+    // epoch's scan.
     let current_load = c.node(1).loads.pop_back().expect("a load must be held");
     while c
         .node(1)
@@ -138,8 +139,8 @@ fn page_requested_in_earlier_epoch_does_not_make_sweep_skip_lists() {
     let channel = |n| ChannelKey { id: format!("team{n}").into(), kind: 2 };
     let change = |n, change| ApiRequest::ChangeList { channel: channel(n), list: ListKind::Allowed, change };
     call_all(&mut c, 0, (0..5).map(|n| change(n, ListChange::Add(vec!["u".into()]))).collect());
-    // Replace the five allow lists, which makes the old lists obsolete. Hold all reads of the table of obsolete lists
-    // and of the lists' rows, so that the list sweeper cannot delete them yet.
+    // Replace the five allow lists, which makes the old lists *obsolete*. A background *sweep* deletes obsolete lists.
+    // To delay it, hold all reads of the table of obsolete lists and all reads of the lists' rows.
     let is_list_page = |load: &Load| page_start_key(load, keys::table::OBSOLETE_LIST).is_some();
     let should_hold =
         |load: &Load| is_list_page(load) || matches!(load.queries[..], [Query::Range { .. }, Query::Get { .. }]);

@@ -86,8 +86,8 @@ fn unacked_sends_are_stored_once_and_in_order_after_leader_crash() {
     (0..3).filter(|n| *n != leader).for_each(|n| c.node(n).release_writes());
     assert_eq!(stored_payloads(&c, owner)[..2], ["first", "a"]);
     c.advance(8 * SECOND);
-    // The SEND without a `client_msg_no` that was in flight cannot be deduplicated, so it fails instead of being
-    // retried.
+    // The SEND "in doubt" was in flight during the crash. It has no `client_msg_no` and cannot be deduplicated, so it
+    // fails instead of being retried.
     assert_eq!(take_acks(&mut c, owner), [(ReasonCode::SYSTEM_ERROR, 0), (OK, 2), (OK, 3), (OK, 4)]);
     assert_eq!(stored_payloads(&c, owner), ["first", "a", "b", "c"]);
     let rows = c.node(owner).disk.0.iter().filter(|((family, _), _)| *family == Family::Log);
@@ -139,7 +139,7 @@ fn sends_after_rate_limited_send_are_rejected_without_retry() {
 }
 
 fn check_burst_at_full_channel(mutant: Option<Mutant>) {
-    // This is the smallest value that `shard_msg_credit` allows.
+    // The smallest valid value of `shard_msg_credit`. Each forwarded SEND consumes one credit.
     const CREDIT: usize = wukong_core::limits::CONNS_PER_UID;
     let mut c = Cluster::with_config(3, 1, |config| {
         config.shard_msg_credit = CREDIT;
@@ -224,8 +224,8 @@ fn connection_over_rate_limit_pauses_before_remote_authority_responds() {
     c.advance(SECOND);
     assert_eq!(c.send_acked(owner, ALICE, "bob", "first").0, OK);
     c.delayed.insert((leader, owner));
-    // Alice's own node rejects these SENDs at once. They never count as pending acks, so only the rate limit can slow
-    // her down.
+    // Alice's own node rejects these SENDs at once, because their `client_msg_no` is too long. They therefore never
+    // count toward her limit of pending acks, and only the rate limit can slow her down.
     let too_long = "n".repeat(wukong_core::limits::CLIENT_MSG_NO_MAX + 1);
     send_messages(&mut c, owner, &[(too_long.as_str(), "x"); 2_000]);
     let ack_count = take_acks(&mut c, owner).len();
@@ -233,10 +233,11 @@ fn connection_over_rate_limit_pauses_before_remote_authority_responds() {
 }
 
 /// Tests a resend whose original entry is truncated. The leader stores the message "x" without replicating it. In a
-/// later epoch, a resend of "x" makes the same leader find the entry in a dedup lookup. Another leader then overwrites
-/// the entry.
+/// later epoch, "x" is resent, and the same leader finds the uncommitted entry in a deduplication lookup. Another
+/// leader then overwrites the entry.
 ///
-/// Finally, "x" is sent once more. Returns the payloads that are stored under the seq and message id in its ack.
+/// Finally, "x" is sent once more. Returns the payloads that are stored under the seq and message id that this last
+/// send gets in its ack.
 fn payloads_acked_after_truncation(mutant: Option<Mutant>) -> Vec<String> {
     let mut c = three_node_cluster(1, 1, mutant);
     let isolate = |c: &mut Cluster| (1..3).for_each(|n| c.partition(0, n));

@@ -135,8 +135,8 @@ fn snapshot_restored_at_boot_applies_settings_revision() {
     c.start(2);
     c.node(2).hold_writes = true;
     c.heal();
-    // Sync one write at a time. Stop when the stored base of the slot's log has moved to the snapshot. The snapshot's
-    // rows are then still staged: they are on disk, but have not replaced the slot's rows yet.
+    // Sync one write at a time. Stop when the slot's log on disk starts at the snapshot's position (its `base`). The
+    // snapshot's rows are then still *staged*: they are on disk, but have not replaced the slot's rows yet.
     let row = |c: &mut Cluster, table| {
         c.node(2).disk.0.get(&(Family::Raft, keys::singleton(SlotId(1), table).to_vec())).cloned()
     };

@@ -136,8 +136,8 @@ fn requests_queued_during_failed_transfer_are_served() {
     assert_eq!((c.node(1).responses.pop(), c.node(1).take_acks(1)[0].0), (Some(ApiResponse::Done), OK));
 }
 
-/// Forwards the queued frames of one (sender, target) pair of nodes. It picks the first pair that has frames, trying
-/// the nodes in `order`. If no frames are queued, it advances time by one tick.
+/// Forwards the queued frames of one (sender, target) pair of nodes: the first pair that has frames, when the nodes are
+/// tried in `order`. If no frames are queued, advances time by one tick.
 fn forward_one_direction(c: &mut Cluster, order: [usize; 3]) {
     let directions = || order.into_iter().flat_map(|from| order.map(|to| (from, to)));
     let progressed = directions().any(|direction| {
@@ -151,8 +151,8 @@ fn forward_one_direction(c: &mut Cluster, order: [usize; 3]) {
     c.delayed.clear();
 }
 
-/// Crashes `victim` and sends one more message from Alice, who is connected to the node `owner`. Returns the
-/// milliseconds until she has the acks for this message and for the `pending_acks` earlier messages.
+/// Crashes the node `victim` and sends one more message from Alice, who is connected to the node `owner`. Returns the
+/// time in milliseconds until she has the acks for this message and for her `pending_acks` earlier messages.
 fn outage_ms(mut c: Cluster, owner: usize, victim: usize, pending_acks: usize) -> u64 {
     c.crash(victim);
     let (started, mut acks) = (c.time, Vec::new());
@@ -175,7 +175,8 @@ fn outage_ms_per_step(mut c: Cluster, to: usize, victim: usize, order: [usize; 3
     let (channel, mut durations_ms) = (ChannelKey { id: compose("alice", "bob"), kind: 1 }, Vec::new());
     while !c.node(to).shards[0].as_ref().unwrap().view().leads_channel(&channel) {
         assert!(durations_ms.len() < 100, "the transfer did not finish in 100 steps");
-        // Alice sends another message on every eighth step, and her acks are not taken until the outage is measured.
+        // Alice sends another message on every eighth step. Her acks are taken only in the copy of the cluster, so
+        // `outage_ms` must expect one ack for each of these messages.
         durations_ms.push(outage_ms(c.clone(), owner, victim, durations_ms.len() / 8));
         if durations_ms.len().is_multiple_of(8) {
             c.node(owner).send(1, "bob", &durations_ms.len().to_string(), "text");

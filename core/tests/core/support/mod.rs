@@ -26,7 +26,7 @@ pub const SECOND: u64 = 1_000_000_000;
 /// The wall clock at the first boot, in Unix milliseconds.
 pub const START_WALL_MS: u64 = 1_700_000_000_000;
 
-/// A view of the disk on which reads of keys with `unreadable_prefix` fail.
+/// A view of the disk on which reads fail for keys that start with `unreadable_prefix`.
 struct FaultyDiskView<'a> {
     disk: Cow<'a, Disk>,
     unreadable_prefix: Option<&'a (Family, Vec<u8>)>,
@@ -86,7 +86,7 @@ pub struct Node {
     pub hold_loads: bool,
     /// Loads that have not completed, as (shard, operation, load), oldest first.
     pub loads: VecDeque<(usize, OpId, Load)>,
-    /// If true, a load sees the store as it was when the load started, not when it completes.
+    /// If true, a load sees the disk as it was when the load started, not as it is when the load completes.
     pub evaluate_loads_early: bool,
     /// The results of pending loads, by (shard, operation), if `evaluate_loads_early` is set.
     early_results: BTreeMap<(usize, OpId), Completion>,
@@ -98,9 +98,9 @@ pub struct Node {
     pub scanned_ranges: Vec<(Family, Bytes, Bytes)>,
     /// Reads fail for keys in this column family that start with this prefix.
     pub unreadable_prefix: Option<(Family, Vec<u8>)>,
-    /// Outgoing frames with their target nodes, oldest first.
+    /// Frames that the shards have sent to other nodes, as (target node, frame), oldest first.
     pub peer_frames: VecDeque<(NodeId, Bytes)>,
-    /// Nodes to which a shard has asked to reset the link.
+    /// The peer nodes whose links a shard has asked to reset.
     pub link_resets: Vec<NodeId>,
     clients: BTreeMap<u64, Client>,
     /// The close reason of each closed connection, by connection ID.
@@ -193,7 +193,8 @@ impl Node {
         self.run_until_idle();
     }
 
-    /// Executes outputs, due timers and all work that is not held, until nothing is left.
+    /// Handles the shards' outputs, the expired timers and all work that is not held, until nothing is left. The clock
+    /// does not advance.
     pub fn run_until_idle(&mut self) {
         loop {
             let mut progressed = false;
@@ -283,7 +284,8 @@ impl Node {
         }
     }
 
-    /// Completes the oldest load. Returns false if there is none. A load sees every write that started before it.
+    /// Completes the oldest load. Returns false if there is none. A load sees every write that started before it, even
+    /// a write that is still held.
     pub fn complete_next_load(&mut self) -> bool {
         self.complete_load_at(0)
     }
@@ -438,6 +440,7 @@ impl Node {
         }
     }
 
+    /// Sends `payload` to the user `to`. `msg_no` is the `client_msg_no`, by which the server recognizes a resend.
     pub fn send(&mut self, conn: u64, to: &str, msg_no: &str, payload: &str) {
         let frame = send_frame(to, msg_no, payload);
         self.send_bytes(conn, &frame);
@@ -508,6 +511,7 @@ impl Node {
         }
     }
 
+    /// Returns the number of channels in memory, summed over all running shards.
     pub fn channel_count(&self) -> usize {
         self.shards.iter().flatten().map(|s| s.view().channels()).sum()
     }
@@ -524,7 +528,8 @@ impl Node {
         usize::from(shard_of(slot_of(key, self.config.slots), self.config.shards).0)
     }
 
-    /// Returns a uid that starts with `prefix` and whose authority is `shard`.
+    /// Returns a uid that starts with `prefix` and whose slot is hosted by `shard`. That shard is then the user's
+    /// authority.
     pub fn uid_on_shard(&self, shard: usize, prefix: &str) -> String {
         (0..).map(|i| format!("{prefix}{i}")).find(|u| self.shard_for_key(u) == shard).unwrap()
     }
@@ -568,7 +573,7 @@ pub fn transient_send(to: &str, msg_no: &str) -> BytesMut {
     encode_to_bytes(Send { flags: Flags::NO_PERSIST, ..plain_send(to, msg_no, "x") })
 }
 
-/// Encodes a SEND that expires after `expire` seconds, or never if `expire` is 0.
+/// Encodes a SEND whose message expires after `expire` seconds, or never if `expire` is 0.
 pub fn expiring_send(to: &str, msg_no: &str, expire: u32) -> BytesMut {
     encode_to_bytes(Send { expire, ..plain_send(to, msg_no, "x") })
 }

@@ -67,7 +67,7 @@ pub struct Pack {
     pub runs: Object,
 }
 
-/// The index of one slot's data in a backup.
+/// Lists the objects that hold one slot's data in a backup.
 #[derive(Serialize, Deserialize)]
 pub struct Catalog {
     /// The epoch of the last entry in the slot's log.
@@ -76,8 +76,8 @@ pub struct Catalog {
     pub applied: u64,
     /// The total number of messages in `packs`.
     pub messages: u64,
-    /// The objects that hold the slot's rows of the `meta` column family. They also hold each channel's head row, dirty
-    /// flag, epoch markers and sender rows.
+    /// The objects that hold the slot's rows of the `meta` column family. They also hold the rows that describe each
+    /// channel's log: the head row (its summary), the dirty flag, the epoch markers and the last seq of each sender.
     pub tables: Vec<Object>,
     pub packs: Vec<Pack>,
 }
@@ -100,14 +100,15 @@ pub struct Manifest {
     pub(crate) cluster: String,
     /// The time of the snapshot, in milliseconds since the Unix epoch.
     pub(crate) taken_ms: u64,
-    /// The timestamp up to which message ids were reserved, in milliseconds since the Unix epoch.
+    /// The time up to which the nodes had reserved message ids, in milliseconds since the Unix epoch. A message id
+    /// contains a timestamp, and a restored server generates only ids with later timestamps.
     pub(crate) reserved_ms: u64,
     /// The total number of messages in all slots.
     pub messages: u64,
     /// The total compressed size of the backup's objects in bytes, including the objects that it shares with other
     /// backups.
     pub bytes: u64,
-    /// The contents of the `PLUGINS` file, if the server has one.
+    /// The contents of the `PLUGINS` file (plugin configurations and bindings), if the server has one.
     pub(crate) plugins: Option<Object>,
     /// The catalog of each slot, indexed by slot id.
     pub(crate) slots: Vec<Object>,
@@ -293,8 +294,8 @@ impl Repository {
 
 /// Exclusive permission to modify a repository.
 ///
-/// The command that started last takes over the lock, so a killed command never leaves a stale lock. The previous
-/// holder fails at its next `check`.
+/// The command that started last takes over the lock by writing its own random token to `OWNER_PATH`. A killed command
+/// therefore never blocks later commands. The previous holder fails at its next `check`.
 struct WriteLock<'a> {
     repository: &'a Repository,
     token: Bytes,
@@ -350,8 +351,8 @@ impl<'a> BackupWriter<'a> {
         lock(&self.existing_objects).get(&object.name) == Some(&object.bytes)
     }
 
-    /// Reads an object from an earlier backup. Returns `None` if the object is missing or unreadable. Such an object is
-    /// not reused, so a later `put` writes it again.
+    /// Reads and decodes an object from an earlier backup. Returns `None` if the object is missing or unreadable, or if
+    /// this is a full backup. Such an object is not reused, so a later `put` writes it again.
     pub fn get_previous<T: DeserializeOwned>(&self, object: &Object) -> Option<T> {
         let value = self.contains(object).then(|| self.repository.get_value(object).ok())?;
         if value.is_none() {
@@ -422,9 +423,9 @@ impl<'a> BackupWriter<'a> {
             &path,
             append_checksum(&(serde_json::to_string_pretty(manifest).map_err(|e| e.to_string())? + "\n")).into(),
         )?;
-        // A prune may have started since the last check. If it did not see this manifest, it may have deleted the
-        // backup's objects, so do not report success. If it did see the manifest, it may have deleted all other
-        // backups, so leave the manifest in place.
+        // A prune may have started since the last check. If that prune did not see this manifest, it may have deleted
+        // this backup's objects, so do not report success. But do not delete the manifest either: if the prune did see
+        // the manifest, it may have deleted all other backups.
         self.write_lock.check().map_err(|reason| format!("{reason}, and verify backup {}", manifest.name))?;
         Ok(self.bytes_written.into_inner())
     }

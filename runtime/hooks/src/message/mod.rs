@@ -76,7 +76,8 @@ impl<'a> Message<'a> {
     }
 
     /// Appends the message as JSON without the closing brace, so that the caller can add fields. The fields are the
-    /// same as those that [`Self::new`] produces.
+    /// same as those that [`Self::new`] produces, with one exception: for a message from a user to themselves,
+    /// `channel_id` is the stored id.
     ///
     /// Every message of a `msg.notify` webhook is encoded here, so speed matters. The JSON is written by hand because
     /// serde spent most of its time escaping the field names and the base64 payload.
@@ -124,8 +125,9 @@ impl<'a> Message<'a> {
         Self { channel_id: display_channel_id(stored_id, self.channel_type, uid), ..self }
     }
 
-    /// Like [`Self::new`], but adds the [`StreamFields`] if `events` has an entry for the message. If `with_snapshots`
-    /// is `true`, these fields include the accumulated content of each lane (a stream of updates to the message).
+    /// Like [`Self::new`], but adds the [`StreamFields`] if `events` has an entry for the message. The entry describes
+    /// the message's *lanes*, which are streams of updates to the message. If `with_snapshots` is `true`, the stream
+    /// fields include the accumulated content of each lane.
     #[must_use]
     pub fn with_events(
         record: &'a Record,
@@ -182,8 +184,8 @@ fn write_string_field(out: &mut Vec<u8>, prefix: &str, text: &[u8]) -> serde_jso
 
 /// Returns `client_msg_no`, or generates a value if it is blank: 32 random hex digits followed by `0` (http-api 2.6).
 ///
-/// The node that receives the API call generates the value. If the channel's leader fails, that node can then resend
-/// the message with the same value, which prevents a duplicate.
+/// The node that receives the API call generates the value. If the channel's leader fails, the receiving node can
+/// resend the message with the same value, so that the new leader recognizes a duplicate.
 #[must_use]
 pub fn msg_no_or_generate(client_msg_no: &str) -> Text {
     if client_msg_no.trim().is_empty() {
@@ -246,7 +248,7 @@ pub struct ConversationItem<'a> {
     offset_msg_seq: i64,
     readed_to_msg_seq: u64,
     /// The time of the newest message in Unix nanoseconds, rounded down to a second. It comes from the server's
-    /// `SteadyClock`, so it does not decrease when the wall clock is set back.
+    /// `SteadyClock`, which never goes backward, even if the wall clock is set back.
     version: i64,
     recents: Vec<Message<'a>>,
 }
@@ -347,8 +349,8 @@ mod tests {
         assert_eq!(displayed(SYSTEM_UID, "a@____system", 1), pair("", "a"));
         assert_eq!(displayed(SYSTEM_UID, "____system@a", 1), pair("", "a"));
         assert_eq!(displayed("a", "a@____system", 1), pair("a", SYSTEM_UID));
-        // The first case is the command channel of a person channel. The other two are groups, whose ids are shown as
-        // stored.
+        // The first case is the command channel (suffix `____cmd`) of a person channel, which stores its `sync_once`
+        // messages. The other two are groups, whose ids are shown as stored.
         assert_eq!(displayed("b", "a@b____cmd", 1), pair("b", "b____cmd"));
         assert_eq!(displayed("a", "g@1", 2), pair("a", "g@1"));
         assert_eq!(displayed(SYSTEM_UID, "g", 2), pair("", "g"));

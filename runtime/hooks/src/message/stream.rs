@@ -81,6 +81,7 @@ impl<'a> StreamFields<'a> {
     /// lane.
     #[must_use]
     pub fn new(client_msg_no: &'a str, events: &'a MessageEvents, with_snapshots: bool) -> Self {
+        // `FINISH_LANE` only records that the whole message is finished. It is reported as `completed`, not as a lane.
         let lanes: Vec<&Lane> = events.lanes.iter().filter(|lane| *lane.key != *FINISH_LANE).collect();
         let summarize = |lane: &&'a Lane| LaneSummary {
             event_key: &lane.key,

@@ -19,9 +19,9 @@ use wukong_net::shards::connection_id;
 use wukong_proto::ReasonCode;
 use wukong_util::sync::lock;
 
-/// The type of the one-way message for the `PersistAfter` hook.
+/// The wire type of the one-way message (a call without a response) for the `PersistAfter` hook.
 const PERSIST_AFTER: u32 = 2;
-/// The type of the one-way message for the `Receive` hook.
+/// The wire type of the one-way message for the `Receive` hook.
 const RECEIVE: u32 = 3;
 
 /// A [`HookCaller`] that returns the same result for every call.
@@ -58,7 +58,7 @@ fn not_connected() -> HookResult {
 
 impl PluginCaller {
     /// Runs the plugin's `Send` hook. If the plugin is not connected, the message is allowed unless the plugin is
-    /// listed in `plugin.failClosed`.
+    /// listed in `plugin.failClosed`. Just after the server starts, the call first waits for the plugin to connect.
     async fn check_send(&self, message: SendCheck) -> Result<HookResult, CallError> {
         self.plugins.wait_until(|state| !state.pending_startup.contains(&self.plugin_no)).await;
         let options = &self.plugins.options;
@@ -69,8 +69,8 @@ impl PluginCaller {
         let response = conn.request("/plugin/send", &send_packet(&message).encode_to_vec(), timeout).await;
         match &response {
             Ok(_) | Err(CallError::Failed(_)) => *lock(&conn.last_send_response_at) = Some(Instant::now()),
-            // If the plugin recently responded to another `Send` call, it is slow, not hung. Keep it connected.
-            // Otherwise, users could bypass its checks by overloading it.
+            // If the plugin recently responded to another `Send` call, it is slow, not hung, so keep it connected.
+            // Disconnecting it would let users bypass its checks by overloading it.
             Err(CallError::Timeout)
                 if lock(&conn.last_send_response_at).is_some_and(|at| at.elapsed() < timeout / 2) => {}
             Err(error) => {
@@ -79,8 +79,8 @@ impl PluginCaller {
                         "the plugin hangs: Send did not respond within {timeout:?} (plugin.timeout)"
                     )));
                 }
-                // When a connection is lost, only the first of its calls fails. The other calls are handled as if the
-                // plugin were not connected.
+                // When a connection is lost, only the first of its in-flight `Send` calls reports a failure. The other
+                // calls are handled as if the plugin were not connected.
                 if !conn.claim_first_failure() {
                     return Ok(fallback());
                 }

@@ -1,9 +1,10 @@
-//! Replicates plugin configurations and bot bindings (together, the *shared state*) across a cluster. Also forwards
-//! HTTP requests to plugins on other nodes. Each node runs its own plugin processes.
+//! Replicates plugin configurations and bot bindings (together, the *shared state*) across a cluster. A *bot binding*
+//! makes a plugin receive the messages for one user. This module also forwards HTTP requests to plugins on other nodes,
+//! because each node runs its own plugin processes.
 //!
 //! Before a node makes a change, it fetches the shared state from a majority of the nodes. This orders the new change
-//! after all acknowledged changes. The change is acknowledged when every connected node has it on disk. A node that was
-//! disconnected receives the change from any other node after it reconnects.
+//! after all acknowledged changes. The change is acknowledged when every connected node has it on disk, and these nodes
+//! form a majority. A node that was disconnected receives the change from any other node after it reconnects.
 
 use super::proto::{ForwardHttpReq, HttpResponse};
 use super::records::PluginRecords;
@@ -22,8 +23,9 @@ use wukong_net::rpc::{Base64Bytes, Rpc, RpcClass};
 #[derive(Debug, Serialize, Deserialize)]
 #[allow(clippy::enum_variant_names, reason = "the variant names are the wire format")]
 pub enum PluginRpc {
-    /// Fetches the shared state of the called node. Contains the caller's version vector. The response is `None` if the
-    /// caller already has all changes of the called node.
+    /// Fetches the shared state of the called node. Contains the caller's version vector, which identifies the latest
+    /// change that the caller has from each node. The response is `None` if the caller already has all changes of the
+    /// called node.
     PluginFetch(VersionVector),
     /// Contains the caller's whole shared state, which the called node merges into its own.
     PluginChanges(SharedState),
@@ -133,7 +135,8 @@ impl Plugins {
         tokio::spawn(merge_task).await.unwrap_or_else(|_| Err("the server is stopping".to_owned()))
     }
 
-    /// Sends the shared state to `node` after every change and after every reconnect. Never returns.
+    /// Sends the shared state to `node` after every change and after every reconnect. Polls for both once per
+    /// [`limits::SYNC_INTERVAL`], and never returns.
     ///
     /// Every node also sends the changes that other nodes made, because the node that made a change can crash before
     /// all nodes have received it.
@@ -153,8 +156,8 @@ impl Plugins {
         }
     }
 
-    /// Handles `/plugin/httpForward`: calls the `Route` hook of a plugin on the node `to_node_id`. An id of 0 or less
-    /// means the local node.
+    /// Handles `/plugin/httpForward`: calls the `Route` hook (the HTTP handler) of a plugin on the node
+    /// `forward.to_node_id`. An id of 0 or less means the local node.
     pub(super) async fn forward_http(&self, forward: ForwardHttpReq) -> Result<HttpResponse, String> {
         let Some(id) = u64::try_from(forward.to_node_id).ok().filter(|id| ![0, self.context.node_id].contains(id))
         else {

@@ -19,7 +19,8 @@ pub type QueuedFrame = (Vec<u8>, Option<oneshot::Sender<()>>);
 pub enum CloseReason {
     /// Either side closed the connection. The process may reconnect.
     Closed,
-    /// The plugin hung, flooded the server or violated the protocol. The supervisor terminates its process.
+    /// The plugin hung, flooded the server or violated the protocol. If the server started the plugin's process, the
+    /// server terminates that process.
     Fault(String),
 }
 
@@ -54,7 +55,8 @@ impl From<prost::DecodeError> for CallError {
 pub struct PluginConn {
     /// The plugin number (the plugin's string id) from the connect frame, such as `wk.plugin.hello`.
     pub plugin_no: String,
-    /// The time of the last response to a `Send` hook, or `None` if there was none yet.
+    /// The time of the last response to a call of the `Send` hook (the check before a message is accepted), or `None`
+    /// if there was none yet. Used to distinguish a slow plugin from a hung one.
     pub last_send_response_at: Mutex<Option<Instant>>,
     write_queue: mpsc::Sender<QueuedFrame>,
     requests: Mutex<Requests>,
@@ -118,7 +120,7 @@ impl PluginConn {
         self.ready.store(true, Ordering::SeqCst);
     }
 
-    /// Stops hook calls to the plugin and makes the session send `/stop`.
+    /// Stops hook calls to the plugin, and makes the task in `session.rs` send the `/stop` request to the plugin.
     pub fn request_stop(&self) {
         self.stop_requested.send_replace(true);
     }

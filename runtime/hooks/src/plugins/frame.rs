@@ -25,7 +25,7 @@ pub const NOT_FOUND: u8 = 2;
 /// A frame received from a plugin.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Frame {
-    /// The first frame of a connection. `uid` is the plugin number, which identifies the plugin.
+    /// The first frame of a connection. `uid` is the plugin number, which despite its name is the plugin's string id.
     Connect {
         id: u64,
         uid: String,

@@ -22,6 +22,8 @@ const NO_CHANNEL_TYPES: ChannelTypes = ChannelTypes::Only(Vec::new());
 pub(super) fn publish(plugins: &Arc<Plugins>, state: &State) {
     let (hub, options, records) = (&plugins.context.hub, &plugins.options, &state.records);
     let mut config = HookConfig::default();
+    // A plugin in `plugin.failClosed` is required. If it is not installed, add an interceptor that always fails, so
+    // that messages are rejected.
     if let Some(plugin_no) = options.fail_closed.iter().find(|plugin_no| !records.installed.contains_key(*plugin_no)) {
         let missing = HookResult::Unavailable(format!("{plugin_no} is not installed").into());
         hub.register(MISSING_PLUGIN_RECEIVER, "plugin.failClosed", Arc::new(FixedResultCaller(missing)));
@@ -42,7 +44,8 @@ pub(super) fn publish(plugins: &Arc<Plugins>, state: &State) {
         if intercepts && plugin.info.has_method("Send") {
             config.interceptors.push(interceptor(receiver, options.fail_open.contains(plugin_no)));
         }
-        // The plugin has no file and no connection, and it is no longer expected to return. It gets no feeds.
+        // A plugin that is missing from `last_seen` has no file and no connection, and is no longer expected to return.
+        // It gets no feeds.
         if !state.last_seen.contains_key(plugin_no) {
             continue;
         }
@@ -53,9 +56,10 @@ pub(super) fn publish(plugins: &Arc<Plugins>, state: &State) {
             config.feeds.push(receive_feed_config(receiver, bots.keys().map(|uid| Text::from(uid.as_str())).collect()));
         }
     }
-    // Keep the feeds of uninstalled plugins, so that their remaining hook tasks are delivered to `PluginCaller`, which
-    // discards them. Otherwise, the tasks would stay on disk permanently. These feeds match no channel type, so they
-    // get no new tasks. Skip reinstalled plugins: in a cluster, they get the same receiver id again.
+    // Keep the feeds of uninstalled plugins, so that their remaining hook tasks (undelivered events) go to
+    // `PluginCaller`, which discards them. Otherwise, the tasks would stay on disk permanently. These feeds match no
+    // channel type, so they get no new tasks. Skip reinstalled plugins: in a cluster, a reinstalled plugin gets its old
+    // receiver id again, so the loop above has already handled that id.
     let is_reinstalled = |receiver: &Receiver| records.installed.values().any(|plugin| plugin.receiver == *receiver);
     for receiver in state
         .uninstalled
@@ -81,6 +85,8 @@ fn feed_config(receiver: Receiver, kind: FeedKind) -> FeedConfig {
     FeedConfig { max_backoff: limits::FEED_BACKOFF_MAX, ..FeedConfig::new(receiver, kind) }
 }
 
+/// Returns the feed for the `Receive` hook. The feed delivers only the messages for `bots` (the users that are bound to
+/// the plugin), and no commands (`sync_once` messages).
 fn receive_feed_config(receiver: Receiver, bots: Vec<Text>) -> FeedConfig {
     let max_retry_age = limits::RECEIVE_RETRY_AGE_MAX;
     FeedConfig {

@@ -1,5 +1,5 @@
 //! The API that the server offers to plugins: sending and reading messages, cluster information and streams
-//! (backend-integration 4.5).
+//! (backend-integration 4.5). A *stream* is a message that users can read while the plugin is still writing it.
 
 use super::proto::{
     BelongNodeBatchResp, BelongNodeResp, Channel, ChannelMessageBatchReq, ChannelMessageBatchResp, ChannelMessageReq,
@@ -143,16 +143,17 @@ impl HostApi {
         Ok(ChannelMessageBatchResp { channels })
     }
 
-    /// Reads messages until it has `limit` of them, `bytes_left` reaches zero or the channel ends. Messages that are
-    /// hidden from plugins are skipped and not counted.
+    /// Reads messages until there are `limit` of them, `bytes_left` reaches zero or the channel ends. Subtracts their
+    /// size from `bytes_left`. A message that only some members of a group may see is hidden from plugins: it is
+    /// skipped and not counted.
     async fn read_messages(
         &self,
         request: &ChannelMessageReq,
         limit: usize,
         bytes_left: &mut usize,
     ) -> Result<Vec<Message>, String> {
-        // The shards read on behalf of a user. Only a participant can read a person channel, so use its first
-        // participant. For all other channels, use the system user.
+        // The shards read messages on behalf of a user. A person channel (a chat between two users) can be read only by
+        // its participants, so read it as the first participant. Read all other channels as the system user.
         let participants = channel::split(&request.channel_id).filter(|_| request.channel_type == u32::from(PERSON));
         let mut query = MessageSync {
             login_uid: participants.map_or(channel::SYSTEM_UID, |(first_uid, _)| first_uid).into(),

@@ -1,4 +1,8 @@
 //! Limits and timeouts for plugins. docs/guide/plugins.md lists the ones that affect plugin authors.
+//!
+//! The server calls four hooks of a plugin. `Send` checks a message before the server accepts it. `PersistAfter`
+//! reports stored messages. `Receive` delivers the messages for a *bot*, which is a user that is bound to the plugin.
+//! `Route` handles an HTTP request.
 
 use std::time::Duration;
 
@@ -10,8 +14,8 @@ pub const PROCESSES_MAX: usize = 32;
 /// Maximum number of open plugin connections. It allows two per process, because a plugin can reconnect before its
 /// previous connection is closed.
 pub const CONNECTIONS_MAX: usize = 2 * PROCESSES_MAX;
-/// File descriptors reserved for plugins: the connections, a pipe and a handle per process, the listening socket and
-/// the event loop.
+/// Number of file descriptors reserved for plugins: one per connection, two per process (its output pipe and its
+/// process handle), and 8 for the listening socket and the event loop.
 pub const FILE_DESCRIPTORS: usize = CONNECTIONS_MAX + 2 * PROCESSES_MAX + 8;
 /// Maximum number of installed plugins.
 pub const INSTALLED_MAX: usize = 256;
@@ -35,9 +39,9 @@ pub const SOCKET_PATH_MAX: usize = 103;
 pub const SCAN_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between scans of the plugin directory until the first plugin appears.
 pub const IDLE_SCAN_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval at which the plugin thread checks whether the shards are ready.
+/// Interval at which the thread that serves the plugins checks, at startup, whether the shards are ready.
 pub const READY_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Time that a file must stay unchanged before it is considered completely written.
+/// Time that a plugin file must stay unchanged before it is considered completely written.
 pub const FILE_STABLE_DELAY: Duration = Duration::from_secs(1);
 /// Initial backoff before a failed plugin is restarted. It doubles after each failure.
 pub const RESTART_BACKOFF_MIN: Duration = Duration::from_secs(1);
@@ -52,18 +56,19 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// when it is done.
 pub const WARM_UP_DELAY: Duration = Duration::from_millis(100);
 /// After a server start, messages wait until the installed plugins with a `Send` hook have connected. This is the
-/// maximum duration of that phase.
+/// maximum duration of that wait, measured from the time at which the shards are ready.
 pub const STARTUP_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time between the `/stop` request to a plugin and SIGTERM.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time between SIGTERM and SIGKILL.
 pub const TERMINATE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for which the server keeps queuing new messages for a plugin that has neither a file nor a connection. This
-/// gives an operator time to replace the file.
+/// gives an operator time to replace the file. It is also the time that the server spends discarding the queued
+/// messages of an uninstalled plugin.
 pub const ABSENCE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Upper bound for `plugin.timeout`. It must be shorter than `INTERCEPT_TIMEOUT`, the total time that all interceptors
-/// have for one message.
+/// Upper bound for `plugin.timeout`, the timeout of one `Send` call. It must be shorter than `INTERCEPT_TIMEOUT`, the
+/// total time that all interceptors (the `Send` hooks and other checks before a send) have for one message.
 pub const SEND_TIMEOUT_MAX: Duration = Duration::from_millis(4_500);
 /// Timeout for a response to `Route` or `PersistAfter`, and for the plugin to read one frame.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -107,9 +112,11 @@ pub const READ_CHANNELS_MAX: usize = 1_000;
 /// Maximum total size in bytes of the messages in one `/channel/messages` response. The message that crosses this limit
 /// is still included.
 pub const READ_BYTES_MAX: usize = 8 * MIB;
-/// Maximum number of open streams per plugin.
+/// Maximum number of open streams per plugin. A *stream* is a message that users can read while the plugin is still
+/// writing it.
 pub const STREAMS_MAX: usize = 4_096;
-/// Time without a write after which an open stream can be evicted. The shards also discard the text of an idle stream.
+/// Time without a write after which an open stream counts as idle. When a plugin has reached [`STREAMS_MAX`] and opens
+/// another stream, the server forgets its idle streams. The shards also discard the text of an idle stream.
 pub const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 const _: () = assert!(SEND_TIMEOUT_MAX.as_millis() < wukong_api::limits::INTERCEPT_TIMEOUT.as_millis());

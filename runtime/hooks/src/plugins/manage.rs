@@ -127,8 +127,9 @@ impl Plugins {
     /// Stores a plugin's configuration, given as a JSON object, and sends it to the plugin if the plugin is running.
     ///
     /// # Errors
-    /// Returns an error if the plugin is not installed, the configuration does not match the plugin's fields, the
-    /// change cannot be stored or replicated, or the plugin rejects it.
+    /// Returns an error if the plugin is not installed, the configuration does not match the plugin's fields, or the
+    /// change cannot be stored or replicated. Also returns an error if the running plugin rejects the configuration,
+    /// but the configuration stays stored in that case.
     pub async fn configure(self: &Arc<Self>, plugin_no: String, json: &str) -> Result<(), String> {
         let config: Option<PluginConfig> =
             (json.len() <= limits::INFO_BYTES_MAX).then(|| serde_json::from_str(json).ok()).flatten();
@@ -157,6 +158,7 @@ impl Plugins {
             Err(CallError::Timeout) => {
                 conn.close(CloseReason::Fault("the plugin hangs: ConfigUpdate did not respond in time".to_owned()))
             }
+            // A plugin that is not connected receives the configuration when it connects again.
             Ok(_) | Err(CallError::NotConnected) => {}
         }
         Ok(())

@@ -1,13 +1,16 @@
 //! The plugin host. A plugin is a program that the server starts and calls to check or process messages
 //! (docs/guide/plugins.md). Each plugin is identified by its *plugin number*, a string such as `wk.plugin.hello`.
 //!
-//! The *records* ([`PluginRecords`]) store the installed plugins, their configurations and the users that are bound to
-//! them as bots. A cluster replicates the configurations and bindings as its *shared state* ([`SharedState`]).
+//! The *records* ([`PluginRecords`]) store the installed plugins, their configurations and their bindings. A *binding*
+//! makes a user a bot of a plugin, so that the plugin receives the messages to that user. A cluster replicates the
+//! configurations and bindings as its *shared state* ([`SharedState`]).
 //!
-//! Plugins are served on a dedicated thread, so that a plugin that floods the server does not slow down webhooks. On
-//! that thread, `supervisor` watches the plugin directory, `process` keeps one process running for each plugin file,
-//! `session` serves each connection and `host` handles the requests of plugins. The thread of the [`Hub`] (see
-//! `caller`) and the HTTP API (see `manage`) reach a plugin through its connection handle (`conn`).
+//! Plugins are served on a dedicated *plugin thread*, so that a plugin that floods the server does not slow down
+//! webhooks. On that thread, `supervisor` watches the plugin directory, `process` keeps one process running for each
+//! plugin file, `session` serves each connection and `host` handles the requests of plugins.
+//!
+//! Other threads call a plugin through its connection handle (`conn`). Hook calls come from the thread of the [`Hub`]
+//! (see `caller`), and management calls come from the HTTP API (see `manage`).
 
 mod caller;
 mod cluster;
@@ -62,9 +65,10 @@ pub struct PluginOptions {
     /// The path of the Unix socket. If it is set, plugins that the server did not start may connect too. If it is
     /// `None`, the server chooses a path.
     pub socket: Option<PathBuf>,
-    /// Timeout for one plugin's `Send` hook for one message.
+    /// Timeout for one call of a plugin's `Send` hook, which checks a message before the server accepts it.
     pub timeout: Duration,
-    /// The plugin numbers of the required plugins. Messages are rejected while one of these plugins is not running.
+    /// The plugin numbers of the required plugins. Messages are rejected while one of these plugins is not installed,
+    /// or has a `Send` hook and is not running.
     pub fail_closed: Vec<String>,
     /// The plugin numbers of the plugins whose failure never causes a message to be rejected.
     pub fail_open: Vec<String>,
@@ -142,8 +146,9 @@ struct State {
     /// The last time each plugin had a file or a connection, by plugin number. An entry expires after
     /// [`limits::ABSENCE_TIMEOUT`]. No new hook tasks are created for a plugin without an entry.
     last_seen: BTreeMap<String, Instant>,
-    /// The installed plugins that are expected to connect after the server start, but have not connected yet. `Send`
-    /// hook calls to these plugins wait, until at most [`limits::STARTUP_WAIT_TIMEOUT`] after the start.
+    /// The plugin numbers of the installed plugins that are expected to connect after the server start, but have not
+    /// connected yet. `Send` hook calls to these plugins wait. The list is cleared [`limits::STARTUP_WAIT_TIMEOUT`]
+    /// after the shards are ready.
     pending_startup: Vec<String>,
     /// The hook receiver ids of uninstalled plugins, each with the time of removal. Their remaining hook tasks are
     /// being discarded.

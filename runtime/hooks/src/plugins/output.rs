@@ -1,5 +1,5 @@
 //! Copies the stdout and stderr of a plugin to the server log, tagged with the plugin's file name. The most recent
-//! lines are also kept for the console.
+//! lines are also kept in memory, so that the web console can show them.
 
 use super::limits::{LINE_BYTES_MAX, LINES_PER_SECOND, OUTPUT_BYTES_PER_SECOND, OUTPUT_HISTORY_LINES};
 use super::rate_limiter::RateLimiter;

@@ -66,8 +66,11 @@ impl Process {
         self.conn.borrow().clone()
     }
 
-    /// Waits until the process must be terminated. Returns a description of the fault, or `None` if there is no fault
-    /// but the server requested a stop on the process's connection.
+    /// Waits until the process must be terminated. Returns a description of the fault, such as a hang or a protocol
+    /// violation. Returns `None` if the server requested a normal stop through the process's connection.
+    ///
+    /// A connection that closes without a fault does not end the wait: the process has `PROCESS_START_TIMEOUT` to
+    /// reconnect.
     async fn wait_for_fault(&self) -> Option<String> {
         let mut conns = self.conn.subscribe();
         loop {
@@ -215,7 +218,7 @@ fn spawn(plugins: &Plugins, file: &str, socket: &Path) -> io::Result<(Child, Pid
         .stderr(output_writer)
         .process_group(0)
         .kill_on_drop(true);
-    // The `WK_*` variables can contain the server's secrets.
+    // Do not pass the `WK_*` environment variables to the plugin, because they can contain the server's secrets.
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"WK_")) {
         command.env_remove(name);
     }

@@ -92,7 +92,7 @@ pub struct Conn {
     pub device_level: u32,
 }
 
-/// A message to a bot, passed to the `Receive` hook.
+/// The request of the `Receive` hook: a message to a bot, which is a user that is bound to the plugin.
 #[derive(prost::Message)]
 pub struct RecvPacket {
     #[prost(string, tag = "1")]
@@ -173,6 +173,7 @@ pub struct HttpResponse {
     pub body: Bytes,
 }
 
+/// The flags of a message that a plugin sends.
 #[derive(prost::Message)]
 pub struct Header {
     #[prost(bool, tag = "1")]
@@ -316,8 +317,10 @@ pub struct ConversationChannelReq {
 
 #[derive(prost::Message)]
 pub struct ForwardHttpReq {
+    /// The plugin number of the plugin whose `Route` hook is called.
     #[prost(string, tag = "1")]
     pub plugin_no: String,
+    /// The node on which the plugin is called. 0 or less means the local node.
     #[prost(int64, tag = "2")]
     pub to_node_id: i64,
     #[prost(message, optional, tag = "3")]

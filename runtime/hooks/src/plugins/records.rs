@@ -20,8 +20,8 @@ use wukong_storage::{OpenError, PLUGINS_FILE, file};
 /// Replaces a secret in API responses and in plugin output. In a configuration update, it means "keep the stored
 /// secret".
 const MASK: &str = "******";
-/// A receiver id that is never assigned to a plugin. In the list of interceptors, it represents the plugins that are
-/// listed in `plugin.failClosed` but are not installed.
+/// A receiver id that is never assigned to a plugin. If a plugin in `plugin.failClosed` is not installed, an
+/// interceptor (a check before each send) with this id takes its place and causes messages to be rejected.
 pub const MISSING_PLUGIN_RECEIVER: Receiver = Receiver(u16::MAX);
 
 /// A plugin's configuration values, by field name.
@@ -118,9 +118,9 @@ impl PluginRecords {
         file::write_atomic(dir, PLUGINS_FILE, file::append_checksum(&text).as_bytes()).map_err(|e| e.to_string())
     }
 
-    /// Converts the restored records in `dir` if a backup of a standalone node was restored into a cluster, or vice
-    /// versa. `standalone` describes the node that was restored. The conversion is deterministic, so all nodes get the
-    /// same result.
+    /// Converts the records in `dir` after a backup of a standalone node was restored into a cluster, or vice versa.
+    /// `standalone` is `true` if the backup was restored to a standalone node. The conversion is deterministic, so all
+    /// nodes of a cluster get the same result.
     ///
     /// # Errors
     /// Returns an error if the file cannot be read or written.
@@ -307,6 +307,7 @@ fn matches_field_type(field: &Field, value: &Value) -> bool {
         "string" | "secret" => value.is_string(),
         "number" => value.is_number(),
         "bool" => value.is_boolean(),
+        // A field of an unknown type accepts any value.
         _ => true,
     }
 }
@@ -352,7 +353,8 @@ impl InstalledPlugin {
         config
     }
 
-    /// Replaces the whole configuration (backend-integration 4.6).
+    /// Replaces the whole configuration (backend-integration 4.6). A `null` value leaves its field unset, and a secret
+    /// with the value [`MASK`] keeps its stored value.
     pub(super) fn configure(&mut self, requested: PluginConfig) -> Result<(), String> {
         let mut config = PluginConfig::new();
         for (name, value) in requested.into_iter().filter(|(_, value)| !value.is_null()) {

@@ -78,7 +78,8 @@ pub async fn serve(plugins: Arc<Plugins>, stream: UnixStream) {
         close_reason = session.watch_for_stop() => close_reason,
         close_reason = conn.closed() => close_reason,
     };
-    // If the server started the plugin, `process::supervise` logs the fault instead.
+    // Log a fault only for a manually started plugin. If the server started the plugin, `process::supervise` logs the
+    // fault.
     if let (CloseReason::Fault(reason), None) = (&close_reason, &session.process) {
         let plugin_no = output::printable(conn.plugin_no.as_bytes());
         tracing::warn!(plugin = %plugin_no, error = %reason, "plugin disconnected after a fault");
@@ -156,8 +157,9 @@ impl Session {
         lock(&self.plugins.state).conns.get(&self.conn.plugin_no).is_some_and(|conn| Arc::ptr_eq(conn, &self.conn))
     }
 
-    /// Sends `/stop` to the plugin when a stop is requested, and returns after the stop timeout. Also returns if the
-    /// plugin does not register with `/plugin/start` in time. The caller then closes the connection.
+    /// Waits until a stop is requested, sends `/stop` to the plugin, and returns after the stop timeout. Returns
+    /// earlier if the plugin does not register with `/plugin/start` in time. In both cases, the caller then closes the
+    /// connection.
     async fn watch_for_stop(&self) -> CloseReason {
         if timeout(limits::HANDSHAKE_TIMEOUT, self.conn.wait_for_stop_request()).await.is_err() && !self.is_current() {
             return CloseReason::Closed;

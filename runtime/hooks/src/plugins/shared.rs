@@ -54,6 +54,7 @@ impl SharedState {
         self.version.is_empty()
     }
 
+    /// Returns `true` if this replica has seen a change that a replica with the version vector `other` has not seen.
     pub(super) fn has_updates_for(&self, other: &VersionVector) -> bool {
         self.version.iter().any(|(node, at)| !covers(other, (*at, *node)))
     }
@@ -66,6 +67,8 @@ impl SharedState {
         self.entries.extend(values.map(|values| Entry { made: (at, node), key, values }));
     }
 
+    /// Merges another replica into this one. Drops the entries that `other` has seen and removed, and adds the entries
+    /// of `other` that this replica has not seen yet.
     pub(super) fn merge(&mut self, other: Self) {
         let other_entry_ids: BTreeSet<_> = other.entries.iter().map(|entry| entry.made).collect();
         self.entries.retain(|entry| other_entry_ids.contains(&entry.made) || !covers(&other.version, entry.made));

@@ -1,5 +1,5 @@
 //! The Unix socket to which plugins connect. A connected process can read all messages and send as any chat user, so
-//! only the OS user that runs the server may access the socket.
+//! only root and the OS user that runs the server may access the socket.
 
 use super::PluginOptions;
 use super::limits::SOCKET_PATH_MAX;
@@ -54,8 +54,9 @@ impl PluginSocket {
             path.parent().map_or(Ok(()), create_private_dir)?;
             return Self::bind(path, false);
         }
-        // Derive the directory name from the data directory, so that the path is the same after a crash. Orphaned
-        // plugin processes then reconnect, and the server can stop them.
+        // Derive the name of the temporary directory from the path of the data directory, so that the socket path is
+        // the same after a crash. Plugin processes that survived the crash then reconnect to the new server, which
+        // tells them to stop.
         let stable_suffix = u64::from(crc32fast::hash(data_dir.as_os_str().as_bytes()));
         Self::bind(&data_dir.join(SOCKET_FILE_NAME), false)
             .or_else(|_| Self::bind_in_temp_dir(&std::env::temp_dir(), stable_suffix))

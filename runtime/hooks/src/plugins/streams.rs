@@ -43,8 +43,8 @@ impl OpenStream {
     }
 }
 
-/// Extracts the text of a chunk. Plugins encode each chunk as a JSON text message; any other payload is used as plain
-/// text.
+/// Extracts the text from the payload of one `/stream/write` request. Plugins normally send a JSON text message, whose
+/// `content` field is the text. Any other payload is used as plain text.
 fn chunk_text(payload: &[u8]) -> String {
     #[derive(Deserialize)]
     struct TextChunk {
@@ -72,14 +72,16 @@ impl HostApi {
             client_msg_no: result.client_msg_no,
             ..EventRequest::default()
         };
-        // Check again, because a concurrent request may have opened a stream with the same number. If this stream
-        // replaced it, the text of that stream would go to the wrong channel.
+        // Check again, because a concurrent request may have opened a stream with the same number in the meantime.
+        // Replacing that stream would send its later writes to the wrong channel.
         self.check_can_open(&stream_no)?;
         lock(&self.streams)
             .insert(stream_no.clone(), OpenStream { event_template, event_count: 0, last_used: Instant::now() });
         Ok(StreamNo { stream_no })
     }
 
+    /// Returns an error if `stream_no` is already open or the limit of open streams is reached. At the limit, first
+    /// forgets the idle streams.
     fn check_can_open(&self, stream_no: &str) -> Result<(), String> {
         let mut streams = lock(&self.streams);
         if streams.contains_key(stream_no) {

@@ -94,8 +94,8 @@ pub fn run(plugins: &Arc<Plugins>, mut stopping: watch::Receiver<bool>) {
 struct Supervisor {
     plugins: Arc<Plugins>,
     socket: Option<PluginSocket>,
-    /// The plugin files by name. Each has its version and the time at which it counts as completely written, unless it
-    /// changes again.
+    /// The plugin files, by name. Each value holds the file's version, and the time at which the file will count as
+    /// completely written if it does not change again.
     files: BTreeMap<String, (FileVersion, Instant)>,
     /// The desired state and the supervising task of each file, by name.
     supervised: BTreeMap<String, (watch::Sender<DesiredProcess>, JoinHandle<()>)>,
@@ -104,8 +104,8 @@ struct Supervisor {
 
 impl Supervisor {
     fn new(plugins: Arc<Plugins>) -> Self {
-        // At startup, the file's age counts toward `FILE_STABLE_DELAY`, so that the plugins in old files start
-        // immediately.
+        // At startup, the time since a file's last modification counts toward `FILE_STABLE_DELAY`. A plugin whose file
+        // is older than that delay therefore starts immediately.
         let stable_at = |version: FileVersion| Instant::now() + limits::FILE_STABLE_DELAY.saturating_sub(version.age());
         let scanned = scan_dir(&plugins.dir).unwrap_or_default().into_iter();
         let files = scanned.map(|(name, version)| (name, (version, stable_at(version)))).collect();
@@ -219,7 +219,8 @@ impl Supervisor {
         }
     }
 
-    /// Applies the timeouts for plugins that are absent, uninstalled, or not yet connected after a server start.
+    /// Applies three timeouts: for plugins that have neither a file nor a connection, for the remaining hook tasks of
+    /// uninstalled plugins, and for plugins that have not connected since the server started.
     fn expire_absent_plugins(&self, started_at: Instant) {
         let mut guard = lock(&self.plugins.state);
         let state = &mut *guard;

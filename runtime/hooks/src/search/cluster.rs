@@ -3,6 +3,9 @@
 //! Each node's index is a separate hook receiver, and the leaders of all slots deliver messages to it. While a node is
 //! unreachable, the messages for its index remain pending as ordinary hook tasks. These pending messages are the
 //! *backlog* of the index.
+//!
+//! A *link* is the connection between two nodes. After a link was down, the local index is *lagging* until it has
+//! received its backlog.
 
 use super::maintenance::Backlog;
 use super::terms::Document;
@@ -143,8 +146,9 @@ impl Search {
             let links = indexes.cluster.links();
             if !indexes.cluster.unlinked_nodes().is_empty() && indexes.cluster.count_leaderless_slots().await != Some(0)
             {
-                // An unreachable node may still lead a slot and accept messages that the local index does not receive.
-                // Mark the local index as lagging.
+                // A node is unreachable, and some slot has no reachable leader (or the shard did not report the
+                // leaders). The unreachable node may still lead that slot and accept messages that the local index does
+                // not receive. Mark the local index as lagging.
                 lock(&indexes.caught_up_links).clear();
                 small_backlog_polls = 0;
             } else if indexes.is_lagging()

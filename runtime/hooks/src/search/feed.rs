@@ -17,8 +17,8 @@ use wukong_api::store::hooks::EndedStream;
 use wukong_proto::Text;
 use wukong_proto::events::parse_text;
 
-/// Returns the feed settings for the index of every node. The feeds exclude commands, and channel types that do not
-/// appear in conversation lists, because no query could return those messages.
+/// Returns the feed settings for the index of every node. The feeds exclude the messages that no query could return:
+/// commands (messages with `sync_once`), and messages of channel types that do not appear in conversation lists.
 pub fn hook_config(search: &Search) -> HookConfig {
     let feed = |to, kind, batch_size| FeedConfig {
         batch_size,
@@ -47,8 +47,8 @@ impl HookCaller for Search {
             };
             match self.index_items(call.to, items).await {
                 Ok(()) => HookResult::Accepted,
-                // A single message may be the cause. `Failed` lets the shard isolate that message, so that it does not
-                // block the other messages.
+                // These errors may be caused by a single message of the batch. `Failed` lets the shard isolate that
+                // message, so that it does not block the other messages.
                 Err(error @ Error::Core(Refusal::Invalid(_) | Refusal::Store(StoreFault::Corrupt))) => {
                     HookResult::Failed(error.to_string().into())
                 }
@@ -77,8 +77,9 @@ impl Search {
                 HookItem::Offline { .. } | HookItem::Status { .. } => continue,
             };
             for record in records {
-                // Always read the lanes from the store instead of taking them from the hook item. An index rebuild
-                // replays only messages, not ended lanes. Also, only the store knows which lanes are private.
+                // Always read the lanes from the store instead of taking them from the hook item, for two reasons. An
+                // index rebuild delivers only stored messages, so it produces no items for ended lanes. Also, only the
+                // store knows which lanes are private.
                 let lanes = self.read_lanes(&channel, &record).await?;
                 let stream_texts =
                     lanes.iter().filter(|l| l.status.is_terminal()).filter_map(|l| parse_text(&l.snapshot)).collect();
@@ -112,7 +113,7 @@ impl Search {
         }
     }
 
-    /// Returns the lanes of a message that are visible to all of its readers, ordered by the seq of their last event.
+    /// Returns the lanes of a message that are not private, ordered by the seq of their last event.
     pub(super) async fn read_lanes(&self, channel: &ChannelKey, record: &Record) -> Result<Vec<Lane>, Error> {
         if !record.setting.stream() {
             return Ok(Vec::new());

@@ -76,9 +76,10 @@ pub struct Index {
 impl Index {
     /// Opens or creates the index in the data directory.
     ///
-    /// An index that has missed a run of the server is rebuilt. The current incarnation is therefore recorded
-    /// immediately. Otherwise, a server start that fails at a later step would look like a run with search disabled,
-    /// and would cause a rebuild.
+    /// If the server has run without opening the index (with search disabled), the index lacks messages and is rebuilt.
+    /// To detect this, the index stores the incarnation (start count) of the last run that opened it. This function
+    /// stores the current incarnation immediately. Otherwise, a start that fails at a later step would look like a run
+    /// with search disabled, and would cause an unnecessary rebuild.
     ///
     /// If the index cannot be opened, the error is logged and the server still starts. The maintenance task tries again
     /// later.
@@ -126,8 +127,8 @@ impl Index {
         Ok(db)
     }
 
-    /// Opens the existing index if it is valid and has not missed a run of the server. Otherwise, creates an empty
-    /// index and starts a rebuild.
+    /// Opens the existing index if it is valid and was last opened by the previous or the current run of the server.
+    /// Otherwise, creates an empty index and starts a rebuild.
     pub(super) fn open(&self) -> Result<(), Error> {
         let expected = &self.empty_state;
         let reason = match self.connect_writer().and_then(|db| Ok((load_state(&db)?, db))) {
@@ -206,8 +207,8 @@ impl Index {
         })
     }
 
-    /// Adds messages and syncs them to disk. A message that is already indexed is updated only if it now has more
-    /// stream texts, that is, if more of its lanes have ended.
+    /// Adds messages and syncs them to disk. A message that is already indexed is updated only if its document has more
+    /// `stream_texts` than before. That happens when another lane (a stream of updates to the message) has ended.
     pub(super) fn add(&self, mut documents: Vec<Document>) -> Result<(), Error> {
         documents.sort_unstable_by_key(|document| order::base_rowid(&document.record));
         self.commit(|db, state| {

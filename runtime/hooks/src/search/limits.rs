@@ -20,7 +20,8 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time after which the shards stop retrying a feed call. It is effectively infinite, because the index needs every
 /// message, no matter how late it arrives.
 pub const RETRY_AGE_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
-/// A feed call is split into several commits when its messages and their stream texts reach this size in bytes.
+/// The messages of one feed call are written in several commits if they are large. A commit is made as soon as the
+/// messages and the texts of their lanes reach this size in bytes.
 pub const WRITE_BATCH_BYTES: usize = 4 * MIB;
 /// Minimum interval between two batches for the index of one remote node. Each batch opens a new TCP connection, whose
 /// local port cannot be reused for a minute. Sending faster could exhaust the local ports.
@@ -68,7 +69,7 @@ pub const PAYLOAD_TYPES_MAX: usize = 64;
 pub const PAGE_SIZE_MAX: usize = 1_000;
 /// Maximum size in bytes of the messages on one page. It equals the limit for one read of a channel log.
 pub const PAGE_BYTES_MAX: usize = wukong_api::limits::SYNC_BYTES_MAX as usize;
-/// Number of newest matches that pagination can reach.
+/// Maximum depth of pagination: pages can reach only this many of the newest matches.
 pub const PAGINATION_DEPTH_MAX: usize = 10_000;
 /// Maximum number of scopes in one SQL statement. A *scope* is an FTS5 term that selects one channel, or all two-party
 /// channels of a user. Each scope uses memory and adds time for every match.
@@ -81,8 +82,9 @@ pub const MATCHES_PER_SCOPE: usize = 32;
 pub const CONCURRENT_CORE_CALLS_MAX: usize = 32;
 /// Interval at which a node checks whether it is ready and whether its index has caught up.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The index counts as caught up when its backlog has been smaller than [`BATCH_SIZE`] in this many consecutive polls.
-/// Waiting for an empty backlog is not enough, because on a busy server it may never be empty.
+/// The index counts as caught up when its backlog (the messages not yet delivered to it) is empty, or has been smaller
+/// than [`BATCH_SIZE`] in this many consecutive polls. The second condition is needed because the backlog of a busy
+/// server may never be empty.
 pub const CAUGHT_UP_POLLS: u32 = 50;
 /// Backoff after a maintenance step has failed.
 pub const MAINTENANCE_BACKOFF: Duration = Duration::from_secs(1);

@@ -39,8 +39,9 @@ impl Backlog {
         }
     }
 
-    /// Returns `true` if the backlog is empty, or has been smaller than one batch in `CAUGHT_UP_POLLS` consecutive
-    /// polls. `small_backlog_polls` counts these polls, and this function updates it.
+    /// Returns `true` if the backlog is empty, or has been small in `CAUGHT_UP_POLLS` consecutive polls. A backlog is
+    /// small if it is completely counted, is smaller than one batch and is not blocked by an error.
+    /// `small_backlog_polls` counts these polls, and this function updates it.
     pub(super) fn has_caught_up(&self, small_backlog_polls: &mut u32) -> bool {
         let is_small =
             !self.more && self.waiting < u64::from(limits::BATCH_SIZE) && (self.waiting == 0 || self.error.is_empty());
@@ -58,8 +59,8 @@ impl Search {
             || self.cluster_indexes.as_ref().is_some_and(ClusterIndexes::is_lagging)
     }
 
-    /// Returns the backlog that the slots led by the local node have for the index `to`. That index may be on another
-    /// node.
+    /// Returns the part of the backlog of the index `to` that the local node must deliver, because it leads the slots
+    /// of these messages. The index may be on another node.
     ///
     /// # Errors
     /// Returns an error if a shard rejects the request or does not respond.

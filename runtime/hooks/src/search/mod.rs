@@ -107,8 +107,8 @@ impl Search {
         self.core.not_ready_reason().is_none()
     }
 
-    /// Returns an error if disk space is low. The index must not use the disk reserve, which is kept for messages that
-    /// the server has already accepted.
+    /// Returns an error if free disk space is below `storage.reserve`. The index must not use that reserve, because it
+    /// is kept for messages that the server has already accepted.
     fn check_space(&self) -> Result<(), Error> {
         if self.storage.upgrade().is_some_and(|storage| storage.space_status().0) {
             Err(Error::LowSpace)
@@ -135,7 +135,8 @@ impl Search {
         result
     }
 
-    /// Sends a request to the shards immediately, before the returned future is polled.
+    /// Sends a request to the shards and returns a future for the response. The request is sent immediately, before the
+    /// future is polled, so several requests can be in flight while the caller awaits them one by one.
     fn call_core(&self, request: ApiRequest) -> impl Future<Output = Result<ApiResponse, Error>> + use<> {
         let pending = self.core.call(request);
         async {

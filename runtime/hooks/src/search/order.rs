@@ -1,5 +1,5 @@
-//! Defines the "newest first" order of search results. Message ids cannot provide this order, because an idle shard
-//! assigns ids from a block that it reserved long ago.
+//! Defines the "newest first" order of search results. Message ids contain a timestamp, but they cannot provide this
+//! order: an idle shard assigns ids from a block that it reserved long ago.
 //!
 //! Results are ordered by their SQLite rowid instead, which consists of the message's arrival time in milliseconds and
 //! a counter. The counter reflects the order in which the index received the messages, which can differ from their real
@@ -14,8 +14,9 @@ use wukong_api::store::Record;
 /// Returns the lowest rowid of the millisecond in which the message arrived.
 pub fn base_rowid(record: &Record) -> i64 {
     let (arrival_ms, steady_ms) = (record.order_key().0, record.steady_ms());
-    // `arrival_ms` is the later of `steady_ms` and the time embedded in the message id. If it is later only because of
-    // clock rounding, use `steady_ms`. Otherwise, the message could be ordered after the next message of its channel.
+    // `steady_ms` is the message's timestamp on a clock that never goes backward. `arrival_ms` is the later of
+    // `steady_ms` and the time embedded in the message id. If `arrival_ms` is later only by a rounding error, use
+    // `steady_ms`, because `arrival_ms` could put the message after the next message of its channel.
     let ms = if arrival_ms - steady_ms > CLOCK_ROUNDING_MS { arrival_ms } else { steady_ms };
     ms.min((i64::MAX / ROWS_PER_MS - 1) as u64) as i64 * ROWS_PER_MS
 }

@@ -1,8 +1,8 @@
 //! Scans the strings of a JSON payload, for both indexing and highlighting.
 //!
 //! The scanner does not build a `serde_json::Value`, because that fails on some JSON that other parsers accept, such as
-//! `1e999`, an unpaired surrogate or deep nesting. Highlighting also HTML-escapes the strings. If it could not parse a
-//! payload, the strings of that payload could reach a web page unescaped.
+//! `1e999`, an unpaired surrogate or deep nesting. Such a failure would be a security risk. Highlighting HTML-escapes
+//! the strings that it finds, so the strings of a payload that it cannot parse could reach a web page unescaped.
 
 use bytes::Bytes;
 use std::ops::Range;

@@ -31,7 +31,8 @@ pub struct Query {
     pub payload_types: Vec<i64>,
     /// The required sender. Empty accepts any sender.
     pub from_uid: String,
-    /// The key under which the channel to search is stored. `None` searches all channels that the user may read.
+    /// The channel to search, identified by the key under which it is stored. `None` searches all channels that the
+    /// user may read.
     pub channel: Option<ChannelKey>,
     /// The required topic. Empty accepts any topic.
     pub topic: String,
@@ -75,7 +76,8 @@ impl Query {
             phrases_by_field.entry(field(path)).or_default().extend(Phrase::parse_query(text));
         }
         let phrases = |field| phrases_by_field.get(&field).map_or(&[][..], Vec::as_slice);
-        // Decode lossily, because backends parse JSON even if it contains invalid UTF-8.
+        // Decode lossily. A backend may parse the JSON even if it contains invalid UTF-8, so the strings of such a
+        // payload must be escaped too.
         let json = String::from_utf8_lossy(payload);
         if !payload::is_object(&json) {
             let text = std::str::from_utf8(payload).ok().filter(|_| paths.contains(terms::CONTENT_FIELD))?;
@@ -115,8 +117,8 @@ impl Query {
 
     /// Returns the *scope* of a channel: an FTS5 term under which all messages of the channel are indexed.
     ///
-    /// Unless the query names a channel, all of the user's two-party channels share one scope. Within one query, a
-    /// message belongs to at most one scope, so it cannot be found twice.
+    /// Unless the query names a channel, all two-party channels of the user (such as person channels) share one scope.
+    /// Within one query, a message belongs to at most one scope, so it cannot be found twice.
     fn scope_term(&self, channel: &ChannelKey) -> String {
         let is_participant = kind::pair(channel).is_some_and(|(a, b)| a == &*self.uid || b == &*self.uid);
         if is_participant && self.channel.is_none() { terms::participant(&self.uid) } else { terms::channel(channel) }
@@ -148,9 +150,10 @@ impl Query {
         };
         let scopes: BTreeSet<String> = readable.iter().map(|(channel, _)| self.scope_term(channel)).collect();
         let scopes = Vec::from_iter(scopes);
-        // If the scopes need several statements, first scan a bounded number of matches without any scope, and skip the
-        // unreadable ones in memory. This is cheaper for a rare word, or for a user who can read a large part of all
-        // messages.
+        // If there are too many scopes for one SQL statement, first try a statement without scopes. It scans a limited
+        // number of matches from all channels, and skips in memory those that the user may not read. This is cheaper
+        // for a rare word, or for a user who can read a large part of all messages. If the scan reaches its limit, the
+        // statements with scopes continue where it stopped.
         if scopes.len() > limits::SCOPES_PER_STATEMENT_MAX
             && !conditions.is_empty()
             && scan.collect(db, &conditions.join(" AND "), scopes.len() * limits::MATCHES_PER_SCOPE)?
@@ -178,8 +181,8 @@ struct Scan<'a> {
     limit: usize,
     /// The lowest and highest rowid that still need to be scanned.
     rowid_range: (i64, i64),
-    /// The matches so far. Matches of the same millisecond are sorted only at the end, so all matches of the oldest
-    /// millisecond are kept. There can therefore be more than `limit` matches.
+    /// The matches so far. There can be more than `limit` of them, because all matches of the oldest millisecond are
+    /// kept. Their order within that millisecond is not known until `finish` sorts them.
     matches: Vec<Match>,
 }
 
@@ -195,6 +198,8 @@ impl Scan<'_> {
         let (target_len, mut rows_scanned) = (self.matches.len() + self.limit, 0);
         while let Some(row) = rows.next()? {
             let rowid: i64 = row.get(0)?;
+            // Stop after `limit` new matches, but only when the millisecond of the oldest one has been scanned
+            // completely.
             if self.matches.get(target_len - 1).is_some_and(|oldest| rowid < oldest.base_rowid) {
                 break;
             }

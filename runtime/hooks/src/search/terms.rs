@@ -1,8 +1,9 @@
 //! Builds the terms under which FTS5 (SQLite's full-text search) indexes a message.
 //!
-//! The channel, sender, topic and payload type are indexed as terms, like words, so that FTS5 can filter by them
-//! without reading any row. Each of these terms starts with a letter that is not a hex digit. The term of a word starts
-//! with the hex checksum of its field, so the two kinds cannot collide.
+//! Besides the words of a message, its channel, sender, topic and payload type are indexed as terms, so that FTS5 can
+//! filter by them without reading any row. Each of these filter terms starts with a letter that is not a hex digit. The
+//! term for a word starts with the hex checksum of the payload field that contains the word, so the two kinds cannot
+//! collide.
 //!
 //! If you change the terms, increment `FORMAT` in `index.rs`.
 
@@ -14,8 +15,8 @@ use wukong_api::ids::{ChannelKey, kind};
 use wukong_api::store::Record;
 use wukong_proto::Text;
 
-/// The payload field that holds the text of a message. Plain-text payloads and stream texts are indexed under this
-/// field too.
+/// The payload field that holds the text of a message. Plain-text payloads and streamed text (see
+/// `Document::stream_texts`) are indexed under this field too.
 pub const CONTENT_FIELD: &str = "content";
 /// A separator term between two unigrams that are not adjacent in the text. It prevents a phrase from matching across
 /// the gap. A *unigram* is a single character of a script without spaces, such as Chinese, that is indexed as a word.
@@ -75,6 +76,7 @@ impl Field {
     /// The root of the payload.
     pub const PAYLOAD: Self = Self(0);
 
+    /// Returns the field at `path`, such as `title` or `about.title`, inside this field.
     pub fn child(self, path: &str) -> Self {
         let mut hasher = crc32fast::Hasher::new_with_initial(self.0);
         hasher.update(b".");

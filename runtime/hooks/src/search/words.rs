@@ -69,8 +69,8 @@ pub fn tokenize(text: &str) -> impl Iterator<Item = Word> {
 pub struct Phrase {
     /// The lowercase words. Never empty.
     pub words: Vec<String>,
-    /// `true` if the phrase also matches the start of a longer word. Only the last word of a query can be a prefix,
-    /// because the user may still be typing it.
+    /// `true` if the phrase also matches the start of a longer word. Only a word at the very end of a query can be a
+    /// prefix, because the user may still be typing it. The word must also have at least `PREFIX_CHARS_MIN` characters.
     pub is_prefix: bool,
 }
 

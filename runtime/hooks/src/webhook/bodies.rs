@@ -27,7 +27,8 @@ pub struct BodyOptions {
     /// Recipient lists with more entries than this are compressed with gzip. 0 disables compression.
     pub compress_above: usize,
     /// If `true`, `msg.offline` lists the online devices of its recipients. A recipient can count as offline and still
-    /// have a connection, for example if only master devices count as online.
+    /// have a connection: the webhook may count a user as online only if a connection has the device level *master* (a
+    /// primary device).
     pub online_devices: bool,
 }
 
@@ -181,8 +182,9 @@ fn stream_end(ended: &EndedStream) -> StreamEnd<'_> {
     }
 }
 
-/// Returns the channel id as the sender specified it. For a person channel, this is the other user's uid. For a
-/// temporary channel, the sender specified a list of recipients instead of an id, so the stored id is returned.
+/// Returns the channel id as the sender specified it, without the suffix of a command channel. For a person channel,
+/// this is the other user's uid. For a temporary channel, the sender specified a list of recipients instead of an id,
+/// so the stored id is returned unchanged.
 fn addressed_channel_id<'a>(key: &'a ChannelKey, from_uid: &str) -> &'a str {
     let id = channel::base_id(&key.id);
     match key.kind {

@@ -19,7 +19,7 @@ use wukong_proto::ReasonCode;
 pub struct Backend {
     pub endpoint: Endpoint,
     body_options: BodyOptions,
-    /// Random bytes that make call ids differ between processes and between receivers.
+    /// Random bytes that make the call ids (the `x-call-id` header) differ between server runs and between backends.
     salt: [u8; 16],
     call_counter: AtomicU64,
 }
@@ -88,8 +88,9 @@ impl HookCaller for Backend {
                 HookPayload::Notify { feed, items } => self.notify(feed.kind, items).await,
                 HookPayload::CheckSend(send) => {
                     match self.query(Some(BEFORE_SEND), checks::send_check_request(&send)).await {
-                        // Treat 413 as a denial, not as a failed check. With fail-open, a failed check lets the message
-                        // pass, so a sender could bypass the check by sending a large message.
+                        // Treat 413 as a denial, not as a failed check. If fail-open is configured, a message whose
+                        // check fails is accepted. A sender could then bypass the check by sending a message that is
+                        // too large for the backend.
                         Err(CallFailure { status: Some(StatusCode::PAYLOAD_TOO_LARGE), .. }) => {
                             Ok(HookResult::Denied(ReasonCode::NOT_ALLOW_SEND))
                         }

@@ -59,14 +59,16 @@ pub fn send_check_request(send: &SendCheck) -> Value {
     })
 }
 
-/// Returns the body of a 4xx response if that body is a denial, because many backends deny with 401 or 403. Any other
-/// failure is returned unchanged, so a 4xx response can never grant access.
+/// Converts a failure with a 4xx status into a normal response body if that body is a denial. This is needed because
+/// many backends deny with 401 or 403. Any other failure is returned unchanged, so a 4xx response that says
+/// `"allow": true` is still a failure.
 pub fn denial_from_client_error(failure: CallFailure) -> Result<Bytes, CallFailure> {
     let is_denial = failure.status.is_some_and(|status| status.is_client_error())
         && parse_check_response(failure.response_body.clone()).is_ok_and(|response| !response.allow);
     if is_denial { Ok(failure.response_body) } else { Err(failure) }
 }
 
+/// Interprets the response to `msg.before_send`. A response that allows the message may also replace its payload.
 pub fn send_check_result(body: Bytes) -> Result<HookResult, CallFailure> {
     let response = parse_check_response(body)?;
     if !response.allow {
@@ -102,6 +104,7 @@ pub fn token_check_request(login: &TokenCheck) -> Value {
     })
 }
 
+/// Interprets the response to `user.check_token`. A missing `device_level` means 0.
 pub fn token_check_result(body: Bytes) -> Result<HookResult, CallFailure> {
     let response = parse_check_response(body)?;
     match (response.allow, response.device_level.map_or(Some(0), |level| level.as_u64())) {

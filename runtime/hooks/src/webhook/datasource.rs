@@ -1,5 +1,6 @@
 //! Fetches the list of system accounts from the data source, at startup and then periodically (webhooks-and-config 2).
-//! The data source is a backend URL that the server polls.
+//! The *data source* is a backend URL that the server polls. A *system account* is a user whose messages skip most
+//! permission checks.
 
 use super::caller::Backend;
 use super::endpoint::CallFailure;
@@ -18,8 +19,8 @@ use wukong_proto::Text;
 /// Polls the data source and passes the uids of the system accounts to the [`Hub`], which distributes them to the
 /// shards. Runs until the hub stops.
 pub async fn poll_system_uids(hub: Arc<Hub>, source: Backend, interval: Duration) {
-    // `backoff` is set while the data source is failing. `logged_count` is the number of accounts in the last log line.
-    // A failure clears it, so that the next success is logged.
+    // `backoff` is `Some` while the data source is failing. `logged_count` is the number of accounts that was last
+    // logged. A failure resets `logged_count`, so that the next success is logged even if the number is unchanged.
     let (mut backoff, mut logged_count) = (None::<Duration>, None);
     loop {
         match fetch_system_uids(&source).await {

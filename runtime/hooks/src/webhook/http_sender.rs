@@ -24,7 +24,8 @@ impl HttpSender {
     /// # Errors
     /// Returns an error if the root certificates cannot be loaded. The message includes the remedy.
     pub fn new(address: Address, webhooks: &Settings, timeout: Duration) -> Result<Self, String> {
-        // `tls_config` ignores the role of a receiver, so any role works here.
+        // `tls_config` loads the system's root certificates only if a receiver uses TLS, so pass `address` as the only
+        // receiver. The role is ignored, so any role works.
         let receivers = vec![(address.clone(), Role::TokenCheck { timeout })];
         let tls = connect::tls_config(&Settings { receivers, ..webhooks.clone() })?;
         Ok(Self { client: connect::build_client(&address, tls, 1, timeout), address, timeout })

@@ -7,8 +7,8 @@ use std::time::Duration;
 /// The effective value is at most half of the call timeout. A call to an unreachable backend therefore ends with a
 /// connect error instead of a call timeout. Only a connect error proves that the backend did not receive the call.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time after which an idle HTTP connection is closed. Common HTTP servers keep an idle connection open for at least 2
-/// s. Closing it earlier avoids sending a call on a connection that the backend is just closing.
+/// Time after which an idle HTTP connection is closed. Common HTTP servers keep an idle connection open for at least
+/// two seconds. Closing it earlier avoids sending a call on a connection that the backend is just closing.
 pub const HTTP_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time after which an idle gRPC connection is closed. It can be long, because gRPC servers announce a close in
 /// advance.
@@ -18,7 +18,9 @@ pub const GRPC_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 pub const GRPC_KEEPALIVE: (Duration, Duration) = (Duration::from_secs(20), Duration::from_secs(5));
 /// Maximum number of in-flight calls to one receiver. Further calls wait.
 pub const CONCURRENT_CALLS_MAX: usize = 512;
-/// File descriptors per in-flight HTTP call, or per gRPC receiver: one connection in use and one being established.
+/// Number of file descriptors reserved for each in-flight HTTP call: one for the connection in use and one for a
+/// connection that is being established. A gRPC receiver needs this number only once, because its calls share a
+/// connection.
 pub const FILE_DESCRIPTORS_PER_CALL: usize = 2;
 /// Maximum size of a response body in bytes. This is enough for the largest message payload in base64, and for the
 /// longest list of system accounts.

@@ -40,8 +40,9 @@ pub fn start(hub: &Arc<Hub>, settings: &Settings, file_descriptors: usize, shard
     let tls = connect::tls_config(settings)?;
     let mut config = HookConfig::default();
     for (address, role) in &settings.receivers {
-        // gRPC calls share one connection. Each HTTP call needs its own, so an HTTP receiver gets a share of the file
-        // descriptors that is proportional to its maximum need.
+        // gRPC calls share one connection, but each HTTP call needs its own. An HTTP receiver therefore gets a share of
+        // `file_descriptors`, in proportion to the maximum number that it could use. That share limits its concurrent
+        // calls.
         let concurrency = match address.protocol {
             Protocol::Grpc => CONCURRENT_CALLS_MAX,
             Protocol::Http => (role.file_descriptors(address) * file_descriptors

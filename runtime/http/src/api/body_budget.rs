@@ -1,8 +1,9 @@
 //! Reads request bodies within a shared memory budget.
 //!
-//! Each body is charged (counted against the budget) for the bytes received so far, not for its `Content-Length`. When
-//! the budget is exhausted, the slowest body is evicted: its request fails with 503. Slow clients therefore cannot
-//! block other requests for long.
+//! Each body is *charged* (counted against the budget) for the bytes received so far, not for its `Content-Length`.
+//! When the budget is exhausted, bodies wait for memory. The *slowest* body is the incomplete body that has been in
+//! transfer the longest. If that is at least `Limits::evict_after`, the body is *evicted*: its request fails with 503.
+//! Slow clients therefore cannot block other requests for long.
 
 use super::response::HttpError;
 use axum::body::Body;
@@ -162,7 +163,8 @@ impl BodyBudget {
     /// provided that its transfer time has reached `evict_after`.
     ///
     /// The oldest incomplete body may use the whole budget. The other bodies must leave enough memory free for one body
-    /// of the maximum size. This prevents deadlock, because the oldest body can always make progress.
+    /// of the maximum size. This prevents a deadlock in which incomplete bodies hold all memory and wait for each
+    /// other.
     fn charge(&self, id: u64, bytes: usize) -> ChargeResult {
         let (mut state, now) = (self.state(), Instant::now());
         let State { used_bytes, pending_bodies, .. } = &mut *state;

@@ -38,7 +38,8 @@ struct ConnEntry {
     idle_since: Instant,
     /// Whether a complete request is being handled.
     busy: bool,
-    /// Whether the connection has presented the manager token, which identifies it as a backend.
+    /// Whether the connection has presented valid credentials: the manager token (the secret of the HTTP API), or a
+    /// console login.
     authenticated: bool,
     /// Whether the connection has been selected for eviction.
     evicted: bool,
@@ -94,14 +95,15 @@ impl ConnLimiter {
         None
     }
 
-    /// Selects the idle connection to evict, or returns `None` if all connections are busy.
+    /// Selects the *victim*, the idle connection to evict, and returns its key. Returns `None` if all connections are
+    /// busy.
     ///
     /// Normally, the candidates are the unauthenticated connections. If these use less than a quarter of the capacity,
     /// the candidates are the authenticated connections instead, so that new clients can still connect and
     /// authenticate.
     ///
-    /// The victim is the connection that has been idle the longest. It is taken from the first of these groups that
-    /// contains an idle connection:
+    /// The victim is the connection that has been idle the longest in the first of these groups that contains an idle
+    /// connection:
     ///
     /// 1. The candidates from a network that has more than half of the candidates.
     /// 2. All candidates.
@@ -155,7 +157,7 @@ impl ConnPermit {
         f(&mut self.limiter.conns()[self.key])
     }
 
-    /// Records that the connection has presented the manager token.
+    /// Records that the connection has presented valid credentials. This protects it from eviction in most cases.
     pub fn mark_authenticated(&self) {
         self.with_entry(|conn| conn.authenticated = true);
     }
@@ -179,8 +181,8 @@ impl ConnPermit {
         }
     }
 
-    /// Asks the connection to close, to free the memory that its streamed response holds. The connection ignores the
-    /// signal if it is already handling another request.
+    /// Asks the connection to close. This is used to free the memory of a large response that the client reads too
+    /// slowly. The connection ignores the signal if it is already handling another request.
     pub fn evict(&self) {
         self.evict_signal.notify_one();
     }

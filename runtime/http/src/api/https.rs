@@ -25,6 +25,7 @@ pub(super) async fn detect_tls(
     let (peer, mut first_byte) = (stream.peer_addr()?.ip(), [0]);
     stream.peek(&mut first_byte).await?;
     let tls = (first_byte == [TLS_HANDSHAKE_BYTE]).then_some(tls);
+    // A client on the same host is recognized by its IP address, which equals the address that it connected to.
     let router = if tls.is_some() || peer == stream.local_addr()?.ip() { router } else { https_required_router() };
     Ok((MaybeTlsStream::new(stream, peer, tls), router))
 }

@@ -1,5 +1,8 @@
 //! Builds the router and the middleware that every request passes through: the cross-origin check, CORS, authentication
 //! and reading the body. Also handles unknown paths and methods.
+//!
+//! Requests authenticate with the *manager token*, a shared secret in the `token` header. If no manager token is
+//! configured, the *cross-origin check* keeps web pages of other origins from calling the API through a browser.
 
 use super::conn_limiter::ConnPermit;
 use super::response::{self, HttpError};
@@ -51,8 +54,8 @@ pub fn router(api: Arc<Api>) -> Router {
             move |request: Request| async move { redirect_or_not_found(&endpoints, &request) }
         })
         .method_not_allowed_fallback(move |request: Request| async move { method_not_allowed(&endpoints, &request) })
-        // `read_body` enforces the size limit. The layer that is added last runs first, so `check_access` runs before
-        // the body is read.
+        // Disable axum's body size limit, because `read_body` enforces its own. The layer that is added last runs
+        // first, so `check_access` runs before the body is read.
         .layer(DefaultBodyLimit::disable())
         .layer(middleware::from_fn_with_state(api.clone(), read_body))
         .layer(middleware::from_fn_with_state(api.clone(), check_access))
@@ -70,7 +73,7 @@ fn redirect_or_not_found(endpoints: &[(Method, &'static str)], request: &Request
         Some(query) => format!("{path}?{query}"),
         None => path.to_owned(),
     };
-    // Other methods get 307, because a client may change the method to GET when it follows a 301.
+    // GET gets a 301. All other methods get a 307, because a client may change the method to GET when it follows a 301.
     let permanent = request.method() == Method::GET;
     let code = if permanent { StatusCode::MOVED_PERMANENTLY } else { StatusCode::TEMPORARY_REDIRECT };
     let mut response = response::empty(code);

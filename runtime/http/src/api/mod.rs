@@ -50,8 +50,8 @@ use wukong_util::log_limiter::LogLimiter;
 pub struct Api {
     /// The interface to this node's shards.
     pub core: Arc<dyn ShardApi>,
-    /// The token that requests must send in the `token` header. Health probes and the API documentation are exempt.
-    /// `None` disables authentication.
+    /// The token that requests must send in the `token` header. Health probes and the API documentation are exempt, and
+    /// so are the `/bench/v1` routes if they have their own token. `None` means that no `token` header is required.
     pub manager_token: Option<String>,
     /// The id of this node.
     pub node_id: u64,

@@ -128,8 +128,8 @@ pub fn raw<T: Serialize>(value: &T) -> Response {
     json(StatusCode::OK, value)
 }
 
-/// Serializes one element of a large response in advance, to save memory. JSON text needs about a tenth of the memory
-/// of a `serde_json::Value`.
+/// Serializes one element of a large response in advance, to save memory. The JSON text needs about a tenth of the
+/// memory that the same element needs as a `serde_json::Value`.
 ///
 /// # Errors
 /// Returns HTTP 500 if serialization fails, which is not expected for the server's own types.

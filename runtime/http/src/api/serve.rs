@@ -1,4 +1,7 @@
 //! The HTTP server: accepts connections, enforces their timeouts, and shuts down gracefully.
+//!
+//! Each connection holds a permit from the `ConnLimiter`. A connection can be *evicted* (closed) to admit a new
+//! connection at the limit, or to free the memory of a response that its client reads too slowly.
 
 use super::conn_limiter::{ConnLimiter, ConnPermit};
 use super::https;
@@ -77,7 +80,8 @@ async fn serve_with_timeouts(
     shutdown: watch::Receiver<bool>,
     timeouts: Timeouts,
 ) {
-    // Subtract one, because a newly accepted connection is already open while it waits for a permit.
+    // Reserve one of the `connections_max` connections for the accept loop: a newly accepted connection is already open
+    // while it waits for a permit.
     let limiter = ConnLimiter::new(connections_max.saturating_sub(1));
     tokio::select! {
         biased;
@@ -132,6 +136,7 @@ async fn handle_connection(
         None => (MaybeTlsStream::new(stream, permit.peer, None), router),
         Some(tls) => tokio::select! {
             detected = tokio::time::timeout(timeouts.head, https::detect_tls(stream, tls, router)) => {
+                // Close the connection if the client sends nothing in time, or if TLS detection fails.
                 let Ok(Ok(detected)) = detected else { return };
                 detected
             }
@@ -159,6 +164,8 @@ async fn serve_requests(
         let (response, busy, permit) = (router.call(request), busy.clone(), service_permit.clone());
         async move {
             let response = response.await;
+            // A streamed response must know its connection, so that the connection can be evicted if the client is too
+            // slow.
             if let Ok(response) = &response
                 && let Some(owner) = response.extensions().get::<ResponseOwner>()
             {
@@ -409,7 +416,8 @@ mod tests {
         let started = Instant::now();
         let mut stalled = connect(addr);
         stalled.write_all(b"GET /large HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
-        // Writing fails once the server has closed the connection. Empty lines between requests are ignored.
+        // Probe the connection with empty lines, which HTTP ignores between requests. Writing fails once the server has
+        // closed the connection.
         while stalled.write_all(b"\r\n").is_ok() {
             assert!(started.elapsed() < MS(60_000), "the server did not close the connection");
             std::thread::sleep(MS(50));

@@ -4,8 +4,9 @@
 //! result arrives. The elements of the result are serialized only as the client reads them, so a slow client occupies
 //! little more memory than the result itself.
 //!
-//! If a request has to wait for memory, the response that has been streaming the longest may be evicted: its connection
-//! is closed.
+//! The budget has two pools: the *small pool* for small reservations and the *large pool* for all others. If a request
+//! has to wait for memory, the response that has been streaming the longest in the same pool may be *evicted*: its
+//! connection is closed.
 
 use super::Api;
 use super::conn_limiter::ConnPermit;
@@ -66,8 +67,8 @@ struct ActiveStream {
     evicted: bool,
 }
 
-/// Identifies the connection that a streamed response is written to, so that the connection can be evicted. It starts
-/// empty. The connection's task finds it in the response's extensions and calls [`Self::set`].
+/// Identifies the connection that a streamed response is written to, so that the connection can be evicted. The owner
+/// is initially unset. The connection's task finds this value in the response's extensions and calls [`Self::set`].
 #[derive(Clone, Default)]
 pub struct ResponseOwner(Arc<OnceLock<Weak<ConnPermit>>>);
 
@@ -134,7 +135,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl MemoryPool {
     /// Closes the connection whose response has been streaming the longest, provided that the response is at least
-    /// `min_age` old. Only one connection is evicted at a time, because the memory that it releases may be enough.
+    /// `min_age` old. No other connection is evicted until that one has released its memory, because that memory may be
+    /// enough.
     fn evict_slowest(&self, min_age: Duration) {
         let mut streams = lock(&self.streams);
         if let Some(slowest) = streams.values_mut().min_by_key(|stream| stream.started_at)
@@ -317,8 +319,8 @@ mod tests {
             first.shrink_to(MIB);
             let second = budget.reserve(3 * MIB).await.unwrap();
             assert!(budget.reserve(SMALL_RESPONSE_BYTES_MAX + 1).await.is_err());
-            // An unread response keeps its own reservation (1 MiB), so the whole pool is not available until it is
-            // read.
+            // The unread response keeps its reservation of 1 MiB. A reservation of the whole pool therefore fails until
+            // the response has been read.
             let text = "x".repeat(CHUNK_BYTES);
             let response = json_list("[", (0..9).map(move |_| encode(&text)), "]", first);
             drop(second);

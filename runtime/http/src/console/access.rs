@@ -50,8 +50,8 @@ impl LoginLimiter {
         if self.window_start.is_some_and(|window_start| window_start.elapsed() >= FAILED_LOGIN_WINDOW) {
             *self = Self::default();
         }
-        // When `failures` is full, new addresses are rejected. Localhost is exempt, so that remote clients cannot lock
-        // out a local user by filling the map.
+        // When `failures` is full, addresses that are not in it are rejected. Localhost is exempt, so that remote
+        // clients cannot lock out a local user by filling the map.
         let has_capacity =
             peer == Ipv4Addr::LOCALHOST || peer == Ipv6Addr::LOCALHOST || self.failures.len() < FAILED_LOGIN_ADDRS_MAX;
         self.failures.get(&rate_limit_key(peer)).map_or(has_capacity, |count| *count < FAILED_LOGINS_MAX)

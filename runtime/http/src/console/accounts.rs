@@ -1,4 +1,4 @@
-//! Console accounts, their permissions, and the API routes that the console forwards (http-api 15.2, 15.3).
+//! Console accounts, their permissions, and the routes that the console forwards to the HTTP API (http-api 15.2, 15.3).
 
 use axum::http::Method;
 use sha2::{Digest, Sha256};
@@ -8,8 +8,8 @@ use subtle::ConstantTimeEq;
 
 const ALL_PERMISSIONS: &str = "*:*";
 
-/// The GET routes that the console forwards. Plugin routes are excluded, because a page served by a plugin would run
-/// with the console's origin.
+/// The GET routes that the console forwards. The routes that plugins serve themselves (`/plugins/{*path}`) are
+/// excluded, because a page from a plugin would run with the console's origin and could act as the signed-in user.
 const READ_ROUTES: &[&str] = &[
     "/channel/blacklist",
     "/channel/info",

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// The maximum number of console connections. They are subtracted from the HTTP API's connection limit, and the console
-/// never takes more than a quarter of that limit.
+/// The maximum number of console connections. The console's limit is subtracted from the HTTP API's connection limit,
+/// and is never more than a quarter of the API's limit.
 pub const CONNECTIONS_MAX: usize = 64;
 /// The maximum size of a login request body, in bytes.
 pub const LOGIN_BYTES_MAX: usize = 4_096;
@@ -16,7 +16,7 @@ pub const FAILED_LOGINS_MAX: u32 = 10;
 pub const FAILED_LOGIN_ADDRS_MAX: usize = 256;
 /// The time after which the counts of failed logins are reset.
 pub const FAILED_LOGIN_WINDOW: Duration = Duration::from_secs(60);
-/// The maximum number of revoked (signed-out) sessions stored per account. Beyond this limit, the oldest entry is
-/// dropped. To keep dropped sessions revoked, a full list also revokes every session that started before its oldest
-/// entry.
+/// The maximum number of revoked (signed-out) sessions stored per account. Beyond this limit, the session that started
+/// first is dropped from the list. Dropped sessions must stay revoked. Therefore, when the list is full, every session
+/// that started before the oldest listed one also counts as revoked.
 pub const REVOKED_SESSIONS_MAX: usize = 1_024;

@@ -2,8 +2,8 @@
 //! the HTTP API.
 //!
 //! The console is a client of the API. It has no access to the node except through the API's router, which it calls
-//! like a backend does. It authenticates these calls with the *manager token*, the secret that protects the HTTP API,
-//! if one is configured.
+//! like a backend does. If a *manager token* (the secret that protects the HTTP API) is configured, the console
+//! authenticates these calls with it.
 
 mod access;
 mod accounts;
@@ -42,7 +42,7 @@ static PAGE: Page = crate::web::page!("console");
 /// The operator's settings for the console.
 #[derive(Clone)]
 pub struct ConsoleOptions {
-    /// The listen address. `None` means [`DEFAULT_ADDR`], if that address is free.
+    /// The listen address. With `None`, the console listens on [`DEFAULT_ADDR`] if that address is free.
     pub addr: Option<SocketAddr>,
     /// The accounts that may sign in (`auth.users`).
     pub accounts: Vec<Account>,
@@ -69,6 +69,7 @@ pub struct Console {
     /// The accounts that may sign in. If there are none, local clients need no login and all other clients are
     /// rejected.
     accounts: Vec<Account>,
+    /// The name of the account whose password is the manager token.
     manager_uid: String,
     manager_token: Option<HeaderValue>,
     sessions: Sessions,
@@ -173,6 +174,7 @@ impl Console {
             (false, Some(token)) => self.sign_in(permit, &self.manager_uid, token.as_bytes())?.clone(),
             (false, None) => self.verify_session(headers)?.0.clone(),
         };
+        // At the connection limit, the server prefers to close unauthenticated connections.
         permit.mark_authenticated();
         Ok(account)
     }

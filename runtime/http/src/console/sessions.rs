@@ -1,7 +1,7 @@
 //! Console sessions, implemented as JSON Web Tokens (http-api 15.1).
 //!
-//! The server accepts only tokens that a console issued, and these always use the algorithm HS256. The token's header
-//! is therefore never parsed.
+//! Only tokens that a console issued are valid, and a console always signs with the algorithm HS256. Verification
+//! therefore assumes HS256 and never parses the token's header.
 
 use super::limits::REVOKED_SESSIONS_MAX;
 use super::{Account, ConsoleOptions};
@@ -67,9 +67,9 @@ fn write_state(dir: &Path, stored: &StoredState) -> Result<(), String> {
 impl Sessions {
     /// Loads the session state from `dir`.
     ///
-    /// If the file is missing or unreadable, starts with a new secret and no revoked sessions. Users then have to sign
-    /// in again. However, if `jwt.secret` is set, existing tokens stay valid, and revoked ones become valid again
-    /// (KI-13).
+    /// If the file is missing or unreadable, starts with a new generated secret and no revoked sessions. The effect
+    /// depends on `jwt.secret`. If it is not set, users have to sign in again. If it is set, existing tokens stay
+    /// valid, and revoked ones become valid again (KI-13).
     pub fn open(dir: &Path, options: &ConsoleOptions) -> Result<Self, String> {
         let loaded =
             file::read_checksummed(&dir.join(FILE)).ok().flatten().and_then(|text| serde_json::from_str(&text).ok());

@@ -1,8 +1,9 @@
 //! Serves the chat page (`web/chat`), which upstream WuKongIM calls the demo.
 //!
-//! This port serves only the page's files and the addresses of the other ports. It has no access to the shards: the
-//! page logs in at the WebSocket port and calls the HTTP API like any other client, and is authorized there. Access to
-//! this port therefore grants no additional rights.
+//! The page has its own port, which serves only the page's files and its settings, such as the addresses of the other
+//! ports. This port has no access to the shards. Like any other client, the page logs in at the WebSocket port and
+//! calls the HTTP API, and those ports check its credentials. Access to the page's port therefore grants no additional
+//! rights.
 
 mod limits;
 
@@ -31,7 +32,7 @@ const PAGE_HOST: &str = "{host}";
 /// The operator's settings for the chat page.
 #[derive(Clone, Debug)]
 pub struct DemoOptions {
-    /// The listen address. `None` means [`DEFAULT_ADDR`], if that address is free.
+    /// The listen address. With `None`, the page is served on [`DEFAULT_ADDR`] if that address is free.
     pub addr: Option<SocketAddr>,
     /// The URL at which browsers reach the HTTP API, without a trailing slash. `None` derives it from the API's bound
     /// address.
@@ -153,8 +154,8 @@ fn router(api_url: Option<String>, endpoints: &Endpoints) -> Router {
 
 /// Returns the URL at which a browser reaches a port of this node.
 ///
-/// Wildcard addresses and 127.0.0.1 become [`PAGE_HOST`], because a browser on another host would otherwise connect to
-/// its own host.
+/// A wildcard address or 127.0.0.1 is replaced with [`PAGE_HOST`]. Otherwise, a browser on another host would try to
+/// connect to the host that the browser itself runs on.
 fn browser_url(scheme: &str, bound: SocketAddr) -> String {
     if bound.ip().is_unspecified() || bound.ip() == Ipv4Addr::LOCALHOST {
         format!("{scheme}://{PAGE_HOST}:{}", bound.port())
@@ -168,7 +169,8 @@ fn browser_url(scheme: &str, bound: SocketAddr) -> String {
 /// A policy can express neither an IPv6 address nor "the page's own host, but another port". In both cases, the source
 /// uses `*` as its host.
 fn csp_source(url: &str) -> Option<String> {
-    // Replace the placeholder with an IPv6 address, so that it parses and then becomes `*` below.
+    // Replace the placeholder with an IPv6 address, so that the URL can be parsed. The code below turns that address
+    // into `*`.
     let url = url.replace(PAGE_HOST, "[::]");
     let (scheme, rest) = url.split_once("://")?;
     let (host, port) = Host::parse_with_port(rest.split(['/', '?']).next()?)?;

@@ -18,5 +18,6 @@ pub const MATCHES_MAX: usize = 50;
 pub const PARAM_BYTES_MAX: usize = 1_024;
 /// The maximum number of threads that read the store concurrently.
 pub const READER_THREADS: usize = 2;
-/// The timeout for getting a reader thread, and for a shard's report on the slots that it leads.
+/// The maximum time to wait for a free reader thread. It also limits the wait for a shard's report on the slots that
+/// the shard leads.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(5);

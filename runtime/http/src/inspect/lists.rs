@@ -22,8 +22,8 @@ pub struct EntityKey {
     length: usize,
     /// The channel ID or uid.
     pub id: String,
-    /// The channel type, or `u8::MAX` for a user. A user can have many rows, and `u8::MAX` makes the next seek skip all
-    /// of them.
+    /// The channel type, or `u8::MAX` for a user. A user can have many rows, whose keys all start with the uid. With
+    /// `u8::MAX`, a seek past this key skips all of these rows.
     pub kind: u8,
 }
 
@@ -93,7 +93,8 @@ pub fn list_users(store: &dyn Snapshot, slots: &[SlotId], query: &ListQuery) -> 
     })
 }
 
-/// Builds a page by merging the keys of `tables` across all `slots`. Skips keys for which `load_entry` returns `None`.
+/// Builds a page by merging the keys of `tables` across all `slots`. `load_entry` returns the JSON for a key, or `None`
+/// to skip the key.
 fn scan_page(
     store: &dyn Snapshot,
     slots: &[SlotId],
@@ -121,8 +122,8 @@ fn scan_page(
 
 /// Returns the first key in a table that sorts after `after` and whose ID starts with `prefix`.
 ///
-/// Keys are sorted by ID length first. Matching IDs of the same length are therefore adjacent, and the function needs
-/// at most two seeks per ID length.
+/// Keys are sorted by ID length first, and then by ID. Among the IDs of one length, those that start with `prefix` are
+/// therefore adjacent, and the function needs at most two seeks per ID length.
 fn first_key_after(
     store: &dyn Snapshot,
     slot: SlotId,
@@ -145,7 +146,8 @@ fn first_key_after(
             let is_user_table = matches!(table_id, table::DEVICE | table::MEMBERSHIP);
             return Ok(Some(EntityKey::new(id, if is_user_table { u8::MAX } else { kind })));
         }
-        // Seek to `prefix` among the IDs of this length. If the scan is already past it, continue with the next length.
+        // Seek to `prefix` among the IDs of this length. If `id` already sorts after `prefix`, no later ID of this
+        // length can match, so continue with the next length.
         from = seek_key((id.len() + usize::from(id > prefix)).max(prefix.len()), prefix, &[]);
     }
     Ok(None)
@@ -161,6 +163,8 @@ fn parse_key(key: &[u8]) -> Option<(&str, u8)> {
 
 /// Returns the API JSON of a channel, or `None` if the key does not belong to an existing channel.
 fn describe_channel(store: &dyn Snapshot, slot: SlotId, key: &ChannelKey) -> ReadResult<Option<Value>> {
+    // A channel has a message log if it has an `Assignment`, the row that names the leader and members of its Raft
+    // group.
     let has_log = get_row::<Assignment>(store, Family::Meta, &keys::assignment(slot, key))?.is_some_and(|a| !a.deleted);
     let record = get_row::<ChannelRecord>(store, Family::Meta, &keys::record(slot, key))?;
     // A `ChannelRecord` of type `PERSON` holds a user's own deny and allow lists, and does not represent a channel.

@@ -71,8 +71,9 @@ impl MessageSearch<'_> {
     /// Calls `find_in_channel` for each channel of a slot. That function returns `(seq, message ID)` pairs, which are
     /// added to the result unless the message is deleted.
     ///
-    /// Index rows identify a channel only by its local number (`ChannelNo`). Only the head rows, which summarize each
-    /// channel's log, map that number to the channel's ID. This method therefore scans the slot's head rows.
+    /// The rows of the message ID and `client_msg_no` indexes identify a channel only by its node-local number
+    /// (`ChannelNo`). Only a channel's head row, which summarizes its log, links that number to the channel's ID. This
+    /// method therefore scans the slot's head rows.
     fn search_slot(
         &mut self,
         slot: SlotId,

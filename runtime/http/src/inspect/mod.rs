@@ -1,5 +1,5 @@
-//! Read-only queries for operators. They list channels and users, locate messages, and read a user's devices and
-//! memberships.
+//! Read-only queries for operators. They list channels and users, find the channel that contains a message, and read a
+//! user's devices and memberships.
 //!
 //! The queries read the database directly instead of going through the shards, so a long search does not delay
 //! messages. Results may be up to about a second old, because slots write their applied state to the database with a
@@ -34,7 +34,7 @@ pub enum InspectRequest {
     Channels(ListQuery),
     /// Lists users. The response is a [`ListPage`].
     Users(ListQuery),
-    /// Locates a message. The response is a [`LocateResult`].
+    /// Finds the channel that contains a message. The response is a [`LocateResult`].
     Message(MessageQuery),
     /// Lists the registered devices of the user with this uid.
     Devices(String),
@@ -104,7 +104,8 @@ impl Inspector {
 type ReadResult<T> = Result<T, StoreFault>;
 
 fn execute(store: &dyn Snapshot, slots: &[SlotId], request: &InspectRequest) -> ReadResult<Value> {
-    // The requests about one user have exactly one slot.
+    // `Devices`, `Position` and `Lists` read a single slot, so their callers pass only that slot. Without any slot,
+    // there is nothing to read.
     let Some(&slot) = slots.first() else { return Ok(Value::Null) };
     Ok(match request {
         InspectRequest::Channels(query) => json!(lists::list_channels(store, slots, query)?),

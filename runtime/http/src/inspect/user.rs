@@ -19,17 +19,20 @@ pub fn read_devices(store: &dyn Snapshot, slot: SlotId, uid: &str) -> ReadResult
     entries.collect()
 }
 
-/// Returns the user's membership state and read position in a channel, or `null` if the user has no membership row for
-/// the channel.
+/// Returns the user's membership row for a channel, or `null` if there is no such row. The result shows whether the
+/// membership is active (`live`), the seq up to which the user has read (`read_seq`), and the seq up to which the user
+/// has deleted the conversation (`deleted_to`).
 pub fn read_position(store: &dyn Snapshot, slot: SlotId, uid: &str, channel: &ChannelKey) -> ReadResult<Value> {
     let membership = get_row::<Membership>(store, Family::Meta, &keys::membership(slot, uid, channel))?;
     Ok(membership.map_or(Value::Null, |m| json!({"live": m.live, "read_seq": m.read_seq, "deleted_to": m.deleted_to})))
 }
 
-/// Returns whether the user is on the channel's member, deny and allow lists.
+/// Returns whether the user is on the channel's member, deny and allow lists. The JSON fields use upstream WuKongIM's
+/// terms: subscriber, blacklist and whitelist.
 pub fn read_list_entries(store: &dyn Snapshot, slot: SlotId, uid: &str, channel: &ChannelKey) -> ReadResult<Value> {
     let record = get_row::<ChannelRecord>(store, Family::Meta, &keys::record(slot, channel))?.unwrap_or_default();
     let get_entry = |list| {
+        // Replacing a list increases its generation, so only an entry of the current generation counts.
         let key = keys::list_entry(slot, channel, list, record.list(list).generation, uid);
         get_row::<ListEntryRow>(store, Family::Meta, &key)
     };

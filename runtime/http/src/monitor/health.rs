@@ -140,8 +140,9 @@ pub(super) fn detect_problems(
             recent.and_then(|sample| sample.refusal_reasons.get(&ReasonCode::SYSTEM_ERROR.0).copied()),
         ),
         (HealthCode::InterceptorFailing, nonzero(MetricName::InterceptorBreakerOpen)),
-        // Report a failing hook receiver only while events are pending. Without events, there may never be another call
-        // that clears the failure. Both metrics are summed over all receivers.
+        // Report a failing hook receiver only while events are pending. Without events, the receiver may never be
+        // called again, so the failure might never be cleared. Both metrics are summed over all receivers, so the
+        // pending events may belong to another receiver.
         (HealthCode::HookFailing, nonzero(MetricName::FeedFailing).and(nonzero(MetricName::FeedWaiting))),
         (
             HealthCode::DiskLow,
@@ -171,7 +172,7 @@ pub struct Health {
 
 impl Health {
     /// Combines the problems of `node_count` nodes. The state is `down` unless a majority of the nodes accepts
-    /// messages.
+    /// messages. A node counts as not accepting messages if it is not serving, has a full disk or is unreachable.
     #[must_use]
     pub fn new(node_count: usize, mut problems: Vec<HealthProblem>) -> Self {
         problems.sort_by_key(|problem| (problem.code, problem.node_id));

@@ -1,8 +1,9 @@
-//! The node's metric history: a fixed-size file that is used as a ring buffer. It holds one [`Sample`] of the metrics
-//! per sampling interval, and the start time of a sample determines its offset.
+//! The node's metric history: a fixed-size file that is used as a ring buffer. The file holds one [`Sample`] of the
+//! metrics per sampling interval. The start time of a sample determines its offset in the file.
 //!
-//! Each record is `u32 crc32 | postcard(format, start, interval, sample) | zeros`. Records are never synced to disk or
-//! cleared. A record that is torn, empty or left over from an earlier pass through the ring is read as a gap.
+//! Each sample is stored as a record of the form `u32 crc32 | postcard(format, start, interval, sample) | zeros`.
+//! Records are never synced to disk or cleared. A record that is torn, empty or left over from an earlier pass through
+//! the ring is read as a gap: an interval without a sample.
 
 use super::limits::{HISTORY_SAMPLES, RANGE_STEPS_MAX, SAMPLE_BYTES, SAMPLE_REASONS_MAX};
 use super::sample::{Sample, sort_by_frequency};
@@ -93,8 +94,9 @@ impl HistoryFile {
             result => result?,
         };
         let end = range.from.saturating_add(range.step.saturating_mul(steps.len() as u64)).div_ceil(self.interval());
-        // Limit the number of reads, because the file holds only `HISTORY_SAMPLES` samples. The factor 2 is needed
-        // because `end` may lie in the future, by less than the time span of the file.
+        // The file holds only `HISTORY_SAMPLES` samples, so skip the part of a long range that is too old to be in the
+        // file. `end` may lie in the future, by less than the time span of the file. The reads therefore start up to
+        // twice that span before `end`.
         let first = range.from.div_ceil(self.interval()).max(end.saturating_sub(2 * HISTORY_SAMPLES));
         for start in (first..end).map(|index| index * self.interval()) {
             let Some(sample) = self.read_sample(&file, start) else { continue };
@@ -130,8 +132,10 @@ mod tests {
         assert_eq!(read(NOW + DAY, 2), [None, None]);
         assert_eq!(with_interval(20).read(history.range(NOW, 40, 2)).unwrap(), [None, None]);
 
+        // One day later, the ring has wrapped around, so this write replaces the sample of `NOW - 40`.
         history.write(NOW + DAY - 40, huge_sample()).unwrap();
         let file = File::options().write(true).open(&path).unwrap();
+        // Corrupt one byte of the sample of `NOW - 30`.
         file.write_all_at(&[9], history.offset(NOW - 30) + 13).unwrap();
         assert_eq!(read(NOW, 4), [None, None, None, some_sample(10_000, 4)]);
         assert_eq!(read(NOW + DAY, 4)[0].as_ref().map(|sample| sample.refusal_reasons.len()), Some(SAMPLE_REASONS_MAX));

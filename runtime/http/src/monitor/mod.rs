@@ -92,15 +92,16 @@ pub struct Monitor {
     reserve_bytes: u64,
     /// The last measured disk usage of the data directory, in bytes.
     data_bytes: Mutex<Option<u64>>,
-    /// The totals at each recent sampling time, oldest first. Never empty. Current rates are calculated from the oldest
-    /// entry.
+    /// The totals at the end of each recent sampling interval, oldest first. Never empty. Current rates are calculated
+    /// from the difference between the current totals and the oldest entry.
     totals: Mutex<VecDeque<Sample>>,
     /// Allows one history or timeline query at a time, so that queries use at most one CPU.
     query_permit: Arc<Semaphore>,
 }
 
 impl Monitor {
-    /// Creates the monitor. `clock` must be the clock that the shards use.
+    /// Creates the monitor. `inboxes` holds the inbox of each local shard, and `clock` must be the clock that the
+    /// shards use. `hub` provides the names of hook receivers (such as webhooks) for timeline steps.
     ///
     /// # Errors
     /// Fails if the span exporter cannot be created. The message says what to check.
@@ -137,6 +138,7 @@ impl Monitor {
         metrics
     }
 
+    /// Returns the current totals, or `None` if a shard did not respond.
     fn sample_totals(&self, node_metrics: &NodeMetrics) -> Option<Sample> {
         Sample::from_metrics(node_metrics, self.clock.now().mono.0 / 1_000_000)
     }
@@ -202,7 +204,7 @@ impl Monitor {
     }
 
     /// Returns a time range that covers about the last `seconds` seconds and is divided into at most `steps` equal
-    /// parts. The length and the resolution of the history limit the range.
+    /// parts. The range is not much longer than the history, and each part is at least one sampling interval long.
     #[must_use]
     pub fn history_range(&self, seconds: u64, steps: u64) -> TimeRange {
         self.history.range(unix_time().as_secs(), seconds, steps)

@@ -43,7 +43,7 @@ impl Collector {
             .with_endpoint(sender.url())
             .with_http_client(ExportClient(sender))
             // Retries are disabled, because the exporter would block the HTTP API's thread while it sleeps between
-            // them.
+            // attempts.
             .with_retry_policy(RetryPolicy::disabled())
             .build()
             .map_err(|e| {
@@ -64,9 +64,11 @@ impl Collector {
 
 /// Converts a timeline step to a span.
 ///
-/// The `sent` step becomes the root span, and its span ID is the message ID. Every node can therefore derive the parent
-/// ID of the other spans from the message ID. A span starts at the time of the SEND and ends at the time of its step.
-/// If the time of the SEND is unknown, the span has no duration.
+/// The `sent` step becomes the root span, and its span ID is the message ID. All other spans of the message are
+/// children of the root span, so every node can derive their parent ID from the message ID.
+///
+/// A span starts at the time of the SEND and ends at the time of its step. If the time of the SEND is unknown, the span
+/// has no duration.
 fn to_span(row: &TimelineRow) -> SpanData {
     let root = SpanId::from_bytes(row.message_idstr.parse::<i64>().unwrap_or(0).to_be_bytes());
     let is_root = row.step == "sent" && root != SpanId::INVALID;

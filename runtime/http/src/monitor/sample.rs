@@ -19,8 +19,10 @@ pub struct Sample {
     /// The length of the interval in milliseconds.
     pub duration_ms: u64,
     sends: u64,
+    /// The number of messages that channel leaders appended to their logs.
     stored: u64,
     recvs: u64,
+    /// The number of rejected messages.
     refused: u64,
     cpu_ms: Option<u64>,
     /// The number of rejected messages, by reason code.
@@ -37,6 +39,7 @@ pub struct Sample {
 struct Gauges {
     connections: Option<u64>,
     users_online: Option<u64>,
+    /// The number of events that are pending for hook receivers, such as webhooks.
     hooks_waiting: Option<u64>,
     disk_used: Option<u64>,
     disk_free: Option<u64>,
@@ -44,7 +47,8 @@ struct Gauges {
 }
 
 impl Sample {
-    /// Returns the totals at the time before the shards start. All counts are zero, except for the CPU time.
+    /// Returns the initial totals, for the time before the shards start. All counts are zero, except for the CPU time
+    /// that the process has already used.
     pub(super) fn at_start() -> Self {
         Self { cpu_ms: ProcessStats::read().cpu_time.map(|cpu_time| cpu_time.as_millis() as u64), ..Self::default() }
     }
@@ -127,7 +131,7 @@ pub(super) fn quantile(histogram: &Histogram, fraction: f64) -> Option<f64> {
 
 /// Combines one sample per node into the rates, percentiles and gauges that `/stats` reports. Rates and gauges are
 /// summed over the nodes, except for the free disk space, which is the minimum. A sum is `null` if any node did not
-/// measure the value.
+/// measure the value. All values are `null` if `node_samples` is empty.
 #[must_use]
 pub fn summarize(node_samples: &[&Sample]) -> BTreeMap<&'static str, Value> {
     let rounded = |value: Option<f64>| json!(value.map(|value| (value * 1e3).round() / 1e3));
@@ -193,7 +197,7 @@ pub(super) mod tests {
         sample
     }
 
-    /// Returns a sample whose values are all larger than a real node can reach in one interval.
+    /// Returns a sample whose values are all larger than any value that a real node can reach in one interval.
     pub fn huge_sample() -> Sample {
         let (n, bytes) = (u64::from(u32::MAX), Some(1 << 48));
         let histogram = Histogram { buckets: [n; BOUNDS_US.len() + 1], sum_us: u64::MAX };

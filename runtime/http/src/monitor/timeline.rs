@@ -22,7 +22,8 @@ use wukong_util::clock::Clock;
 
 /// Selects timeline steps by message, by user, or by both.
 ///
-/// At least one of `message_id`, `client_msg_no` and `uid` must be set. An empty field does not restrict the result.
+/// At least one of `message_id`, `client_msg_no` and `uid` must be set. A field that is empty or `None` does not
+/// restrict the result.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct TimelineQuery {
     /// The message ID that the server assigned.
@@ -30,7 +31,7 @@ pub struct TimelineQuery {
     /// The `client_msg_no` that the sender chose.
     pub client_msg_no: String,
     /// The user whose steps are selected. If the query also selects a message, the result contains all steps of that
-    /// message except those of other recipients.
+    /// message, except for the steps that concern recipients other than this user.
     pub uid: String,
     /// The maximum number of steps to return. The newest steps are kept.
     pub limit: usize,
@@ -48,6 +49,8 @@ impl TimelineQuery {
         if !self.has_message() {
             return matches_uid;
         }
+        // A message that was sent or forwarded more than once may be stored under another ID. Both IDs match its
+        // SENDACK step.
         let stored_as = if let StepKind::SendAcked { stored_as, .. } = step.kind { stored_as } else { None };
         let is_sender_step =
             matches!(step.kind, StepKind::Sent { .. } | StepKind::Stored { .. } | StepKind::SendAcked { .. });
@@ -109,12 +112,14 @@ impl TimelineResult {
 
 /// The `client_msg_no` and sender uid of the messages that have matched a query so far, by message ID.
 ///
-/// A SENDACK step identifies its message only by ID. So does a RECVACK step, if the shard was not waiting for that
-/// RECVACK. The cache supplies the missing fields from an earlier step in the same timeline.
+/// A SENDACK step identifies its message only by ID. The same is true of a RECVACK step if the shard was not waiting
+/// for that RECVACK. The cache supplies the missing fields from an earlier step in the same timeline.
 #[derive(Debug, Default)]
 pub(super) struct MessageCache(BTreeMap<i64, (Vec<u8>, Vec<u8>)>);
 
 impl MessageCache {
+    /// Caches the fields of a `Sent` or `Pushed` step, and ignores other steps. If the cache is full, first removes the
+    /// message with the lowest ID.
     fn insert(&mut self, step: &TimelineStep<'_>) {
         if matches!(step.kind, StepKind::Sent { .. } | StepKind::Pushed { .. }) {
             if self.0.len() >= MESSAGE_CACHE_MAX {
@@ -151,12 +156,13 @@ pub struct TimelineReader {
     pub(super) node_id: u64,
     pub(super) inboxes: Vec<Arc<Inbox>>,
     pub(super) clock: Clock,
-    /// Provides the names of hook receivers.
+    /// Provides the names of hook receivers, such as webhooks and plugins.
     pub(super) hub: Arc<Hub>,
 }
 
 impl TimelineReader {
-    /// Requests a snapshot of a shard's timeline, starting at the byte position `from`.
+    /// Requests a snapshot of a shard's timeline. `from` is the byte position at which the snapshot starts: 0 for the
+    /// whole timeline, or the `end` of an earlier snapshot for only the newer steps.
     pub(super) async fn request_snapshot(&self, shard: usize, from: u64) -> Result<TimelineSnapshot, &'static str> {
         let (reply_to, response) = oneshot::channel();
         self.inboxes[shard].push_control(Control::Timeline(from, reply_to));

@@ -1,8 +1,8 @@
 //! Message tracing: converts the processing steps of selected messages to spans.
 //!
-//! The shards record these steps in their timelines anyway, and the tracer reads them later, so tracing adds no work
-//! per message to the shards. Nodes do not need to propagate a trace context, because a message's `client_msg_no`
-//! determines both its trace ID and whether it is traced.
+//! Each shard records these steps in its *timeline* (an in-memory log), whether or not tracing is enabled. The tracer
+//! reads the steps later, so tracing adds no work per message to the shards. Nodes do not need to propagate a trace
+//! context, because a message's `client_msg_no` determines both its trace ID and whether it is traced.
 
 use super::limits::{TIMELINE_STEPS_MAX, TRACE_POLL_INTERVAL};
 use super::otlp::Collector;
@@ -123,6 +123,7 @@ impl Monitor {
     ///
     /// One task serves all shards, so only one export runs at a time.
     pub async fn run_tracer(self: Arc<Self>) {
+        // For each shard: the byte position up to which its timeline has been read, and its message cache.
         let mut cursors: Vec<(u64, MessageCache)> = self.timelines.inboxes.iter().map(|_| Default::default()).collect();
         while !self.tracer.filter.is_empty() {
             tokio::time::sleep(TRACE_POLL_INTERVAL).await;

@@ -1,7 +1,7 @@
 //! Erases a channel or a user with all related data.
 //!
 //! A dry run takes the same steps, but counts the data instead of deleting it. A dry run after an erasure therefore
-//! shows whether any of the counted data is left.
+//! shows whether the erasure has left anything behind, for each kind of data in [`EraseStats`].
 
 use super::{Retention, UNEXPECTED_RESPONSE};
 use serde::Serialize;
@@ -17,12 +17,12 @@ const ALL_MESSAGES: Selection = Selection::Range { from: 1, to: u64::MAX };
 /// The amount of data that an erasure deleted, or would delete in a dry run.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct EraseStats {
-    /// The number of messages, including command messages.
+    /// The number of messages, including command messages (messages sent with `sync_once`).
     pub messages: u64,
     /// The number of entries in member, deny and allow lists.
     pub list_entries: u64,
-    /// The number of the user's conversations, excluding those that the erasure keeps, such as person channels. Always
-    /// 0 when erasing a channel.
+    /// The number of the user's conversations. Conversations in which the user is a fixed participant, such as person
+    /// channels, are neither erased nor counted. Always 0 when erasing a channel.
     pub conversations: u64,
     /// The number of the user's devices. Always 0 when erasing a channel.
     pub devices: u64,
@@ -52,8 +52,10 @@ impl Retention {
     /// Erases a channel's member, deny and allow lists, its messages and its retention rule. Members are removed first,
     /// so that they cannot send new messages during the erasure.
     pub(crate) async fn erase_channel(&self, key: &ChannelKey, dry_run: bool) -> Result<EraseStats, Refusal> {
-        // The two participants of a person or agent channel need no member list, so its lists are not cleared.
+        // The ID of a person or agent channel names its two participants. Such a channel needs no member list, so this
+        // function clears no lists for it.
         let list_entries = if kind::pair(key).is_some() { 0 } else { self.clear_lists(key, dry_run).await? };
+        // Command messages are stored in a separate channel.
         let command_channel = ChannelKey { id: channel::command_id(&key.id), kind: key.kind };
         let messages = self.delete(key.clone(), ALL_MESSAGES, dry_run).await?
             + self.delete(command_channel, ALL_MESSAGES, dry_run).await?;
@@ -67,6 +69,7 @@ impl Retention {
     /// without ever being a member.
     pub(crate) async fn erase_user(&self, uid: &Text, dry_run: bool) -> Result<EraseStats, Refusal> {
         channel::check_uid(uid).map_err(Refusal::invalid)?;
+        // Sign out all devices first: this removes their tokens and closes their connections.
         self.apply_change(ApiRequest::QuitDevices { uid: uid.clone(), flags: (0..=u8::MAX).collect() }, dry_run)
             .await?;
         let mut stats = EraseStats {
@@ -77,8 +80,8 @@ impl Retention {
             stats.list_entries += self.remove_from_lists(slot, uid, dry_run).await?;
             stats.messages += self.delete_user_messages(slot, uid, dry_run).await?;
         }
-        // The user's device and conversation rows are erased last, because removing the user from a member list writes
-        // a conversation row.
+        // The user's device and conversation rows are erased last. Removing the user from a member list writes a
+        // conversation row, and that row must be erased too.
         let mut after = None;
         loop {
             let response =
@@ -115,8 +118,9 @@ impl Retention {
 
     /// Deletes a user's messages in a slot and returns their number.
     ///
-    /// If the channel ID names the user as a participant or visitor, as in a person channel, all messages of the
-    /// channel are deleted. In other channels, only the messages that the user sent are deleted.
+    /// Some channel IDs contain a uid: that of a participant, as in a person channel, or that of the visitor, as in a
+    /// customer service channel. If the ID contains this user's uid, all messages of the channel are deleted. In other
+    /// channels, only the messages that the user sent are deleted.
     async fn delete_user_messages(&self, slot: SlotId, uid: &Text, dry_run: bool) -> Result<u64, Refusal> {
         let (mut count, mut after) = (0, None);
         while let Some(channels) = self.next_channel_page(slot, &mut after).await? {

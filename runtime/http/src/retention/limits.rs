@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
-/// The maximum number of attempts for a call that fails temporarily.
+/// The maximum number of attempts for an API request to a shard that fails temporarily.
 pub const ATTEMPTS_MAX: u32 = 20;
 /// The delay between attempts.
 pub const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// After each deletion step, a pass sleeps for this multiple of the step's duration, but at most [`RETRY_DELAY`].
+/// Throttles a pass, which deletes messages in small steps. After each step, the pass sleeps for this multiple of the
+/// step's duration, but at most for [`RETRY_DELAY`].
 pub const THROTTLE_FACTOR: u32 = 3;
 /// The minimum sleep after a deletion step. Shorter delays are below the timer resolution, so they are added up until
 /// they reach this value.

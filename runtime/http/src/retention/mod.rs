@@ -1,8 +1,12 @@
-//! Runs deletions step by step, and periodically enforces the retention rules of all channels
-//! (docs/operations/retention.md). One such run over the channels is called a *pass*.
+//! Runs deletions step by step, and periodically enforces the retention rules of the channels
+//! (docs/operations/retention.md). One such run over the channels is called a *pass*. A periodic pass covers the slots
+//! that this node leads.
 //!
-//! Each step is an API request to a shard, which decides which messages to delete. This module persists no state. If a
-//! crash interrupts a deletion, it must be repeated from the beginning, and then finds less to delete.
+//! Each step is an API request to a shard, and the shard decides which messages to delete. The rows of a deleted
+//! message stay in the database until they are *pruned* (removed) some time later.
+//!
+//! This module persists no state. A deletion that a crash interrupts must be repeated from the beginning. Messages that
+//! were deleted before the crash stay deleted.
 
 mod erase;
 mod limits;
@@ -44,8 +48,8 @@ pub struct PassStats {
     pub channels: u64,
     /// The number of messages that were deleted.
     pub deleted: u64,
-    /// The number of channels that keep more messages than their rule allows, because a hook receiver has not received
-    /// these messages yet.
+    /// The number of channels that keep more messages than their rule allows, because a hook receiver (such as a
+    /// webhook) has not received these messages yet.
     pub blocked_by_hooks: u64,
     /// The number of channels and slots that could not be processed.
     pub failed: u64,
@@ -53,12 +57,14 @@ pub struct PassStats {
     pub error: String,
     /// The duration of the pass in milliseconds.
     pub took_ms: u64,
-    /// The throttle delay that has accumulated since the pass last slept.
+    /// The sleep time that the pass has accumulated since it last slept. The pass sleeps between deletion steps to
+    /// limit its load on the node.
     #[serde(skip)]
     pending_delay: Duration,
 }
 
 impl PassStats {
+    /// If `result` is an error, counts the failure and stores it as the last error. `describe` names what failed.
     fn record_result(&mut self, describe: impl FnOnce() -> String, result: Result<(), Refusal>) {
         if let Err(error) = result {
             (self.failed, self.error) = (self.failed + 1, format!("{}: {}", describe(), refusal_text(error)));
@@ -106,14 +112,15 @@ impl Retention {
         tokio::spawn(async move { (work.await, permit).0 }).await.map_err(|_| Refusal::Timeout)?
     }
 
-    /// Sends a request to the core and retries temporary failures, such as a leader change. The request must be
-    /// idempotent.
+    /// Sends a request to a shard and retries after temporary failures, such as a leader change. The request must be
+    /// idempotent. Returns [`Refusal::Timeout`] if all attempts fail temporarily.
     async fn call_with_retries(&self, request: ApiRequest) -> Result<ApiResponse, Refusal> {
         for _ in 0..limits::ATTEMPTS_MAX {
             if let Ok(pending) = self.core.call(request.clone())
                 && let Ok(Ok(response)) = timeout(wukong_api::limits::CALL_TIMEOUT + limits::RETRY_DELAY, pending).await
             {
                 match response {
+                    // These refusals are temporary, so the request is retried.
                     ApiResponse::Refused(
                         Refusal::Busy | Refusal::Timeout | Refusal::Reason(ReasonCode::RATE_LIMIT),
                     ) => {}
@@ -152,9 +159,10 @@ impl Retention {
         Ok(deletion.count)
     }
 
-    /// Returns the rules for a channel ID as `(channel type, rule)` pairs.
+    /// Returns the retention rules of the channels with the ID `id`, as `(channel type, rule)` pairs.
     ///
-    /// The empty ID returns the default rule of each channel type, and the global default as type 0.
+    /// If `id` is empty, returns the default rules instead: those of the channel types, and the global default as type
+    /// 0.
     pub(crate) async fn read_rules(&self, id: Text) -> Result<Vec<(u8, RetentionRule)>, Refusal> {
         let response = self.call_retention(RetentionRequest::Rules { id }).await?;
         if let RetentionResponse::Rules(rules) = response { Ok(rules) } else { Err(UNEXPECTED_RESPONSE) }
@@ -254,7 +262,8 @@ impl Retention {
         Ok(())
     }
 
-    /// Enforces retention in one channel. `rules` holds the default rules and is refreshed between deletion steps.
+    /// Enforces retention in one channel. `rules` holds the default rules, which apply if the channel has no rule of
+    /// its own. This function reloads `rules` between deletion steps.
     async fn enforce_channel(
         &self,
         channel: &ChannelKey,

@@ -1,4 +1,5 @@
-//! The dial loop, which opens the link to one peer and reopens it whenever it goes down.
+//! The dial loop, which opens the link (the long-lived connection) to one other node and reopens the link whenever it
+//! goes down.
 
 use super::link_manager::LinkManager;
 use super::stats::add;

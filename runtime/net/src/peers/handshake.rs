@@ -1,4 +1,5 @@
-//! The handshake on a new stream between two nodes.
+//! The handshake on a new stream between two nodes. The *link* between two nodes consists of one stream per
+//! [`LinkClass`].
 //!
 //! The *dialer* opens the stream, and the *acceptor* accepts it. The handshake has three steps:
 //!
@@ -7,6 +8,10 @@
 //! 3. The acceptor sends `Welcome`.
 //!
 //! Either side can reject the stream with a reason.
+//!
+//! Among other fields, a `Hello` contains the *store id* of the node's data directory and the node's *incarnation*: the
+//! number of times that a process has started on that directory. The dialer's `Hello` also contains a *fingerprint* of
+//! the settings that must be equal on all nodes.
 
 use super::LocalProcess;
 use super::link_manager::LinkManager;
@@ -60,6 +65,7 @@ pub(super) fn unexpected(description: impl fmt::Display) -> HandshakeError {
 }
 
 /// A proof that one side knows the cluster secret: the HMAC-SHA256 of the handshake transcript, keyed with the secret.
+/// The transcript contains the side that gives the proof and the bytes that both sides have exchanged.
 struct Authenticator(Hmac<Sha256>);
 
 impl Authenticator {
@@ -163,8 +169,11 @@ impl PeerStream {
         self.out.push([message.encode()]);
     }
 
-    /// Sends the dialer's proof of the secret, then verifies the acceptor's proof. The proofs cover `dialer_bytes` and
-    /// `acceptor_bytes`, which are the encoded `Hello` of each side, or its nonce in a node RPC.
+    /// Sends the dialer's proof of the secret, then verifies the acceptor's proof.
+    ///
+    /// Both proofs cover `dialer_bytes` and `acceptor_bytes`. For the stream of a link, these are the encoded `Hello`
+    /// messages of the two sides. For a node RPC (a single request to another node), they are the nonces of the two
+    /// sides.
     pub(super) async fn authenticate_as_dialer(
         &mut self,
         secret: &[u8],

@@ -1,10 +1,11 @@
-//! Tracks the link to each peer.
+//! Tracks the link to each peer (another node of the cluster).
 //!
 //! A *link* consists of one *stream* per [`LinkClass`]. The link manager attaches new streams to their link and
 //! notifies the shards when a link goes up or down. It also routes frames between the streams and the shards.
 //!
 //! A *reset* closes a link by agreement of both sides, so that their shards do not treat the closed link as a node
-//! failure. A *store* is a node's data directory, identified by a [`StoreId`].
+//! failure. A *store* is a node's data directory, identified by a [`StoreId`]. An [`Incarnation`] counts how often a
+//! process has started on a store, so a higher incarnation means a newer process.
 
 use super::handshake::{StreamInfo, refusal, store_hex};
 use super::queue::SendQueue;
@@ -38,7 +39,7 @@ pub(super) enum LinkPhase {
 #[derive(Debug)]
 pub(super) struct Link {
     pub process: PeerProcess,
-    /// The link id that the dialer chose. It increases with each link that the dialer's process opens.
+    /// The link id, chosen by the node that dialed. The dialing process gives each new link a higher id.
     id: u64,
     phase: Mutex<LinkPhase>,
     /// Signals a change of `phase`. A watch channel is not used because it wakes its receivers in random order, and
@@ -79,7 +80,7 @@ impl Link {
     }
 }
 
-/// The state of all links, shared by the stream tasks and the reactors.
+/// The state of all links. It is shared by the tasks that serve the streams and by the event loops of the shards.
 pub(super) struct LinkManager {
     pub local: LocalProcess,
     pub secret: Vec<u8>,
@@ -89,8 +90,8 @@ pub(super) struct LinkManager {
     pub stats: Arc<PeerCounters>,
     pub peers: BTreeMap<NodeId, Peer>,
     inboxes: Vec<Arc<Inbox>>,
-    /// The node id and the highest incarnation seen so far, for each store whose process has authenticated. The map is
-    /// bounded because only configured nodes are recorded.
+    /// For each store whose process has authenticated: the node id, and the highest incarnation seen so far. The map
+    /// stays small because only the stores of configured nodes are recorded.
     known_stores: Mutex<BTreeMap<StoreId, (NodeId, Incarnation)>>,
     nonce_rng: Mutex<RngStream>,
     last_link_id: AtomicU64,
@@ -124,8 +125,8 @@ impl CurrentLink {
         self.link.phase() == LinkPhase::Up
     }
 
-    /// Sends a reset request to the peer, at most once per link. The control stream's task closes the link when the
-    /// acknowledgment arrives or times out.
+    /// Sends a reset request to the peer, at most once per link. The task of the control stream closes the link when
+    /// the acknowledgment arrives, or when the wait for it times out.
     fn request_reset(&self, reason: &str) {
         if let Some(control) = &self.streams[LinkClass::Control as usize]
             && self.link.reset_requested.set((Instant::now(), reason.to_owned())).is_ok()
@@ -215,8 +216,11 @@ impl LinkManager {
         self.peers.range(NodeId(self.local.node.0 + 1)..).map(|(node, peer)| (*node, peer.addr.as_str()))
     }
 
-    /// Attaches an authenticated stream to its link, and marks the link as up if all streams are now attached. If
-    /// `first_message` is given, it is sent before any frame.
+    /// Attaches an authenticated stream to its link, and marks the link as up if all streams are now attached. `out` is
+    /// the stream's send queue. If `first_message` is given, it is sent before any frame.
+    ///
+    /// Returns a refusal if the node is not a configured peer, if [`Self::check_store`] fails, or if the stream is
+    /// stale, is a duplicate, or conflicts with the current link.
     pub fn attach_stream(
         self: &Arc<Self>,
         info: &StreamInfo,
@@ -295,8 +299,11 @@ impl LinkManager {
         Ok(())
     }
 
-    /// Closes the current link if the new stream belongs to a link that replaces it. Returns a refusal if the stream is
-    /// stale, is a duplicate, or conflicts with the current link.
+    /// Closes the current link if the new stream belongs to another link that replaces the current one. Of two links
+    /// with the same store, the newer one has the higher `(incarnation, link id)`. A link with a different store
+    /// replaces the current link only if the current link is not up yet.
+    ///
+    /// Returns a refusal if the stream is stale, is a duplicate, or conflicts with the current link.
     fn replace_older_link(
         &self,
         state: &mut PeerState,
@@ -373,8 +380,8 @@ impl LinkManager {
         state.last_error = Some(reason.to_owned());
     }
 
-    /// Requests a reset of the link to this incarnation of `node`, if that link is up. Called when a shard can no
-    /// longer use the link.
+    /// Requests a reset of the link to `node`, if the link is up and leads to the process with this `incarnation`.
+    /// Called when a shard can no longer use the link.
     pub fn reset(&self, node: NodeId, incarnation: Incarnation) {
         self.request_reset(node, |link| link.process.incarnation == incarnation, "a shard requested a link reset");
     }
@@ -417,7 +424,7 @@ impl LinkManager {
         let mut by_shard: Vec<Vec<Bytes>> = vec![Vec::new(); shards];
         let (count, mut bytes) = (frames.len(), 0);
         for frame in frames {
-            // Byte 2 of a frame is the destination shard.
+            // The third byte of a frame is the index of the destination shard.
             let shard = frame.get(2).map(|to| usize::from(*to));
             bytes += frame.len();
             match shard.and_then(|to| by_shard.get_mut(to)) {
@@ -448,7 +455,8 @@ impl LinkManager {
         self.inboxes.iter().map(|inbox| inbox.peer_bytes_waiting()).max().unwrap_or(0)
     }
 
-    /// Queues the frames that one shard produced in one turn for one stream. Leaves `frames` empty.
+    /// Queues the frames that a shard produced for one stream in one iteration of its event loop. Leaves `frames`
+    /// empty. If the link is not up, the frames are dropped and counted.
     pub fn send(&self, to: NodeId, class: LinkClass, frames: &mut Vec<Bytes>) {
         let count = frames.len();
         let Some(peer) = self.peers.get(&to) else {
@@ -469,7 +477,8 @@ impl LinkManager {
             let counter =
                 if pushed.closed { &self.stats.peer_frames_without_link } else { &self.stats.peer_frames_dropped };
             add(counter, pushed.refused);
-            // The peer accepts no further shard messages after one is lost, so the link must be reset.
+            // After one shard message is lost, the peer accepts no further shard messages on this link. The link must
+            // therefore be reset.
             current.request_reset("the shard message queue is full or its stream failed");
         } else if pushed.closed {
             // The transport closed the queue because the stream failed. Close the link without waiting for the stream's
@@ -481,6 +490,7 @@ impl LinkManager {
             add(&self.stats.peer_control_overflows, 1);
             self.close_link_locked(&mut state, &link, "the control queue is full");
         } else {
+            // A full data or bulk queue only drops frames. `refused` is 0 if all frames were queued.
             add(&self.stats.peer_frames_dropped, pushed.refused);
         }
     }

@@ -1,22 +1,24 @@
 //! Links to the other nodes of the cluster (cluster-and-raft 4.20, 4.21).
 //!
-//! This module only transports frames. The core interprets them.
+//! This module only transports frames. The state machines of the shards interpret them.
 //!
 //! - **Streams.** A link has four streams, one per [`LinkClass`]: control, data, bulk and shard messages. Each stream
-//!   has its own connection, so bulk transfers never delay votes. Only the node with the lower id dials.
-//! - **Lifecycle.** A link is *up* once all four streams have completed the handshake, and *down* as soon as one of
-//!   them ends. Every shard receives `PeerUp`, then the frames, then `PeerDown`. A lost link is redialed with a backoff
-//!   of 50 ms to 2 s.
+//!   has its own connection, so bulk transfers never delay Raft votes. Of two nodes, only the one with the lower id
+//!   dials.
+//! - **Lifecycle.** A link is *up* once all four streams have completed the handshake. It is *down* as soon as one of
+//!   them ends, except that the end of the shard message stream first starts a reset (see below). Every shard receives
+//!   `PeerUp`, then the frames, then `PeerDown`. A lost link is redialed with a backoff of 50 ms to 2 s.
 //! - **Keepalive.** Each side sends a ping on the control stream every 500 ms, and closes the link if it receives
 //!   nothing on that stream for 3 s.
-//! - **Sending.** Each stream has a send queue with a byte limit. A full control queue closes the link. If a data or
-//!   bulk queue is full, frames are dropped and counted. The core's credits make this rare.
+//! - **Sending.** Each stream has a send queue with a byte limit. A full control queue closes the link, and a full
+//!   shard message queue resets it. If a data or bulk queue is full, frames are dropped and counted. This is rare,
+//!   because the shards use credit-based flow control.
 //! - **Receiving.** Frames are queued in the shards' inboxes. While an inbox is over its limit, only the control
-//!   streams are read. The other nodes then stop sending, because they use up their credits and their flow control
-//!   windows.
-//! - **Reset.** A shard can request a new link. A new link is also needed if the shard message stream alone fails or
-//!   overflows. In these cases, both sides use the control stream to agree on closing the link. Their shards are then
-//!   told that the link was reset rather than lost, so they do not start elections.
+//!   streams are read. The other nodes then stop sending, because they use up their credits and their HTTP/2 flow
+//!   control windows.
+//! - **Reset.** A new link is needed if a shard requests one, or if the shard message stream fails or overflows while
+//!   the other streams still work. In these cases, both sides use the control stream to agree on closing the link.
+//!   Their shards are then told that the link was reset rather than lost, so they do not start elections.
 //! - **Unauthenticated connections.** Any host that can reach the peer port can connect. Until a connection has proved
 //!   that it knows the cluster secret, strict limits keep it from taking resources away from the nodes (see the
 //!   `unauthenticated` module).
@@ -66,7 +68,8 @@ const SHARD_MSG_QUEUE_BYTES: usize = 64 << 20;
 const _: () = assert!(2 * wukong_api::limits::SHARD_LINK_WINDOW <= SHARD_MSG_QUEUE_BYTES);
 /// Timeout for opening a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for the handshake. The same timeout applies again to the wait for the link's other streams.
+/// Timeout for the handshake of a stream. After its handshake, the stream waits at most this long again for the other
+/// streams of its link.
 const LINK_SETUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a connection stays open after this node has sent its last message, such as a refusal, so that the peer can
 /// read that message.
@@ -158,7 +161,8 @@ pub struct Admission {
     pub stores: BTreeMap<NodeId, StoreId>,
     /// Fingerprint of the settings that must be equal on all nodes. A peer with a different fingerprint is rejected.
     pub settings_fingerprint: u64,
-    /// Handles inbound node RPCs. If `None`, node RPCs are rejected.
+    /// Handles inbound node RPCs (single requests from other nodes, outside the links). If `None`, node RPCs are
+    /// rejected.
     pub rpc_transport: Option<Arc<RpcTransport>>,
     /// If set, every connection uses mutual TLS with these credentials.
     pub tls: Option<Arc<Credentials>>,
@@ -177,7 +181,7 @@ pub struct PeerStatus {
     pub last_error: Option<String>,
 }
 
-/// A handle to the node's links. Each reactor has its own clone. Sending never blocks.
+/// A handle to the node's links. The event loop of each shard has its own clone. Sending never blocks.
 pub struct Peers {
     manager: Arc<LinkManager>,
     /// The frames that were sent through this handle since the last flush, by stream.
@@ -215,8 +219,8 @@ impl Peers {
         }
     }
 
-    /// Resets the link to this incarnation of node `to`. Both nodes agree to close the link, and the link is then
-    /// redialed.
+    /// Resets the link to node `to`, if the link is up and leads to the process with this `incarnation`. Both nodes
+    /// agree to close the link, and the link is then redialed.
     pub fn reset(&self, to: NodeId, incarnation: Incarnation) {
         self.manager.reset(to, incarnation);
     }

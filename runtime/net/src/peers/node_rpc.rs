@@ -1,8 +1,8 @@
 //! The transport for node RPC: one request and one response on a separate connection to the peer port.
 //!
 //! Both sides authenticate with the cluster secret. Node RPC needs neither a link (the long-lived connection between
-//! two nodes) nor a running shard, so nodes use it to bootstrap a cluster. After bootstrap, it carries operator
-//! requests to other nodes, and the traffic of plugins and search indexes.
+//! two nodes) nor a running shard, so nodes use it to bootstrap a cluster. After bootstrap, node RPC carries the
+//! traffic of plugins and search indexes, and operator requests that are meant for other nodes.
 
 use super::handshake::{HandshakeError, refusal, unexpected};
 use super::queue::{AbortOnDrop, SendQueue};
@@ -23,7 +23,8 @@ use wukong_util::sync::lock;
 
 /// Timeout for a node RPC, from opening the connection to receiving the response.
 pub const RPC_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of inbound requests that are queued for the handler. Further requests are rejected.
+/// Maximum number of inbound requests that are queued for the handler. A further request is dropped, and its stream is
+/// closed without a response.
 const QUEUED_REQUESTS_MAX: usize = 64;
 
 /// The queue of inbound node RPCs. Each item is an encoded request and the sender for its encoded response.
@@ -169,6 +170,7 @@ impl RpcTransport {
                 close_gracefully(stream, &conn, LINGER_TIMEOUT).await;
             });
         });
+        // This function never signals shutdown. The sender is kept, because dropping it would count as that signal.
         let (_shutdown_tx, shutdown) = watch::channel(false);
         let _close_all = CloseAllOnDrop(&unauthenticated);
         tokio::select! {

@@ -46,7 +46,7 @@ pub(super) struct PushResult {
     pub bytes: usize,
     /// Number of messages that were dropped because the queue was full or closed.
     pub refused: usize,
-    /// Whether the queue was closed.
+    /// Whether the queue was already closed. If so, no message was queued.
     pub closed: bool,
 }
 

@@ -36,7 +36,8 @@ stats! {
     peer_dials_failed,
     /// Streams that this node rejected during the handshake.
     peer_streams_refused,
-    /// Unauthenticated connections closed because they timed out, sent too much data, or were evicted by a newer one.
+    /// Unauthenticated connections closed because they timed out, sent too much data, or were the oldest at a
+    /// connection limit.
     peer_unauthenticated_closed,
     /// Frames queued for sending to other nodes.
     peer_frames_out,
@@ -52,7 +53,7 @@ stats! {
     peer_frames_dropped,
     /// Links closed because the control queue was full.
     peer_control_overflows,
-    /// Links closed because the peer violated the protocol.
+    /// Links closed because the peer sent a frame without a valid destination shard.
     peer_violations,
     /// Times that reading from a stream was paused because a shard's inbox was over its limit.
     peer_reads_paused,

@@ -23,8 +23,8 @@ use wukong_proto::hello::{Handshake, is_transport};
 
 /// Maximum number of received messages that are delivered as one batch.
 const BATCH_MESSAGES: usize = 256;
-/// A batch ends once it has this many bytes. The inbox limit is checked only between batches, so this bounds how far a
-/// slow shard's inbox can exceed the limit.
+/// A batch ends once it has at least this many bytes. The size limit of the shards' inboxes is checked only between
+/// batches, so the batch size bounds how far one stream can fill an inbox beyond that limit.
 const BATCH_BYTES: usize = 256 * 1024;
 /// Interval at which a paused stream checks whether the inboxes are below their limit again.
 const BACKPRESSURE_POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -73,7 +73,7 @@ pub(super) async fn dial(
 }
 
 /// Serves an inbound stream, which is not authenticated yet, and closes its connection when the stream ends. The stream
-/// is either part of a link or a node RPC.
+/// either belongs to a link or carries a node RPC (a single request from another node).
 pub(super) async fn accept(manager: &Arc<LinkManager>, mut stream: PeerStream, conn: Arc<InboundConn>) {
     let started = Instant::now();
     let handshake_result =
@@ -155,8 +155,9 @@ async fn serve(manager: &Arc<LinkManager>, link_stream: LinkStream, mut incoming
         reason = read_loop(manager, &link_stream, &mut incoming) => reason,
     };
     if link_stream.class == LinkClass::ShardMsg {
-        // Request a reset instead of closing the link, so that the shards do not assume a node failure and start
-        // elections. If the remote process is really gone, the control stream detects that.
+        // Do not close the link at once. Request a reset, in which both nodes agree to close the link, so that the
+        // shards do not assume a node failure and start elections. If the remote process is really gone, the control
+        // stream detects that.
         link_stream.request_reset(&reason);
         link_stream.link.wait_until_not(LinkPhase::Up).await;
     }
@@ -199,7 +200,7 @@ async fn read_loop(manager: &Arc<LinkManager>, link_stream: &LinkStream, incomin
         if is_control {
             messages.iter().for_each(|message| link_stream.on_control_message(message));
         }
-        // Pings and reset messages are meant for this module, not for the shards.
+        // Pings, reset messages and shutdown announcements are meant for this module, not for the shards.
         messages.retain(|message| !is_transport(message));
         if !messages.is_empty()
             && let Err(reason) = manager.deliver(&link_stream.link, messages)
@@ -209,7 +210,8 @@ async fn read_loop(manager: &Arc<LinkManager>, link_stream: &LinkStream, incomin
         if let Some(reason) = end_reason {
             return reason;
         }
-        // The control stream is never paused, so closing the link is the only way to bound the inbox.
+        // The control stream is never paused, so its frames can keep filling an inbox. Closing the link is the only way
+        // to bound the inbox.
         if is_control && manager.max_inbox_bytes() > 2 * manager.limits.inbox_bytes {
             return "a shard of this node is overloaded: its inbox is full".to_owned();
         }

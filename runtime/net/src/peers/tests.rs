@@ -1,4 +1,4 @@
-//! Tests links over loopback with the real gRPC transport. Each test runs two or three nodes in one process.
+//! Tests links over loopback with the real gRPC transport. Each test runs up to three nodes in one process.
 
 use super::wire::Listener;
 use super::*;
@@ -56,6 +56,7 @@ impl TestNode {
         Self { peers, inbox, inputs: Mutex::default(), shutdown_tx, thread }
     }
 
+    /// Drains the node's inbox, as its shard would, and calls `inspect` with all inputs received so far.
     fn with_inputs<T>(&self, inspect: impl FnOnce(&[Input]) -> T) -> T {
         let mut inputs = self.inputs.lock().unwrap();
         inputs.extend(self.inbox.take_peer_inputs());
@@ -82,6 +83,7 @@ impl TestNode {
         self.wait_for("the link did not come up", |inputs| link_events(inputs).last().is_some_and(|(up, _)| *up));
     }
 
+    /// Waits until the last error of the link to `node` contains `expected`, and then asserts that no link is up.
     fn wait_for_error(&self, node: u16, expected: &str) {
         let deadline = Instant::now() + TIMEOUT;
         loop {
@@ -109,7 +111,8 @@ impl Drop for TestNode {
     }
 }
 
-/// Returns the link events in order, as `(is_up, incarnation)`.
+/// Returns the link events in order, as `(is_up, incarnation of the peer)`. The default incarnation in these tests is
+/// 5.
 fn link_events(inputs: &[Input]) -> Vec<(bool, u64)> {
     let extract = |input: &Input| match input {
         Input::PeerUp { peer } => Some((true, peer.incarnation.0)),
@@ -119,7 +122,8 @@ fn link_events(inputs: &[Input]) -> Vec<(bool, u64)> {
     inputs.iter().filter_map(extract).collect()
 }
 
-/// Builds frame number `n` of `class` for shard 0, padded to `size` bytes.
+/// Builds frame number `n` of `class` for shard 0, padded to `size` bytes. The second byte is the class, the third byte
+/// is the destination shard, and the next four bytes are `n`.
 fn frame(class: LinkClass, n: u32, size: usize) -> Bytes {
     let mut frame = vec![1, class as u8, 0];
     frame.extend_from_slice(&n.to_be_bytes());
@@ -191,7 +195,7 @@ fn restarted_process_links_with_new_incarnation() {
     let two = TestNode::start(restarted, cloned_listener);
     two.wait_for_link_up();
     one.wait_for("the link did not come up again", |inputs| link_events(inputs) == [(true, 5), (false, 5), (true, 6)]);
-    // Nothing that was sent to the old process is delivered to the new one.
+    // The new process has received only `PeerUp`.
     two.with_inputs(|inputs| assert_eq!(inputs.len(), 1));
     assert_eq!(one.peers.status()[0].up.map(|p| p.incarnation), Some(Incarnation(6)));
 }
@@ -256,7 +260,7 @@ fn refusal_on_one_stream_closes_all_streams_of_link() {
     };
     let (_shutdown_tx, shutdown) = watch::channel(false);
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-        // No task expires these unauthenticated connections, so only the dialer can end a stream.
+        // No task applies the authentication timeout to these connections, so only the dialer can end a stream.
         let unauthenticated = UnauthenticatedConns::new(1_024, TIMEOUT, Arc::default());
         tokio::select! {
             result = wire::serve(two, None, unauthenticated, on_stream, shutdown) => panic!("{result:?}"),
@@ -359,7 +363,7 @@ fn stalled_shard_blocks_neither_control_stream_nor_sender() {
         assert!(Instant::now() < deadline, "the control frame did not arrive");
         std::thread::sleep(Duration::from_millis(1));
     }
-    // Resume the shard. Every frame that was not dropped arrives, in order.
+    // `wait_for` drains the inbox, which ends the stall. Every frame that was not dropped then arrives, in order.
     let expected = 1_600 - dropped as usize;
     two.wait_for("the remaining frames did not arrive", |inputs| {
         frame_numbers(inputs, LinkClass::Data).len() == expected
@@ -387,6 +391,7 @@ fn full_control_queue_or_frame_for_unknown_shard_closes_link() {
     assert_eq!(one.peers.stats().peer_control_overflows, 1);
 
     two.wait_for("node 2 did not reconnect", |inputs| link_events(inputs).iter().filter(|(up, _)| *up).count() == 2);
+    // The third byte addresses shard 9, which does not exist.
     two.peers.send(NodeId(1), LinkClass::Data, Bytes::from_static(&[1, 1, 9]));
     two.peers.flush();
     one.wait_for("a frame for shard 9 did not close the link", |inputs| link_events(inputs).len() >= 4);
@@ -445,8 +450,8 @@ fn single_stream_throughput() {
     }
 }
 
-/// The fake node responds with an invalid `grpc-status-details-bin` header. Tonic's own gRPC client panics on such a
-/// response, and a panic would terminate the node.
+/// A fake node responds with an invalid `grpc-status-details-bin` header. Tonic's own gRPC client would panic on such a
+/// response, and a panic would terminate the dialing node.
 #[test]
 fn malformed_grpc_response_is_reported_without_panic() {
     let ((one, one_addr), (fake_listener, fake_addr)) = (bind_listener(), bind_listener());

@@ -1,9 +1,9 @@
-//! Limits connections to the peer port that have not yet proved that they know the cluster secret.
+//! Limits the connections to the peer port that have not yet proved that they know the cluster secret.
 //!
 //! Any host that can reach the port can open such a connection. This module therefore limits their number (in total and
-//! per address), their lifetime, and the bytes that they may send. At the connection limit, the oldest connection is
-//! evicted so that the new one can be accepted. A real node authenticates within a few round trips. After that, its
-//! connection does not count against the limits and is never evicted.
+//! per address), their lifetime, and the bytes that they may send. At a connection limit, the oldest connection is
+//! evicted (closed) so that the new one can be accepted. A real node authenticates within a few round trips. After
+//! that, its connection does not count against the limits and is never evicted.
 
 use super::stats::{PeerCounters, add};
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ pub const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
 const PRE_AUTH_BYTES_MAX: usize = 16 * 1024;
 /// The connection limit per address is the total limit divided by this number, rounded up.
 const PER_ADDRESS_DIVISOR: usize = 4;
-/// Failures are logged at most once per address in this interval.
+/// Connection failures are logged at most once per address in this interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of addresses that are logged per [`LOG_INTERVAL`].
 const LOGGED_ADDRESSES_MAX: usize = 64;
@@ -75,8 +75,10 @@ impl Default for AuthPhase {
     }
 }
 
-/// A guard that closes all unauthenticated connections when it is dropped. It is dropped together with the task that
-/// enforces their timeout, so they would otherwise stay open.
+/// A guard that closes all unauthenticated connections when the guard is dropped.
+///
+/// The guard is dropped together with the future that enforces the authentication timeout. Without the guard, the
+/// remaining connections would never time out and would stay open.
 pub(super) struct CloseAllOnDrop<'a>(pub &'a UnauthenticatedConns);
 
 impl Drop for CloseAllOnDrop<'_> {
@@ -176,7 +178,7 @@ impl InboundConn {
         self.close();
     }
 
-    /// Logs why the connection did not become a link. Rate-limited per address.
+    /// Logs why the connection failed, for example in its handshake. Rate-limited per address.
     pub fn log_failure(&self, reason: &str) {
         if self.tracker.should_log(self.source, Instant::now()) {
             tracing::warn!(source = %self.source, %reason, "connection to the peer port failed");

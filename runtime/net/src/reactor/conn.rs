@@ -1,6 +1,7 @@
 //! The reactor's state for one client socket: its output queue, its protocol layer and its close phase.
 //!
-//! The reactor is a shard's event loop. It does the socket I/O for the shard's sans-IO state machine.
+//! The reactor is a shard's event loop. It does the socket I/O for the shard's sans-IO state machine. When a socket
+//! becomes readable or writable, its waker puts the connection on the reactor's *ready list*.
 
 use super::proxy_header::ProxyHeaderParser;
 use super::ws;
@@ -19,12 +20,13 @@ use wukong_api::time::Instant;
 
 /// Maximum number of chunks in one vectored write.
 const CHUNKS_PER_WRITE: usize = 64;
-/// An output queue with a larger capacity is deallocated when it becomes empty.
+/// When an output queue becomes empty, it is deallocated if its capacity exceeds this number of chunks.
 const IDLE_QUEUE_CAPACITY_MAX: usize = 8;
 
 /// The protocol that is currently being read from a socket.
 pub(super) enum Layer {
-    /// The initial layer of every connection. The peer has sent nothing yet, or only part of a PROXY protocol header.
+    /// The initial layer of every connection. The peer has sent nothing yet, or only part of a PROXY protocol header
+    /// (the optional header in which a proxy reports the client's address).
     ProxyHeader(Box<ProxyHeaderParser>),
     /// A TCP client. Bytes pass to and from the state machine unchanged.
     Raw,
@@ -77,7 +79,7 @@ pub(super) struct Conn {
     /// Whether the connection is on the reactor's `dirty` list, waiting to be flushed.
     pub dirty: bool,
     /// Whether reading is suspended because the state machine applies backpressure. The connection is then on the
-    /// reactor's `paused` or `stalled` list.
+    /// reactor's `paused` list (backpressure on all connections) or `stalled` list (on this connection only).
     pub paused: bool,
     stream: MaybeTlsStream,
     key_waker: Arc<KeyWaker>,
@@ -138,8 +140,8 @@ impl Conn {
         !self.registered && self.phase == ConnPhase::Open
     }
 
-    /// Allows the connection's waker to put it on the reactor's ready list again. Must be called before the socket is
-    /// polled.
+    /// Rearms the connection's waker, so that its next wake-up puts the connection on the reactor's ready list again.
+    /// Must be called before the socket is polled.
     #[inline]
     pub fn rearm(&self) {
         self.key_waker.rearm();
@@ -156,8 +158,8 @@ impl Conn {
         !self.out.is_empty() || self.stream.has_output()
     }
 
-    /// Handles the bytes that were read after the PROXY header, or instead of one. With TLS, passes them to the TLS
-    /// session and returns an empty vector. Without TLS, returns them unchanged.
+    /// Handles the bytes that were read while looking for a PROXY header and that are not part of such a header. With
+    /// TLS, passes them to the TLS session and returns an empty vector. Without TLS, returns them unchanged.
     #[inline]
     pub fn replay_initial_bytes(&mut self, initial_bytes: Vec<u8>) -> Vec<u8> {
         self.stream.replay_initial_bytes(self.peer.ip(), initial_bytes)
@@ -186,7 +188,7 @@ impl Conn {
         });
     }
 
-    /// Queues a pong, unless an earlier pong is still queued. A flood of pings therefore cannot grow the queue.
+    /// Queues a pong, unless an earlier pong may still be queued. A flood of pings therefore cannot grow the queue.
     pub fn push_pong(&mut self, frame: Vec<u8>) {
         if !self.pong_pending || self.out.is_empty() {
             self.pong_pending = true;
@@ -194,7 +196,7 @@ impl Conn {
         }
     }
 
-    /// Discards the queued output, except for a partially written frame. Also sets a zero linger time, so that the
+    /// Discards the queued output, except for a partially written frame. Also sets `SO_LINGER` to zero, so that the
     /// kernel discards its send buffer when the socket is closed.
     pub fn discard_output(&mut self) {
         self.out.truncate(usize::from(self.write_offset > 0));
@@ -215,7 +217,8 @@ impl Conn {
     pub fn poll_read(&mut self, buf: &mut [u8]) -> Poll<io::Result<usize>> {
         let mut buf = ReadBuf::new(buf);
         let mut cx = Context::from_waker(&self.waker);
-        // Bypass TLS for the PROXY header, which precedes the TLS handshake, and for input that is only discarded.
+        // Bypass TLS in two cases: the PROXY header precedes the TLS handshake, and the input of a lingering connection
+        // is discarded anyway.
         let read = if self.stream.has_tls()
             && (matches!(self.layer, Layer::ProxyHeader(_)) || self.phase == ConnPhase::Lingering)
         {

@@ -77,7 +77,7 @@ mod tests {
     fn connection_is_due_within_one_second_of_interval() {
         let mut timer = KeepaliveTimer::new(KEEPALIVE_INTERVAL);
         assert!(timer.take_due(at(999)).is_empty());
-        // Add one connection every 100 ms.
+        // Add one connection every 100 ms. A connection's id is the time of its last write, in tenths of a second.
         let mut expired = Vec::new();
         for tenth in 10..1_000_u64 {
             let now = at(tenth * 100);

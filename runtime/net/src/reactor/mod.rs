@@ -1,14 +1,17 @@
-//! The event loop of one shard: a single task that owns the shard's client sockets and drives its state machine.
+//! The event loop (*reactor*) of one shard: a single task that owns the shard's client sockets and drives the shard's
+//! sans-IO state machine.
 //!
-//! Each iteration of the loop is called a *turn*. A turn passes the new inputs to the state machine: shard messages,
-//! storage completions, frames from other nodes, client bytes and API calls. The turn then drains the outputs, writes
-//! to each connection in one batch, and sleeps until the next timeout or event.
+//! Each iteration of the loop is called a *turn*. A turn passes the new inputs to the state machine: messages from
+//! other shards, storage completions, frames from other nodes, client bytes and API calls. The turn then *drains*
+//! (takes and executes) the state machine's outputs, and writes to each connection in one batch. Finally, the loop
+//! sleeps until the next timeout or event.
 //!
 //! There is no task per connection. Each socket has a waker that adds the socket's key to the *ready list* (see
 //! [`crate::ready`]). A connection's key is its index in the connection table. An idle connection owns no buffer.
 //!
-//! The state machine can apply backpressure in two ways. If it accepts no new work at all, sockets and listeners are
-//! *paused*. If it accepts no bytes from one particular connection, that connection is *stalled*.
+//! The state machine can apply backpressure in two ways. If it accepts no new work at all (connections, client bytes
+//! and API calls), sockets and listeners are *paused*. If it accepts no bytes from one particular connection, that
+//! connection is *stalled*.
 
 mod conn;
 pub mod keepalive;
@@ -70,9 +73,9 @@ const READ_BUFFER_BYTES: usize = 64 * 1024;
 const FIRST_LISTENER_KEY: u32 = 1 << 31;
 /// Maximum time between turns while there are more stalled connections than one turn can check.
 const STALLED_RECHECK_INTERVAL: Duration = Duration::from_millis(5);
-/// Maximum time between turns. The loop must read its clock regularly because tokio's timers do not advance while the
-/// host is suspended. Keepalive pings and the refusal log have no wake-up of their own, so they also rely on this
-/// limit.
+/// Maximum time between turns. Tokio's timers do not advance while the host is suspended, so the loop must read its own
+/// clock regularly to notice the deadlines that passed during a suspension. Keepalive pings and the log of rejected
+/// clients have no timer of their own, so they also rely on this limit.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
 /// The value of [`ReactorParts::handshake_timeout`] that the server uses.
@@ -108,12 +111,13 @@ pub struct ReactorParts<S> {
     pub refusal_log: Arc<RefusalLog>,
     /// The time without a write after which a WebSocket is pinged.
     pub keepalive_interval: Duration,
-    /// Time limit for a new connection to be registered with the state machine. It covers the PROXY header and, for a
-    /// WebSocket, the TLS handshake and the upgrade request.
+    /// Time limit between accepting a connection and reporting it to the state machine as `ConnOpened`. The limit
+    /// covers the PROXY protocol header and, for a WebSocket, the TLS handshake and the upgrade request.
     pub handshake_timeout: Duration,
     /// The links to other nodes. If `None`, frames for other nodes are dropped.
     pub peers: Option<Peers>,
-    /// Executes hook calls. If `None`, hook calls are dropped and never complete.
+    /// Executes hook calls, such as calls to webhooks and plugins. If `None`, hook calls are dropped and never
+    /// complete.
     pub hooks: Option<SharedHookSink>,
     /// Publishes the state machine's lifecycle state whenever it changes.
     pub state: watch::Sender<LifecycleState>,
@@ -148,7 +152,8 @@ pub struct Reactor<M, S> {
     exit: bool,
     state: watch::Sender<LifecycleState>,
     on_halt: HaltCallback,
-    /// `None` unless the reactor has a dedicated thread, because read batching blocks the thread.
+    /// Under load, delays socket reads so that one turn handles several of them (see [`read_batching`]). `None` unless
+    /// the reactor has a dedicated thread, because read batching blocks the thread.
     read_batcher: Option<ReadBatcher>,
 
     listeners: Vec<Listener>,
@@ -178,15 +183,15 @@ pub struct Reactor<M, S> {
     stalled: VecDeque<u32>,
     /// The keys of the connections that need a flush.
     dirty: Vec<u32>,
-    /// The number of bytes that each flush wrote to its connection. Not yet reported to the state machine as
-    /// `ConnDrained`.
+    /// For each recent flush: the connection, and how many bytes of the state machine's frames were written to it.
+    /// These numbers have not been reported to the state machine as `ConnDrained` yet.
     drained_bytes: Vec<(ConnId, u32)>,
     read_buffer: Vec<u8>,
     /// An idle decoder, kept for the next WebSocket that needs one.
     spare_decoder: Option<Box<ws::Decoder>>,
-    /// The deadlines of the connections that were not registered with the state machine when they were accepted. An
-    /// entry is not removed when its handshake completes. The queue is sorted because all entries have the same
-    /// timeout.
+    /// The handshake deadline of each connection that could not be reported to the state machine immediately after it
+    /// was accepted. An entry is not removed when its handshake completes. The queue is sorted by deadline, because all
+    /// entries have the same timeout.
     handshake_deadlines: VecDeque<(Instant, ConnId)>,
     keepalive: KeepaliveTimer,
     handshake_timeout: Duration,
@@ -310,8 +315,9 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
             self.flush_dirty();
             self.process_results();
         }
-        // A shard that has published `stopped` may since have received new data to write, so that it is no longer
-        // stopped. Publish that change before other shards can act on this turn's shard messages.
+        // `stopped` means that the shard has finished its graceful shutdown. A shard that has published `stopped` may
+        // later receive new data to write, and is then no longer stopped. Publish that change before other shards can
+        // act on this turn's shard messages. Otherwise, the node could see all shards as stopped while work remains.
         if self.state.borrow().stopped {
             self.publish_state();
         }
@@ -327,7 +333,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         Poll::Pending
     }
 
-    /// Returns `true` if this turn should poll the sockets.
+    /// Returns `true` if this turn should poll the sockets. Only read batching makes a turn skip them.
     fn should_poll_sockets(&mut self) -> bool {
         let now = self.now.mono;
         self.read_batcher.as_mut().is_none_or(|read_batcher| read_batcher.start_turn(now)) || self.has_pending_sockets()

@@ -11,8 +11,9 @@ const V1_SIGNATURE: &[u8] = b"PROXY ";
 const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 /// Maximum length in bytes of a version 1 header, including the final CRLF.
 const V1_LINE_BYTES_MAX: usize = 107;
-/// Maximum length in bytes of a version 2 header, including the extensions (TLVs) after the addresses. The header needs
-/// its own limit because it does not count against the byte limit for unauthenticated connections.
+/// Maximum length in bytes of a version 2 header, including the extensions (TLVs) after the addresses. The shard limits
+/// the bytes that an unauthenticated connection may send, but the shard never sees the header. The header therefore
+/// needs its own limit.
 const V2_HEADER_BYTES_MAX: usize = 1_024;
 
 /// The result of parsing the first bytes of a connection.
@@ -57,6 +58,7 @@ impl ProxyHeaderParser {
         Self { transport, received: Vec::new() }
     }
 
+    /// Appends received bytes, and parses the header from the start of all bytes received so far.
     pub fn feed(&mut self, bytes: &[u8]) -> ParseProgress {
         self.received.extend_from_slice(bytes);
         let (length, client) = match parse_header(&self.received) {

@@ -1,11 +1,12 @@
 //! Batches socket reads under load.
 //!
-//! A reactor (a shard's event loop) is *busy* when its rate of socket reads is high. It then polls its sockets only at
-//! a fixed interval. The messages that arrive between two polls share one turn of the loop, one write batch and one
-//! disk sync. Under light load nothing is delayed.
+//! A reactor is the event loop of a shard, and a *turn* is one iteration of that loop. A reactor is *busy* when its
+//! rate of socket reads is high. It then polls its sockets only at a fixed interval. The messages that arrive between
+//! two polls share one turn, one write batch and one disk sync. Under light load nothing is delayed.
 //!
-//! A busy reactor still processes storage completions and shard messages from its inbox immediately. The exception is a
-//! *saturated* thread, which has little idle time left. It batches these inputs too.
+//! A busy reactor still processes its *inbox* (the queue of storage completions and messages from other shards)
+//! immediately. The exception is a reactor whose thread is *saturated*, which means that the thread has little idle
+//! time left. Such a reactor batches the inbox input too.
 
 use std::pin::pin;
 use std::task::Context;
@@ -89,9 +90,9 @@ impl ReadBatcher {
     pub fn end_turn(&mut self, now: Instant, total_reads: u64) -> Option<BatchWait> {
         self.idle_since = now;
         let elapsed = now.since(self.window_start);
-        // Update `busy` only in a turn that polled the sockets. A reactor that is not busy sleeps until it is woken,
-        // and a ready socket wakes it only once. If this turn skipped the poll, that wake-up may already be used up,
-        // and the socket would stay unread.
+        // Update `busy` only in a turn that polled the sockets. Otherwise a socket could stay unread: a ready socket
+        // wakes the reactor only once, and that wake-up may have started this turn. If the turn skipped the poll and
+        // then cleared `busy`, the reactor would sleep without coming back for that socket.
         if elapsed >= LOAD_WINDOW && self.polled_this_turn {
             let reads_per_window = (total_reads - self.reads_at_window_start) * LOAD_WINDOW.as_micros() as u64
                 / elapsed.as_micros() as u64;

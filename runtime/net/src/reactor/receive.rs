@@ -82,8 +82,9 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         }
     }
 
-    /// Decodes WebSocket frames. The connection keeps its decoder only while a message is incomplete. Otherwise the
-    /// decoder becomes the reactor's spare decoder, or is dropped if its buffer has grown too large.
+    /// Decodes WebSocket frames. The connection keeps its decoder only while a message is incomplete. Between messages,
+    /// the decoder becomes the reactor's spare decoder, which any connection can take. If its buffer has grown too
+    /// large, the decoder is dropped instead.
     fn on_websocket_bytes(&mut self, index: u32, bytes: &[u8], unauthenticated: bool) {
         let conn = &mut self.conns[index as usize];
         let id = conn.id;

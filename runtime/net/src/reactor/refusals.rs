@@ -13,8 +13,8 @@ use wukong_api::time::Instant;
 use wukong_util::sync::lock;
 
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// Maximum number of tracked pairs of address and cause. At the limit, rejections for other pairs are only counted, and
-/// logged as a total.
+/// Maximum number of tracked (address, cause) pairs. At the limit, rejections for untracked pairs are only counted, and
+/// their total is logged once per minute.
 const ADDRESSES_MAX: usize = 4_096;
 /// Maximum number of characters of untrusted text in a log line.
 const QUOTED_CHARS_MAX: usize = 64;

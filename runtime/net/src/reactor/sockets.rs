@@ -1,10 +1,13 @@
-//! The reactor's socket I/O: accepting, reading, writing and closing client connections.
+//! The socket I/O of a reactor (a shard's event loop): accepting, reading, writing and closing client connections.
 //!
-//! An `index` is a position in the reactor's connection table. A connection is *registered* once the shard's state
-//! machine has received `ConnOpened` for it. Until then, the connection is *in its handshake*.
+//! A *turn* is one iteration of the loop. An `index` is a position in the reactor's connection table. A `key`
+//! identifies any socket: it is either a connection's index or, from `FIRST_LISTENER_KEY` on, a listener.
+//!
+//! A connection is *registered* once the shard's state machine has received `ConnOpened` for it. Until then, the
+//! connection is *in its handshake*: the reactor waits for a PROXY protocol header or a WebSocket upgrade request.
 //!
 //! Under backpressure, all sockets are *paused* if the state machine accepts no new work. A single connection is
-//! *stalled* if the state machine accepts no bytes from that connection.
+//! *stalled* if the state machine accepts no bytes from that connection. `Conn::paused` is set in both cases.
 
 use super::conn::{Conn, ConnPhase, Layer};
 use super::proxy_header::ProxyHeaderParser;
@@ -144,6 +147,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
                         (port.transport, MaybeTlsStream::new(stream, peer.ip(), port.tls.clone()));
                     self.on_accepted(transport, socket, peer);
                 }
+                // Only this one connection failed, so continue with the next one.
                 Poll::Ready(Err(e)) if is_connection_error(&e) => self.stats.accept_errors += 1,
                 Poll::Ready(Err(e)) => {
                     if self.accept_error_logged_at.is_none_or(|at| self.now.mono.since(at) >= ACCEPT_ERROR_LOG_INTERVAL)
@@ -189,8 +193,9 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         let entry = self.conns.vacant_entry();
         let index = entry.key() as u32;
         self.conn_counter += 1;
-        // The counter part of the id, modulo the number of nodes, is this node's rank. Ids are therefore unique in the
-        // cluster, and backends can distinguish a user's connections on different nodes.
+        // Build the id so that its high bits, modulo the number of nodes, equal this node's rank (see
+        // `node_rank_of_conn`). Two nodes therefore never assign the same id, and backends can distinguish a user's
+        // connections on different nodes.
         let (rank, nodes) = self.peers.as_ref().map_or((0, 1), Peers::rank);
         let id = ConnId(((self.conn_counter * nodes as u64 + rank as u64) << INDEX_BITS) | u64::from(index));
         let key_waker = KeyWaker::new(index, &self.ready);
@@ -301,6 +306,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
                 Poll::Ready(Ok(n)) if n > 0 => {
                     self.stats.socket_reads += 1;
                     self.stats.socket_read_bytes += n as u64;
+                    // Only an unauthenticated connection has a capacity below `usize::MAX`.
                     self.on_bytes(index, &buffer[..n], capacity < usize::MAX);
                 }
                 Poll::Ready(Err(e)) if tls::is_tls_error(&e) => {
@@ -415,7 +421,9 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         self.discard_input(index);
     }
 
-    /// Reads and discards input from a lingering connection. Drops the socket when the peer closes.
+    /// Reads and discards input from a *lingering* connection, whose write side is already shut down. Drops the socket
+    /// when the peer closes. Dropping it with unread input would cause a TCP reset, and the peer could lose the last
+    /// output.
     fn discard_input(&mut self, index: u32) {
         let mut buffer = std::mem::take(&mut self.read_buffer);
         for attempt in 0..=READS_PER_TURN {

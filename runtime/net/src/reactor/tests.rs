@@ -54,7 +54,8 @@ struct Echo {
     paused: Option<ConnId>,
 }
 
-/// Builds a shard message for the round-trip test. A `count` of 7 marks the request, and 8 marks the response.
+/// Builds a shard message for the round-trip test. `Credit` is only a carrier for a number here: a `count` of 7 marks
+/// the request, and 8 marks the response.
 fn credit_msg(count: u32) -> ShardMsg {
     ShardMsg::Credit { class: WorkClass::Admit, count }
 }
@@ -102,8 +103,8 @@ impl StateMachine for Echo {
         match input {
             Input::ConnOpened { conn, transport, peer } => {
                 self.unsent_bytes.insert(conn.0, 0);
-                // `UPGRADE` reports port 99. Greet such a client with its address, so that the test can check the
-                // address.
+                // The `UPGRADE` request below claims port 99 in `X-Real-Port`. Send such a client its own address as a
+                // greeting, so that the test can check which address the reactor reported.
                 if transport == Transport::WebSocket && peer.port() == 99 {
                     self.send(conn, peer.to_string().into());
                 }
@@ -449,6 +450,7 @@ fn shard_msgs_round_trip_between_shards() {
         }
     }
     let wakes: u64 = (0..2).map(|s| server.metrics(s).wakes_by_other_shards).sum();
+    // There are 320 round trips of two messages each, and each message wakes a shard at most once.
     assert!(wakes > 0 && wakes <= 640, "{wakes} wakes");
 }
 
@@ -611,8 +613,8 @@ fn fragmented_messages_of_different_connections_do_not_mix() {
         }
         server.wait_for("socket_reads", 3 * (1 + round));
     }
-    // Each of the five reads per connection yields one empty input: four for the incomplete message, and one for the
-    // ping.
+    // Each of the five reads per connection yields one empty input, which `Echo` counts in `keepalives`: four for the
+    // incomplete message, and one for the ping.
     server.wait_for("keepalives", 3 * 5);
     for (stream, last) in streams.iter_mut().zip(*b"xyz") {
         stream.write_all(&[last]).unwrap();

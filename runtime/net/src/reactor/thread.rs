@@ -6,9 +6,9 @@ use std::io;
 use std::thread::JoinHandle;
 use wukong_api::state_machine::{StateMachine, Store};
 
-/// Tokio's event interval: the number of reactor turns after which tokio polls for I/O events even if the reactor has
-/// more work. With a value of 2, tokio parks directly after a turn that left no work. With 1, it would do an extra I/O
-/// poll first.
+/// Tokio's event interval: the number of reactor turns (loop iterations) after which tokio polls for I/O events even if
+/// the reactor has more work. With a value of 2, tokio can park the thread directly after a turn that left no work.
+/// With 1, tokio would do an extra I/O poll before it parks.
 const TURNS_PER_POLL: u32 = 2;
 
 /// Spawns a thread that runs a reactor for `state_machine` until the reactor receives `Control::Exit`. `parts` is

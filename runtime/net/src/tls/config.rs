@@ -20,8 +20,8 @@ pub enum HttpPort {
 /// The TLS settings of a node.
 #[derive(Clone, Debug, Default)]
 pub struct TlsConfig {
-    /// The certificate for all ports except the peer port, to which other nodes connect. `None` if no TLS is configured
-    /// for clients or HTTP.
+    /// The certificate for all ports except the peer port (the port to which other nodes connect). `None` if no TLS is
+    /// configured for clients or HTTP.
     pub public: Option<CertFiles>,
     /// The listen address for WebSocket clients that use TLS. `None` disables the port.
     pub wss: Option<SocketAddr>,

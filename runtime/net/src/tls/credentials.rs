@@ -41,7 +41,7 @@ impl Credentials {
     }
 
     /// Reloads the files if they have changed. If they are invalid, logs a warning and keeps the previous certificate.
-    /// The same error as last time is logged again only if `always_log_error` is `true`.
+    /// If the previous reload failed with the same error, the warning is logged only if `always_log_error` is `true`.
     pub(super) fn reload(&self, always_log_error: bool) {
         let mut last_logged_error = lock(&self.last_logged_error);
         let error = self.try_reload().err();

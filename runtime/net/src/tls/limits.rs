@@ -7,12 +7,13 @@ use std::time::Duration;
 pub const CIPHERTEXT_PER_POLL: usize = 16 * 1024;
 /// Maximum number of socket reads in one call to `poll_read`.
 pub const READS_PER_POLL: usize = 8;
-/// Maximum overhead of a session, in bytes. The overhead is the received ciphertext that exceeds the allowance of
-/// [`OVERHEAD_PER_BYTE`]. Above this limit, the connection is closed. The limit is large enough for a handshake plus
-/// the largest TLS record.
+/// Maximum overhead of a TLS session, in bytes. Each byte of ciphertext received adds 1 to the overhead, and each byte
+/// of plaintext read subtracts [`OVERHEAD_PER_BYTE`]. Above this limit, the connection is closed, so that a peer cannot
+/// keep the server busy without sending application data. The limit is large enough for a handshake plus the largest
+/// TLS record.
 pub const OVERHEAD_MAX: usize = 32 * 1024;
-/// Number of ciphertext bytes that a peer may send per byte of plaintext. In comparison, a TLS record with a one-byte
-/// payload is about 30 bytes long.
+/// Number of ciphertext bytes that a peer may send per byte of plaintext. This is enough even for a TLS record with a
+/// one-byte payload, which is about 30 bytes long.
 pub const OVERHEAD_PER_BYTE: usize = 64;
 /// Maximum bytes of ciphertext that a session buffers before writing them to the socket. These bytes do not count
 /// against the output buffer limit for clients.

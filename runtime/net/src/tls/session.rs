@@ -64,6 +64,8 @@ impl TlsSession {
         }
     }
 
+    /// Takes the ciphertext that the caller read while it looked for a PROXY protocol header. rustls receives these
+    /// bytes before any further bytes from the socket. `client` replaces the address that was passed to `new`.
     pub fn replay_initial_bytes(&mut self, client: IpAddr, initial_bytes: Vec<u8>) {
         (self.source, self.initial_bytes) = (Network::from_ip(client), initial_bytes.into());
     }
@@ -106,8 +108,9 @@ impl TlsSession {
     /// Submits the next handshake step to a worker, which wakes this task when the step is done.
     fn offload_handshake(&mut self, cx: &Context<'_>) {
         let State::Local(mut tls) = std::mem::replace(&mut self.state, State::Failed) else { return };
-        // A handshake gets priority only after the server has computed its signature, which is the expensive step. A
-        // client therefore cannot skip the queue by fragmenting its ClientHello or by forcing a HelloRetryRequest.
+        // A handshake gets priority only after the server has computed its signature, which is the expensive step. The
+        // number of steps so far does not count, so a client cannot skip the queue by fragmenting its ClientHello or by
+        // forcing a HelloRetryRequest.
         let has_signed =
             tls.negotiated_key_exchange_group().is_some() || tls.protocol_version() == Some(ProtocolVersion::TLSv1_2);
         let priority = if has_signed { JobPriority::InProgress } else { JobPriority::New(self.source) };

@@ -21,7 +21,7 @@ enum StreamKind {
     Tls(Box<TlsSession>),
 }
 
-// TLS support must not increase the size of a plaintext connection.
+// TLS support must not increase the memory that a plaintext connection uses.
 const _: () = assert!(size_of::<MaybeTlsStream>() == size_of::<TcpStream>());
 
 // Matches on a `StreamKind`. The first arm handles plaintext and the second handles TLS. Simulator builds omit the

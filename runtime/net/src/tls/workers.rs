@@ -17,9 +17,9 @@ use wukong_util::sync::lock;
 pub(super) enum JobPriority {
     /// A handshake whose expensive step, the signature, is already done. These jobs run first.
     InProgress,
-    /// A new handshake from the given client network. Networks are served round-robin, and each network's newest job
-    /// runs first. Newest-first is better under overload, when the oldest handshake is about to time out and work on it
-    /// would be wasted.
+    /// A new handshake from the given client network (an IPv4 address or an IPv6 /64 prefix). Networks are served
+    /// round-robin, and each network's newest job runs first. Newest-first is better under overload, when the oldest
+    /// handshake is about to time out and work on it would be wasted.
     New(Network),
 }
 
@@ -148,6 +148,7 @@ mod tests {
             .zip([busy_addr, quiet_addr, busy_addr, busy_addr, JobPriority::InProgress, busy_addr])
             .map(submit)
             .collect();
+        // Cancel job 5 by dropping its handle.
         handles.pop();
         std::iter::from_fn(|| lock(&workers.0.queue).pop()).for_each(|job| job());
         assert_eq!(order.try_iter().collect::<Vec<_>>(), [4, 3, 1, 2, 0]);

@@ -1,10 +1,11 @@
-//! Runs manual compactions to reclaim the disk space of pruned messages. "Manual" is RocksDB's term for a compaction
-//! that the application starts. This module starts one on request, or after many messages were pruned.
+//! Runs manual compactions to reclaim the disk space of pruned messages. To *prune* is to remove the rows of deleted
+//! messages from this node. "Manual" is RocksDB's term for a compaction that the application starts. This module starts
+//! one on request, or when one is *due*, which means that many messages were pruned.
 //!
 //! Pruning a message only writes a deletion marker to the `log` column family. That column family uses universal
-//! compaction, which compacts all SST files only once the newer files are as large as the oldest one. Deletion markers
-//! are small and rarely trigger this. Without manual compaction, disk usage would grow even after 90% of the messages
-//! were deleted.
+//! compaction, which does not compact all SST files together until the newer files are, in total, as large as the
+//! oldest one. Deletion markers are small, so they rarely reach that size. Without manual compaction, disk usage would
+//! grow even after 90% of the messages were deleted.
 
 use crate::engine::Shared;
 use crate::rocks::Rocks;
@@ -23,7 +24,7 @@ use wukong_api::store::Family;
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum number of deletion markers in the `log` column family for a compaction to be due.
 const DELETIONS_MIN: u64 = 1_000;
-/// A compaction is only due if there is at least one deletion marker per this many messages.
+/// A compaction is due only if the ratio of messages to deletion markers is at most this value.
 const MESSAGES_PER_DELETION_MAX: u64 = 10;
 /// A due compaction waits until pruning pauses, but at most for this many checks.
 const DEFERRED_CHECKS_MAX: u32 = 60;

@@ -46,7 +46,7 @@ use wukong_util::sync::lock;
 /// load. It must not block.
 pub type CompletionSink = Box<dyn Fn(ShardId, Vec<(OpId, Completion)>) + Send + Sync>;
 
-/// State shared by the storage threads and the shards.
+/// State shared by the storage thread, the reader threads, the compactor thread and the shards.
 ///
 /// `rocks` must be declared before `dir`, so that the database is closed before the directory lock is released.
 pub(crate) struct Shared {

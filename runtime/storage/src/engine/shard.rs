@@ -41,7 +41,8 @@ impl ShardStore {
         }
     }
 
-    /// Starts a read that sees every earlier `persist` of this shard, unless `Load::needs_only_durable` is true.
+    /// Starts a read that sees every earlier `persist` of this shard. The exception is a load that has only point reads
+    /// in the `index` column family (`Load::needs_only_durable`): it does not wait for queued persists.
     ///
     /// If the load is small and its data is in memory, returns the completion immediately and does not call the sink.
     /// Otherwise returns `None`, and the completion is delivered to the sink.

@@ -42,8 +42,8 @@ fn load_waits_for_write_but_not_for_sync() {
     assert_eq!(world.wait_persisted(0, op), Ok(()));
 }
 
-/// Covers a race with three steps. A shard that starts a load sees that it has an unwritten persist. The storage thread
-/// then writes the persist and starts the sync. Only after that does the shard queue the load.
+/// Covers a race with three steps. First, a shard starts a load and sees that one of its persists is not written yet.
+/// Second, the storage thread writes that persist and starts the sync. Third, the shard queues the load.
 #[test]
 fn load_queued_just_after_write_does_not_wait_for_sync() {
     let scratch = ScratchDir::new();

@@ -133,8 +133,8 @@ fn open_fails_if_database_is_missing() {
     assert_has_remedy(&open_error(&scratch));
 }
 
-/// A power loss during a sync can leave a *torn tail* at the end of the WAL: a part of a batch, or the length of a
-/// batch without its contents.
+/// A power loss during a sync can leave a *torn tail*, an incomplete last batch at the end of the WAL. Either the batch
+/// is cut off, or it has its full length but part of its contents is missing.
 #[test]
 fn torn_wal_tail_is_truncated() {
     let scratch = ScratchDir::new();
@@ -208,7 +208,8 @@ fn mid_wal_corruption_prevents_opening_and_leaves_file_unchanged() {
         corrupt(&mut bad);
         fs::write(&wal, &bad).unwrap();
         // Also test with a stale synced sequence number, as after a power loss. The valid records after the corrupt one
-        // still reveal the corruption.
+        // still reveal the corruption. The stale file stays in place after the first case, so only that case also runs
+        // with an up-to-date number (KI-229).
         for synced_seq_content in [fs::read(&synced_seq_path).unwrap(), old_synced_seq.clone()] {
             fs::write(scratch.join("floor"), synced_seq_content).unwrap();
             let text = open_error(&scratch);

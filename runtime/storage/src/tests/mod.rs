@@ -1,4 +1,6 @@
 //! Test helpers for running the storage layer against a real RocksDB in a temporary directory.
+//!
+//! A *persist* is a shard's write request, and a *load* is its read request. The result of either is a *completion*.
 
 mod cache;
 mod contract;

@@ -24,6 +24,7 @@ fn random_batch(rng: &mut Rng, shard: u8) -> WriteBatch {
             0 => batch.delete_range(family, &a, &b),
             1 => batch.delete(family, &a),
             n => {
+                // Some values are large, with sizes on both sides of the 4 KiB threshold for blob files.
                 let size = if n == 2 { 3_000 + rng.below(4_000) } else { rng.below(60) };
                 batch.put_with(family, &a, |out| (0..size).for_each(|_| out.push(rng.next() as u8)));
             }
@@ -33,6 +34,7 @@ fn random_batch(rng: &mut Rng, shard: u8) -> WriteBatch {
 }
 
 fn random_load(rng: &mut Rng, shard: u8) -> Load {
+    // A load with 80 queries is too large to run inline (on the shard's thread), so it runs on a reader thread.
     let count = if rng.below(10) == 0 { 80 } else { 1 + rng.below(4) };
     let queries = (0..count).map(|_| {
         let family = random_family(rng);

@@ -1,8 +1,10 @@
 //! Checks the channel logs of a slot: each message must be valid and indexed, only deleted messages may be missing, and
 //! each log must end at the seq recorded in its head row.
 //!
-//! The head row is the stored summary of a channel's log. The log of a dirty channel may extend beyond the end in its
-//! head row. An obsolete log no longer belongs to a channel and may be partly removed.
+//! The *head row* is the stored summary of a channel's log. There are two exceptions to these rules:
+//! - A channel is marked as *dirty* while its head row may be out of date. Its log may then extend beyond the end that
+//!   the head row records.
+//! - An *obsolete* log no longer belongs to a channel, and may already be partly removed.
 
 use super::{SlotChannels, Verifier, rows};
 use bytes::{Bytes, BytesMut};
@@ -82,6 +84,8 @@ impl Verifier<'_> {
         self.expect(found, || {
             format!("index: {}: message {seq} cannot be found by its id {}", name(), record.message_id)
         });
+        // A message with an audience is visible only to certain users. It needs one audience row in the index for each
+        // of them, and one that marks the message as restricted.
         if let Some(head) = channels.heads.get(&channel_no).filter(|_| !record.audience().is_empty()) {
             let has_audience_rows = keys::audience_keys(slot, ChannelNo(channel_no), &record)
                 .all(|key| self.get(Family::Index, &key).is_some());
@@ -91,8 +95,8 @@ impl Verifier<'_> {
             });
         }
         // A dedup row maps a sender and a `client_msg_no` to the stored message. Several imported messages may share
-        // one dedup row, and deleting one of them may have removed that row. Imported messages therefore do not need
-        // one.
+        // one dedup row, and deleting one of those messages may have removed the row. Imported messages therefore do
+        // not need a dedup row.
         let needs_dedup_row = !record.client_msg_no.is_empty() && !record.is_imported();
         if needs_dedup_row && !channels.obsolete.contains(&channel_no) && channels.next_live_seq(channel_no, seq) == seq
         {

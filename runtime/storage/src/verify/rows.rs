@@ -129,8 +129,8 @@ impl Verifier<'_> {
         }
     }
 
-    /// Loads the dirty flag of each channel. The log of a dirty channel may extend beyond the end recorded in its head
-    /// row.
+    /// Loads the dirty flag of each channel. The flag means that the head row may be out of date, so the log may extend
+    /// beyond the end that the head row records.
     pub(super) fn load_dirty_flags(&mut self, slot: SlotId, channels: &mut SlotChannels) {
         for head in channels.heads.values_mut() {
             head.dirty = self.get(Family::Raft, &keys::dirty(slot, &head.channel)).is_some();
@@ -141,7 +141,8 @@ impl Verifier<'_> {
     /// from the log.
     ///
     /// While a Raft snapshot is replacing the slot's rows, the stored deletions are unreliable. All messages up to the
-    /// `distributed` watermark are then treated as deleted.
+    /// `distributed` watermark (the seq up to which messages have been pushed to their recipients) are then treated as
+    /// deleted.
     pub(super) fn load_deletions(&mut self, slot: SlotId, channels: &mut SlotChannels, slot_log: &SlotLog) {
         for head in channels.heads.values_mut() {
             let row = self.get(Family::Meta, &keys::deletions(slot, head.row.generation));
@@ -260,7 +261,8 @@ impl Verifier<'_> {
                 self.check_row(slot, FAMILY, key, value);
                 let (uid, seq) = keys::parse_audience(key).unwrap_or_default();
                 let description = format!("audience row of {:?}, slot {slot}", String::from_utf8_lossy(uid));
-                // The row with an empty uid marks the message itself as restricted, so any viewer matches it.
+                // An audience row names one user who may see a restricted message. The row with an empty uid only marks
+                // the message as restricted, so it is valid if the message has any viewer.
                 let is_viewer =
                     |record: &Record| record.viewers().any(|viewer| uid.is_empty() || viewer.as_bytes() == uid);
                 self.check_index_target(slot, key_id, seq, &description, is_viewer);

@@ -25,7 +25,8 @@ const SEND_BURST_MAX: u32 = 128;
 /// The maximum number of unacknowledged messages while [`ChannelLoad::fill`] sends at full speed.
 const FILL_UNACKED_MAX: u64 = 2_000;
 /// If the generator is behind schedule at the end of a phase, it keeps sending the overdue messages for up to this many
-/// nanoseconds. Otherwise, a pause of the generator at the end of a phase would not show in the results.
+/// nanoseconds. Without this, the overdue messages would never be sent, and their delay would be missing from the
+/// results.
 const LATE_SEND_GRACE_NS: u64 = 2_000_000_000;
 
 /// The role of a connection in the workload.
@@ -83,7 +84,8 @@ pub struct ChannelLoad {
     unacked: u64,
     /// Expected deliveries that have not arrived yet.
     undelivered: u64,
-    /// The start (inclusive) and end (exclusive) of the current measurement window.
+    /// The start (inclusive) and end (exclusive) of the current measurement window. The range is empty before the first
+    /// phase.
     window: (u64, u64),
     phase: PhaseStats,
     /// The error for the first lost connection, if any. A lost connection aborts the run.

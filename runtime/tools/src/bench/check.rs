@@ -92,7 +92,8 @@ pub enum DeliveryOutcome {
     Violation,
 }
 
-/// The maximum number of skipped seqs tracked per receiver. Above it, a gap is reported immediately.
+/// The maximum number of skipped seqs that are tracked per receiver. A gap that would exceed this limit is reported
+/// immediately, instead of at the end of the run.
 const MISSING_SEQS_MAX: u64 = 1_000;
 
 /// The seqs that one receiver has received.
@@ -306,6 +307,7 @@ impl ChannelCheck {
             return DeliveryOutcome::Violation;
         }
         let mut valid = true;
+        // The first message that a receiver gets may have any seq. After that, the seqs must be consecutive.
         if last_seq != 0 && position.seq != last_seq + 1 {
             let (missing, missing_seqs) =
                 (last_seq + 1..position.seq, &mut self.receiver_states[receiver].missing_seqs);

@@ -1,5 +1,8 @@
 //! The `failover` workload: kills a node that has many connections and active channels, and measures how long the
 //! surviving nodes need to take over.
+//!
+//! The *victim* is the node that is killed. The *users* are connected to the victim and must reconnect. The *writers*
+//! are connected to another node and send messages to groups that the victim leads.
 
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -42,6 +45,7 @@ impl Writers<'_> {
     fn send(&mut self, group: usize, seq: u64) -> Result<(), String> {
         self.messages.fill_payload(group as u32, seq, &mut self.payload);
         let message = OutgoingMessage {
+            // `client_seq` identifies the group, so that the message can be resent if its SENDACK reports an error.
             client_seq: group as u32 + 1,
             client_msg_no: &self.messages.client_msg_no(group as u32, seq),
             channel_id: &self.groups[group],
@@ -118,6 +122,7 @@ fn set_up_writers<'a>(
     victim: SocketAddr,
     users: &[String],
 ) -> Result<Writers<'a>, String> {
+    // `target.addr` is the first node, which is not killed.
     let uids = names_led_by(target, target.addr, &format!("d{}w", messages.run_id()), args.senders)?;
     let names = names_led_by(target, victim, &format!("d{}g", messages.run_id()), args.channels())?;
     let members = uids.iter().cycle().zip(users.iter().cycle()).map(|(writer, user)| vec![&**writer, &**user]);

@@ -131,6 +131,7 @@ impl FakeServer {
                 Frame::Connect(connect) => self.on_connect(no, &connect),
                 Frame::Send(send) => self.on_send(no, send),
                 Frame::Ping => encode_pong(&mut self.peers[no].as_mut().unwrap().out),
+                // Other frames, such as RECVACK, need no response.
                 _ => {}
             }
         }

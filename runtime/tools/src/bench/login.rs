@@ -13,8 +13,8 @@ use super::target::Target;
 const LOGINS_IN_FLIGHT_MAX: usize = 64;
 /// The maximum number of logins started between two polls of the sockets.
 const LOGIN_BURST_MAX: u32 = 256;
-/// Logging in is abandoned if logins are in flight and no connection has had an event for this long. This is not a
-/// timeout per login: an event on any connection restarts it.
+/// The remaining logins are abandoned if some are in flight and no connection has had an event for this long. This is
+/// not a timeout per login: an event on any connection restarts the timer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Controls when the next login starts.
@@ -43,6 +43,7 @@ impl Target {
     /// # Errors
     /// Fails as soon as a login fails, a connection is lost or the server stops responding.
     pub fn log_in(&self, logins: impl Iterator<Item = Login>) -> Result<ConnPool, String> {
+        // With `Err` as the failure callback, the first failure aborts the remaining logins.
         self.log_in_with_limit(logins, LoginLimit::InFlight(LOGINS_IN_FLIGHT_MAX), &mut Err).map(|result| result.net)
     }
 

@@ -51,7 +51,8 @@ use self_host::{LocalServer, StartOptions, pin_to_cpu, raise_fd_limit};
 use server::Process;
 use target::Target;
 
-/// The maximum `--payload` in bytes. Every compatible server accepts payloads of this size.
+/// The maximum `--payload` in bytes. It equals this server's payload limit, which keeps an encrypted RECV within the 1
+/// MiB that clients accept.
 const PAYLOAD_MAX: usize = 700 * 1024;
 
 /// Runs a workload and prints the report.
@@ -87,6 +88,8 @@ fn try_run(args: &Args) -> Result<Report, String> {
     let mut host_info = probe::host_info();
     let round_trip = probe::measure_round_trip().map_err(|e| format!("failed to measure the loopback latency: {e}"))?;
     host_info["loopback"] = round_trip.json();
+    // The CPU to pin the load generator to. With a single local server, the default is CPU 1, because the server's
+    // default is CPU 0.
     let pin_cpu = match (args.pin, args.no_pin || args.nodes > 1, args.self_host) {
         (Some(cpu), ..) => Some(cpu),
         (None, false, true) if host_info["cpus"].as_u64().unwrap_or(1) > 1 => Some(1),
@@ -286,8 +289,8 @@ fn stop_servers(servers: &mut [LocalServer], report: &mut Report, args: &Args) {
     let bytes = servers.iter().map(LocalServer::disk_bytes).sum::<u64>() / nodes;
     report.set("disk_bytes", json!(bytes));
     if let Some(accepted) = report.json()["accepted"].as_u64().filter(|n| *n > 0) {
-        // The `restart` workload has replaced the process that wrote the messages, so the number of bytes that it wrote
-        // is no longer available.
+        // In the `restart` workload, the server process that wrote the messages has exited, so its count of written
+        // bytes is no longer available.
         let written = written.filter(|_| args.workload != Workload::Restart);
         thresholds::check_disk(report, accepted, bytes, written, args.payload);
     }

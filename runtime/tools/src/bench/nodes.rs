@@ -49,7 +49,7 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Waits until the cluster is healthy and slot leadership is evenly distributed. Otherwise, the cluster would
+    /// Waits until the cluster is healthy and slot leadership is evenly distributed. An unbalanced cluster would
     /// transfer leadership during the run, which would disturb the measurement and make routes stale.
     ///
     /// # Errors

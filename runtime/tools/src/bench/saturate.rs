@@ -20,8 +20,8 @@ const RATE_MIN: f64 = 10.0;
 /// Returns the reason why the rate of `phase` was not sustained, or `None` if it was. `drained` is `true` if all
 /// SENDACKs and deliveries arrived shortly after the phase.
 ///
-/// Within the measurement window, 98% of the SENDACKs and deliveries are enough, because those of the last messages
-/// arrive after the window ends.
+/// Only 98% of the SENDACKs and deliveries must arrive within the measurement window, because those of the last
+/// messages arrive after the window ends.
 #[must_use]
 pub fn failure_reason(phase: &PhaseStats, drained: bool) -> Option<String> {
     let ms = |us: u64| us as f64 / 1000.0;
@@ -67,7 +67,8 @@ pub struct SearchResult {
 }
 
 /// Searches for the highest sustained rate, starting at `initial_rate` messages per second. Then tries to confirm that
-/// rate with a trial of `confirm_duration`. After each failure it lowers the rate by 7%, and it tries at most 10 rates.
+/// rate with a trial of `confirm_duration`. If a rate is not confirmed, tries a rate that is 7% lower, up to 10 rates
+/// in total.
 ///
 /// # Errors
 /// Fails if polling the sockets fails.
@@ -178,7 +179,8 @@ fn try_once(
         return Ok(None);
     }
     if let Some(receiver) = &target.webhook {
-        // `wait_for(0)` returns the number of messages received so far, without waiting.
+        // Wait for the webhook receiver to catch up before the next trial, and print how far behind it was.
+        // `wait_for(0)` does not wait; it returns the number of messages that the webhook receiver has received so far.
         let (accepted, lag) = (channels.accepted(), channels.accepted().saturating_sub(receiver.wait_for(0)));
         if receiver.wait_for(accepted) > 0 {
             eprintln!("    the webhook was {:.1} s behind", lag as f64 / rate);

@@ -156,8 +156,8 @@ struct QueryRunner {
     api: Api,
     corpus: Corpus,
     /// Element `n` is the number of the first message that was sent after the SENDACK of message `n` arrived. The
-    /// messages between these two were in flight together with message `n`, so the server may have stored them before
-    /// it.
+    /// messages between `n` and that number were in flight together with message `n`, so the server may have stored
+    /// them before message `n`.
     first_sent_after_ack: Vec<usize>,
     report: Report,
     overall_latency: Histogram<u64>,

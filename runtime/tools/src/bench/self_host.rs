@@ -19,8 +19,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// The timeout for a server to exit after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A server process. Dropping it kills the process and removes its directory, unless [`StartOptions::store`] was set or
-/// [`LocalServer::keep_dir`] was called.
+/// A server process. Dropping it kills the process and removes the server's directory. The directory is kept if
+/// [`StartOptions::store`] was set or [`LocalServer::keep`] was called.
 pub struct LocalServer {
     child: Child,
     command: Command,

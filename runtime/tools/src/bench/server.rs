@@ -115,7 +115,7 @@ pub fn kernel_socket_bytes() -> Option<u64> {
     let slab = parse_kib(&fs::read_to_string("/proc/meminfo").ok()?, "Slab:")? * 1024;
     let sockets = fs::read_to_string("/proc/net/sockstat").ok()?;
     let tcp = sockets.lines().find(|line| line.starts_with("TCP:"))?;
-    // The last field of the line is the size of the TCP buffers in pages.
+    // The last field of the line is the size of the TCP buffers in pages. A page size of 4 KiB is assumed.
     let pages: u64 = tcp.split_whitespace().last()?.parse().ok()?;
     Some(slab + pages * 4096)
 }

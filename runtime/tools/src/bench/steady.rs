@@ -20,10 +20,11 @@ use super::server::Counters;
 use super::target::Target;
 use super::{thresholds, verify};
 
-/// Sends to the channels of `plan` at `--rate`, or searches for the highest rate if `--saturate` is set.
+/// Sends messages to the channels of `plan` at `--rate`, and returns the report. With `--saturate`, searches for the
+/// highest rate that the server sustains instead.
 ///
 /// # Errors
-/// Fails if the run cannot be set up, or if polling or an API request fails.
+/// Fails if the run cannot be set up, or if polling the sockets or an API request fails.
 pub fn run(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) -> Result<Report, String> {
     let clients = match args.workload {
         Workload::Pairs => format!("{} pairs of users", plan.channels.len()),
@@ -96,11 +97,11 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) 
     Ok(report)
 }
 
-/// Runs the `slow-readers` workload: a baseline phase, then a phase at the same rate in which some receivers have
-/// stopped reading.
+/// Runs the `slow-readers` workload: a baseline phase, then a phase at the same rate in which some receivers are
+/// stalled (have stopped reading from their sockets).
 ///
 /// # Errors
-/// Fails if the run cannot be set up, or if polling or an API request fails.
+/// Fails if the run cannot be set up, or if polling the sockets or an API request fails.
 pub fn run_slow_readers(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) -> Result<Report, String> {
     let receivers = plan.channels[0].receivers.clone();
     let slow_count = ((receivers.len() as f64 * args.stalled / 100.0).ceil() as usize).clamp(1, receivers.len() - 1);
@@ -172,7 +173,8 @@ fn workload_name(workload: Workload) -> String {
     format!("{workload:?}").to_lowercase()
 }
 
-/// Logs in the users of `plan`, activates its channels, and prints a summary of the load.
+/// Logs in the users of `plan`, and prints a summary of the load. Also sends one message to each channel, so that the
+/// server has all channels in memory before the measurement.
 fn start(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) -> Result<ChannelLoad, String> {
     let (connections, channel_count) = (plan.uids.len(), plan.channels.len());
     let channels = ChannelLoad::start(target, messages.clone(), plan, args.payload)?;
@@ -185,7 +187,8 @@ fn start(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) ->
     Ok(channels)
 }
 
-/// Ends the run and reports missing SENDACKs and deliveries. With `--verify`, also checks the stored messages.
+/// Ends the run and reports all violations, including missing SENDACKs and deliveries. With `--verify`, also checks the
+/// stored messages, unless a violation was already found.
 fn finish(
     args: &Args,
     target: &Target,
@@ -207,8 +210,8 @@ fn finish(
     Ok(())
 }
 
-/// Runs one phase at `--rate`. Then waits for late SENDACKs and deliveries until all have arrived, or until none
-/// arrives for 15 s.
+/// Runs one phase at `--rate`, and then waits for late SENDACKs and deliveries. The wait ends when all have arrived,
+/// when none arrives for 15 s, or when a connection is lost.
 fn run_at_fixed_rate(args: &Args, target: &Target, channels: &mut ChannelLoad) -> Result<PhaseStats, String> {
     let (warmup, measured) = (Duration::from_secs(args.warmup), Duration::from_secs(args.seconds));
     channels.run(args.rate(), warmup, measured, target.process, &mut |tick| {

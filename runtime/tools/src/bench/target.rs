@@ -195,8 +195,8 @@ impl Target {
         format!("cannot connect to {addr} (connection {no}): {error}{hint}")
     }
 
-    /// Returns the source address for connection `no`, or `None` to let the OS choose. Loopback connections are spread
-    /// over several source IPs to avoid running out of ports.
+    /// Returns the source address for connection number `no`, or `None` to let the OS choose. Loopback connections are
+    /// spread over several source IPs to avoid running out of ports.
     pub(super) fn source_addr(&self, no: usize) -> Option<SocketAddr> {
         let block = no / CONNS_PER_SOURCE_IP;
         let needs_other_ip = self.addr.ip().is_loopback() && self.addr.is_ipv4() && block > 0;

@@ -1,5 +1,8 @@
-//! Compares results with the project's performance targets (docs/reference/benchmarks.md). Each target applies only to
-//! runs with the parameters for which it is defined, except that the payload size and the CPU count are not checked.
+//! Compares benchmark results with the project's performance targets (docs/reference/benchmarks.md).
+//!
+//! Most targets are defined for certain parameters, such as a rate or a number of receivers, and are checked only in
+//! runs with those parameters. Some conditions of a target are not checked, for example the payload size and the CPU
+//! count.
 
 use serde_json::json;
 
@@ -107,9 +110,10 @@ pub fn check_slow_readers(report: &mut Report, growth_percent: f64) {
 
 /// Reports disk usage and write amplification, and checks their targets.
 ///
-/// `bytes` is the size of the server's data on disk after shutdown. `written` is the total number of bytes that the
-/// server wrote to disk, measured just before shutdown. Both are averages per node. `payload` is the payload size
-/// of one message in bytes.
+/// `messages` is the number of accepted messages, and must not be 0. `bytes` is the size of the server's data on disk
+/// after shutdown. `written` is the total number of bytes that the server wrote to disk, measured just before shutdown,
+/// or `None` if unknown. `bytes` and `written` are averages per node. `payload` is the payload size of one message in
+/// bytes.
 pub fn check_disk(report: &mut Report, messages: u64, bytes: u64, written: Option<u64>, payload: usize) {
     let per_message = bytes as f64 / messages as f64;
     report.add_row("disk", format!("{per_message:.0} bytes per message after shutdown ({bytes} in total)"));

@@ -1,8 +1,8 @@
 //! Reads the stored messages of each channel through `POST /channel/messagesync`. Checks that each accepted message is
 //! stored exactly once and that the seqs have no gaps.
 //!
-//! The `client_msg_no` of each message encodes its channel index and its message number, which counts the messages sent
-//! to the channel from 0.
+//! The `client_msg_no` of each message encodes two numbers: the index of the channel, and the message number. The load
+//! generator numbers the messages of each channel from 0, in the order in which it sends them.
 
 use serde_json::{Value, json};
 use wukong_client::blocking::Api;
@@ -115,7 +115,8 @@ pub fn verify(
     Ok(total)
 }
 
-/// Checks that the last accepted message of each channel is stored at the expected seq, and that none follows it.
+/// Checks that the last accepted message of each channel is stored at the expected seq, and that no message follows it.
+/// Valid only for channels with one sender and no rejected messages.
 ///
 /// # Errors
 /// Fails if an API request fails or its response is malformed.

@@ -1,4 +1,5 @@
-//! A minimal `msg.notify` webhook receiver that runs inside the load generator, to measure the cost of webhooks.
+//! A minimal HTTP server that receives the `msg.notify` webhook, which reports stored messages. It runs inside the load
+//! generator, and is used to measure the cost of webhooks.
 
 use super::report::Report;
 use serde_json::json;

@@ -42,8 +42,8 @@ pub struct ChatSession<'a, W> {
     client: Client,
     inbox: Inbox,
     connected: bool,
-    /// The `client_msg_no` and text of each unconfirmed message. The key counts the messages that the user has typed,
-    /// from 1.
+    /// The `client_msg_no` and text of each unconfirmed message. The key is the message's number: the first message
+    /// that the user types is 1, the second is 2, and so on.
     pending: BTreeMap<u64, (String, String)>,
     /// The seqs that have been shown or skipped. `None` if the conversation's last seq could not be fetched at startup,
     /// in which case missed messages cannot be fetched either.
@@ -119,8 +119,8 @@ impl<'a, W: Write> ChatSession<'a, W> {
         let _ = self.out.flush();
     }
 
-    /// Runs the chat until the input ends. Then waits for outstanding confirmations, and keeps printing incoming
-    /// messages until `linger` has passed since the end of input.
+    /// Runs the chat until the input ends. Then waits up to `CONFIRM_TIMEOUT` for outstanding confirmations. If all
+    /// messages are confirmed, keeps printing incoming messages until `linger` has passed since the end of input.
     ///
     /// # Errors
     /// Fails if messages remain unconfirmed, or if the server ends the session.
@@ -209,7 +209,7 @@ impl<'a, W: Write> ChatSession<'a, W> {
     }
 
     /// Fetches and prints the messages that the chat has missed. The server does not push messages that arrived while
-    /// the client was disconnected.
+    /// the client was disconnected, and the client library drops messages when its inbox is full.
     async fn catch_up(&mut self) {
         let notice = "-- cannot fetch missed messages";
         while let Some(from) = self.seen.as_ref().map(|seen| seen.watermark + 1) {
@@ -240,9 +240,9 @@ impl<'a, W: Write> ChatSession<'a, W> {
         let from = if message.from.is_empty() { "system" } else { &message.from };
         let is_current_channel = message.channel == self.channel;
         let is_shown = match message.is_command {
-            // Commands are numbered separately from the conversation, so `seen` does not apply. The client library
-            // already drops duplicates by message ID. Commands that the server does not store (seq 0), such as typing
-            // indicators, are hidden.
+            // Commands (messages with `sync_once`) have their own seqs, separate from the conversation's, so `seen`
+            // does not apply. The client library already drops duplicates by message ID. Commands that the server does
+            // not store (seq 0), such as typing indicators, are hidden.
             true => message.message_seq > 0,
             false => !is_current_channel || self.mark_seen(message.message_seq),
         };

@@ -10,8 +10,9 @@ pub const PAGE_ROWS: usize = 500;
 pub const PAGE_ROWS_MAX: usize = 128_000;
 /// The number of uids per request when reading or changing a member, deny or allow list on the target server.
 pub const UIDS_PER_CALL: usize = 5_000;
-/// The number of read positions that are compared per request. The response includes the newest message of each
-/// channel, so the number is small enough that even the largest messages fit in one response.
+/// The number of read positions that are compared per request. A read position is the seq up to which a user has read a
+/// channel. The response includes the newest message of each channel, so this number must be small enough that the
+/// response is not too large even if every message has the maximum size.
 pub const POSITIONS_PER_CALL: usize = 50;
 /// The maximum gap between consecutive seqs of a channel on the source server. It is limited because the import stores
 /// a placeholder message for each missing seq.
@@ -23,9 +24,10 @@ pub const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// The maximum delay between retries.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// The import stops if more than this many users or channels in a row fail because a healthy server keeps rejecting
-/// their requests. So many failures are unlikely to be caused by the data.
+/// their requests. After that many failures, the cause is probably the server and not the data.
 pub const CONSECUTIVE_REFUSALS_MAX: usize = 20;
-/// The maximum number of problems that are recorded per user or channel in one stage.
+/// The maximum number of problems (such as differences between the servers) that are recorded per user or channel in
+/// one stage of the import.
 pub const PROBLEMS_MAX: usize = 20;
 /// The interval between progress lines when there is no terminal for a progress bar.
 pub const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(10);

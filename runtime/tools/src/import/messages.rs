@@ -56,10 +56,12 @@ impl Worker<'_> {
             }
             let (mut batch, mut bytes) = (Vec::new(), 0);
             for original in page {
-                // Copy the streamed content before the message. A resumed import skips stored messages, so it would not
-                // copy content that is still missing.
+                // A streamed message has content that was added later through events. Copy that content before the
+                // message itself. A resumed import skips the messages that the target already has, so in the opposite
+                // order an interruption could leave a message without its content.
                 self.copy_events(channel, &original)?;
-                // Fill gaps in the seqs with placeholders, and also use one in place of a message that is too large.
+                // The target requires consecutive seqs. Store a placeholder (an expired, empty message) for each seq
+                // that the source lacks, and for a message that is too large.
                 for seq in last + 1..=original.message_seq {
                     let is_importable = seq == original.message_seq && original.is_within_limits();
                     let message = if is_importable { original.clone() } else { Message::placeholder(seq, &original) };
@@ -121,7 +123,8 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// Reads every message from both servers and records the differences.
+    /// Compares the messages of a channel on both servers, and records each difference as a problem. Skips expired
+    /// messages. If streamed content differs, first tries to copy it again.
     pub fn check_messages(&mut self, channel: &Channel) -> Result<()> {
         let (target_last, mut last) = (self.target_last_seq(channel)?, 0);
         let mut copies = BTreeMap::new();

@@ -122,7 +122,7 @@ fn import(args: &Args) -> Result<u64> {
     // A dry run must not change the state file. SQLite treats an empty path as a temporary database.
     let state = State::open(if args.dry_run { "".as_ref() } else { &args.state })?;
     print_line(NOT_IMPORTED_TEXT);
-    // The state file contains an interrupted run.
+    // If the state file contains an interrupted run, first finish the discovery and copy stages of that run.
     if state.listed_servers()?.is_some() {
         discover(args, &state, &listings)?;
         run_stage(args, &state, "Copying", Stage::Copy)?;

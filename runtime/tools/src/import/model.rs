@@ -1,4 +1,7 @@
 //! Channels and messages in the JSON format that the APIs of the source and target servers share.
+//!
+//! A streamed message receives more content through events after it has been sent. Its events are grouped into lanes:
+//! each lane is one stream of updates, identified by its `event_key`.
 
 use super::server_api::{Result, ServerApi, url_encode};
 use serde::{Deserialize, Serialize};
@@ -63,9 +66,9 @@ impl Channel {
     /// Returns the uid of a user who can read all messages of the channel, and the channel ID that this user must put
     /// in requests.
     pub fn reader(&self) -> (&str, &str) {
-        // Read a person channel as the second user in its internal ID. The source server normally orders the two uids
-        // by CRC, but puts the reader second if the CRCs are equal. Reading as the second user gives the right ID in
-        // both cases.
+        // Read a person channel as the second user in its internal ID. The source server rebuilds the internal ID from
+        // the two uids in the request. It orders them by their CRC-32 values, but puts the reader second if the values
+        // are equal. With the second user as the reader, the rebuilt ID is correct in both cases.
         let pair = channel::split(&self.id).filter(|_| self.kind == channel_type::PERSON);
         pair.map_or((channel::SYSTEM_UID, &self.id), |(first, second)| (second, first))
     }
@@ -129,7 +132,7 @@ fn text_or_null<'de, D: serde::Deserializer<'de>>(deserializer: D) -> std::resul
     Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
-/// The JSON fields that hold the final state of a lane (one stream of updates to a message).
+/// The JSON fields that hold the final state of a lane.
 const LANE_FIELDS: [&str; 3] = ["snapshot", "end_reason", "error"];
 
 /// Returns the type of the event that ended a lane, or `None` if the lane is still open.
@@ -145,8 +148,8 @@ fn end_event_type(lane: &Value) -> Option<&'static str> {
 impl Message {
     /// Returns a placeholder for a seq that has no importable message, so that later messages keep their seqs.
     ///
-    /// `next` is the source message at this seq, or the first one after it. The placeholder has already expired at the
-    /// timestamp of `next`, so clients never see it.
+    /// `next` is the source message at this seq, or the first one after it. The placeholder is 2 s older than `next`
+    /// and expires after 1 s. It has therefore already expired, and clients never see it.
     pub fn placeholder(message_seq: u64, next: &Self) -> Self {
         Self { message_seq, timestamp: next.timestamp.saturating_sub(2), expire: 1, ..Self::default() }
     }

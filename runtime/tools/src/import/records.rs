@@ -1,7 +1,7 @@
-//! Copies the records and lists of channels and users (http-api 6) and the system accounts from the source server to
-//! the target server, and compares them.
+//! Copies records, lists and system accounts from the source server to the target server, and compares them.
 //!
-//! A record holds the flags of a channel or user, such as `ban`. The lists are the member, deny and allow lists.
+//! Channels and users both have a record and lists (http-api 6). The record holds flags, such as `ban`. The lists are
+//! the member, deny and allow lists.
 
 use super::limits;
 use super::model::Channel;
@@ -47,7 +47,7 @@ impl UidList {
     }
 }
 
-/// Adds the system accounts that are missing on the target.
+/// Adds the system accounts that are missing on the target, except those whose uid the target does not allow.
 ///
 /// Accounts that exist only on the target are reported but not removed, because the operator may have added them on
 /// purpose.

@@ -98,11 +98,11 @@ impl Source {
             let rows = page.data.unwrap_or_default();
             visit(&rows)?;
             let Some(last) = rows.last().filter(|_| page.more == 1) else { return Ok(()) };
-            // `offset_created_at` is an exclusive upper bound. Add 1 to it, because the next rows may have the same
-            // creation time as the last row.
+            // `offset_created_at` is an exclusive upper bound on the creation time. Use the last row's creation time
+            // plus 1, because the next rows may have the same creation time as the last row.
             let next = last.created_at.saturating_add(1);
-            // If the bound would not decrease, the whole page has one creation time. Request a larger page in that
-            // case.
+            // If the bound would not decrease, all rows of the page have the same creation time, and the next request
+            // would return the same page. Request a larger page in that case.
             (before, limit) =
                 if before == 0 || next < before { (next.max(1), limits::PAGE_ROWS) } else { (before, 2 * limit) };
         }

@@ -1,4 +1,5 @@
-//! The import's state file: an SQLite database of all users and channels ("subjects") and the next stage for each.
+//! The import's state file: an SQLite database of all users and channels ("subjects") and the next stage for each. It
+//! also holds the problems found so far, which are differences between the servers or data that cannot be imported.
 //!
 //! The only purpose of the file is to avoid repeating work, so losing it is harmless. Every stage is idempotent, and
 //! the import asks the target server how many messages of a channel are already copied.

@@ -78,8 +78,8 @@ impl Worker<'_> {
             let conversations: Value = self.target.post("/conversation/syncByChannels", &body)?;
             for (index, ReadPosition { channel, read_seq, .. }) in positions.iter().enumerate() {
                 let target_read_seq = conversations[index]["readed_to_msg_seq"].as_u64().unwrap_or(0);
-                // A user's own messages count as read (http-api 7.1), so the target's position may be ahead if it is at
-                // one of them.
+                // A user's own messages count as read (http-api 7.1). The target's position may therefore be higher
+                // than the source's, but only if the user sent the message at that position.
                 let is_own_message = target_read_seq > *read_seq
                     && channel.read_messages(&self.source.0, target_read_seq, 1)?.iter().any(|m| m.from_uid == uid);
                 if target_read_seq != *read_seq && !is_own_message {

@@ -65,6 +65,8 @@ impl Worker<'_> {
         }
     }
 
+    /// Runs the stage for one subject after another, until none is left or any worker has a fatal error. A subject that
+    /// fails is skipped and reported as a problem.
     fn work(&mut self, filter: WorkFilter, shared: &SharedState) -> Result<()> {
         while shared.fatal.get().is_none()
             && let Some(subject) = self.state.next_subject(filter, &shared.cursor)?
@@ -92,10 +94,12 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// Adds the channels of a user, or the users of a channel, to the state file as further subjects.
+    /// Adds further subjects to the state file: the channels of `subject` if it is a user, or its users if it is a
+    /// channel.
     ///
-    /// The source server's listings omit users without a token, and groups that were created only by adding members.
-    /// This step finds such users through their channels, and such groups through their users' conversations.
+    /// The source server's listings (its paginated lists of users and channels) omit users without a token, and groups
+    /// that were created only by adding members. This step finds such users through their channels, and such groups
+    /// through their users' conversations.
     fn discover(&self, subject: &Channel) -> Result<()> {
         if !subject.is_valid() {
             return Err(Error::Unimportable(

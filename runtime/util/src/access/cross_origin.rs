@@ -1,10 +1,11 @@
 //! Protection of the HTTP API against cross-origin requests and DNS rebinding.
 //!
-//! Any web page can make a browser send requests to localhost and to the local network. Without a manager token, only
-//! the checks in this module stop such a page from reading and sending messages. Two headers distinguish a web page's
-//! request from a backend's request:
+//! Any web page can make a browser send requests to localhost and to the local network. If no manager token is
+//! configured, only the checks in this module stop such a page from reading and sending messages. Three headers
+//! distinguish a web page's request from a backend's request:
 //!
 //! - `Origin` contains the origin of the page. The browser sets it.
+//! - `Sec-Fetch-Site` reveals cross-site requests for which the browser omits `Origin`.
 //! - `Host` reveals DNS rebinding. In this attack, the attacker's domain resolves to this server, so the request looks
 //!   same-origin. However, `Host` contains the attacker's domain.
 
@@ -33,8 +34,8 @@ pub struct OriginHeaders<'a> {
 /// The origins and host names that may use the HTTP API when no manager token is configured.
 #[derive(Clone, Debug, Default)]
 pub struct CrossOriginPolicy {
-    /// The allowed origins. Loopback origins, and origins whose host is the one that the request addresses, are always
-    /// allowed.
+    /// The allowed origins. Two kinds of origin are allowed even if they are not listed: loopback origins, and origins
+    /// whose host equals the request's `Host`. Ports are ignored in that comparison.
     pub origins: Origins,
     /// The public DNS names that belong to this server. IP addresses and names that cannot be registered in public DNS
     /// are always allowed.

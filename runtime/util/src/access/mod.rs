@@ -22,10 +22,10 @@ pub const PROXY_HEADERS: [&str; 6] =
 pub struct AccessConfig {
     /// The proxies that are trusted to report a client's IP address.
     pub proxies: TrustedProxies,
-    /// The origins, such as `https://chat.example.com`, that may use the HTTP API without a manager token. If the list
-    /// is not empty, it also restricts which web pages may open a WebSocket.
+    /// The origins, such as `https://chat.example.com`, that may use the HTTP API when no manager token is configured.
+    /// If the list is not empty, it also restricts which web pages may open a WebSocket.
     pub allowed_origins: Origins,
-    /// The host names under which the HTTP API may be called without a manager token. The host names in the
-    /// `external.*` settings are allowed too.
+    /// The public DNS names under which the HTTP API may be called when no manager token is configured. The host names
+    /// in the `external.*` settings are allowed too.
     pub allowed_hosts: Vec<Host>,
 }

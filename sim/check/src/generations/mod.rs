@@ -29,7 +29,9 @@ struct Ack {
 
 /// Adds each ended generation to `h.channels` and `logs` as a separate channel.
 ///
-/// Also rewrites the [`Call::bounds`] of deleted channels to match the generation that each call may have seen.
+/// Also rewrites the [`Call::bounds`] entries of deleted channels, to match the generation that each call may have
+/// seen. Such an entry is `(channel, low, high)`: the last seq that the call sees in the channel must be in
+/// `low..=high`.
 pub fn split(h: &mut History, logs: &mut Vec<Vec<Record>>, ended: Vec<EndedGeneration>) {
     for EndedGeneration { channel, at, log } in ended {
         let (generation, delete_started) = (h.channels.len() as ChannelIx, earliest_delete_start(h, channel, at));
@@ -77,7 +79,7 @@ pub fn stored_again(h: &History) -> BTreeSet<u32> {
 
 /// Returns the start time of the earliest call that may have caused the deletion proposed at time `proposed`.
 ///
-/// Calls that returned an error count too, because such a call may take effect after its response.
+/// Failed calls are also considered, because a failed call may still take effect after its response.
 fn earliest_delete_start(h: &History, channel: ChannelIx, proposed: u64) -> u64 {
     let id = &h.channels[channel as usize].key.id;
     let deletes = |c: &&Call| matches!(&c.request, ApiRequest::DeleteChannel { channel_id, .. } if channel_id == id);
@@ -114,6 +116,8 @@ fn acks_by_channel(h: &History) -> BTreeMap<ChannelIx, Vec<Ack>> {
 /// 2. The generation of the last acknowledgment before the call. Generations that still exist when the call ends are
 ///    preferred.
 /// 3. The oldest generation that still exists when the call ends.
+///
+/// For a read, the returned entry names that generation. For any other call, it still names `channel`.
 fn resolve_bounds(
     h: &History,
     logs: &[Vec<Record>],
@@ -143,8 +147,8 @@ fn resolve_bounds(
     let required =
         before.iter().filter(|ack| ack.generation == generation && (returned.is_some() || outlasts_call(generation)));
     let low = required.map(|ack| ack.seq).max().unwrap_or(0);
-    // `high` was taken from the disks when the response was sent. A deletion may have removed the messages that the
-    // call read before that, so raise `high` to the length of the deleted log.
+    // `high` is the last seq that was on disk when the response was sent. A deletion may have removed messages after
+    // the call read them but before the response. Therefore raise `high` to the length of the deleted log.
     let deleted = ended().filter(|e| !outlasts_call(*e) && (*e == generation || !is_read));
     let high = deleted.map(|e| logs[e as usize].len() as u64).fold(high, u64::max);
     (if is_read { generation } else { channel }, low, high)

@@ -63,8 +63,8 @@ impl FromIterator<(u64, u64)> for Intervals {
     }
 }
 
-/// Identifies one attempt to forward a *send window*, which is a sequence of SENDs that an owner shard forwards in
-/// order (semantics 4.4.7).
+/// Identifies one attempt to forward a *send window*. A send window is a sequence of SENDs that an owner shard forwards
+/// in order (semantics 4.4.7). The owner shard is the shard that holds the sender's connection or API call.
 ///
 /// Holds the address of the owner shard, the window number and the attempt number.
 pub type SendAttempt = (u64, u64, u32);
@@ -104,7 +104,8 @@ pub struct ClusterHistory {
     pub stalled_nodes: Vec<(usize, u8)>,
     /// All SENDs forwarded between nodes, in time order.
     pub forwards: Vec<ForwardedSend>,
-    /// The outcomes of forwarded SENDs that the channel authority did not accept, by attempt and position.
+    /// The outcomes of forwarded SENDs that the channel authority (the shard that assigns the channel's seqs) did not
+    /// accept, by attempt and position.
     pub not_accepted: BTreeMap<(SendAttempt, u64), SendOutcome>,
     /// Times at which a node learned that its link to a still running process was down, as `(time, node, peer node)`.
     pub link_drops: Vec<(u64, u8, u8)>,

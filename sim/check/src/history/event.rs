@@ -1,4 +1,7 @@
 //! The events that the simulator records during a run.
+//!
+//! An *intent* is a message that a client or a backend intended to send, including all its retries. The *core* is the
+//! server logic under test, which runs in shards.
 
 use super::{ChannelIx, ConnIx, IntentIx, UserIx, ViolationFlags};
 use wukong_api::error::CloseReason;
@@ -26,7 +29,7 @@ pub enum Event {
         /// The reason code. 1 means success.
         reason: u8,
     },
-    /// Either all shards now know that disk space is low, or the first of them has learned that it is no longer low.
+    /// Disk space started or stopped counting as low. It counts as low only while all shards know that it is low.
     DiskSpace {
         /// Whether disk space is low.
         low: bool,
@@ -70,8 +73,8 @@ pub enum Event {
         /// The checks that failed when the frame was written.
         violations: ViolationFlags,
     },
-    /// In the turn that just ended, a shard read messages from the log and sent them to connections that had missed
-    /// them.
+    /// A shard read messages from the log and sent them to connections that had missed them. This happened in the
+    /// shard's turn (event loop iteration) that just ended.
     CaughtUp {
         /// The shard, encoded like [`ConnInfo::shard`](super::ConnInfo::shard).
         shard: u8,
@@ -150,7 +153,8 @@ pub enum Event {
         /// The last written seq of the channel at that time.
         last: u64,
     },
-    /// A user's cursor in a command channel changed on disk.
+    /// A user's cursor in a command channel changed on disk. A command channel stores the `sync_once` messages of its
+    /// parent channel.
     CommandCursorChanged {
         /// The user of the cursor.
         user: UserIx,
@@ -188,7 +192,9 @@ pub enum Event {
         /// A description of the invalid row.
         reason: &'static str,
     },
-    /// A head row's `distributed` watermark covers a message whose push is still in flight.
+    /// A channel's `distributed` watermark was written too early: it covers a message whose push is still in flight.
+    /// The watermark is the seq up to which messages count as pushed to their recipients. It is stored in the channel's
+    /// head row, which summarizes the log.
     EarlyDistributed {
         /// The channel of the head row.
         channel: ChannelIx,

@@ -75,7 +75,8 @@ impl FaultWindows {
         self.all.deadline(at, within)
     }
 
-    /// Like [`Self::deadline`] in a cluster, but ignores the faults of a standalone node.
+    /// In a cluster, returns the same as [`Self::deadline`]. For a standalone node, ignores all faults and returns
+    /// `at + within`.
     ///
     /// Use this for operations that need only a timer on a standalone node, but need shard messages in a cluster.
     pub fn cluster_deadline(&self, at: u64, within: u64) -> u64 {

@@ -1,8 +1,12 @@
 //! The hook-related part of a simulation run's history: the calls from the server to hook receivers and interceptors,
 //! and the dead letters that the simulated operator saw.
 //!
-//! A call of a feed carries a batch of *items* (events). A *poison item* is an item that the simulated receiver always
-//! fails on, until the operator repairs the receiver near the end of the run.
+//! A *feed* is one kind of event for one hook receiver. Each call of a feed carries a batch of *items* (events). An
+//! *interceptor* is a hook that can reject or rewrite a message before the server accepts it. A *dead letter* holds
+//! items that the server has stopped retrying.
+//!
+//! A *poison item* is an item that the simulated receiver always fails on, until the operator repairs the receiver near
+//! the end of the run.
 
 use crate::clock::MS;
 use crate::history::{ConnInfo, ConnIx, IntentIx};
@@ -60,8 +64,8 @@ impl HookExchange {
         self.result.as_ref().map_or(u64::MAX, |(at, _)| *at).min(self.deadline())
     }
 
-    /// Returns whether the shard learned before the deadline that the receiver accepted the items, or what the
-    /// interceptor decided.
+    /// Returns whether the shard read a successful result before the deadline. A successful result says that the
+    /// receiver accepted the items, or contains a decision, such as that of an interceptor.
     #[must_use]
     pub fn succeeded(&self) -> bool {
         !matches!(self.timely_result(), None | Some(HookResult::Failed(_) | HookResult::Unavailable(_)))
@@ -116,7 +120,8 @@ pub struct HookHistory {
     pub interceptors: Vec<Interceptor>,
     /// Whether a backend hook checks login tokens.
     pub token_check: bool,
-    /// Whether latencies are low and page sizes have their defaults, so that oracles can check tight time limits.
+    /// Whether latencies are low and the shards' page sizes (limits on the work per step) have their defaults. If
+    /// `true`, oracles can check tight time limits.
     pub normal_speed: bool,
     /// Maximum time from a receiver accepting a call until the server has recorded this durably, in nanoseconds. Faults
     /// can add to this time.
@@ -141,8 +146,8 @@ pub struct HookHistory {
     /// Per feed, the number of items that the server reported as lost. Only the processes that are running at the end
     /// of the run contribute.
     pub lost: BTreeMap<ids::Feed, u64>,
-    /// Time at which the operator repaired the receivers, so that they accept poison items too. The operator first
-    /// waits until the receivers have been sent nothing but poison items for a long time.
+    /// Time at which the operator repaired the receivers, so that they accept poison items too. Before the repair, the
+    /// operator waits until, for a long time, the server has sent only poison items.
     pub repaired_at: Option<u64>,
     /// Time at which the operator's final listing of dead letters completed.
     pub final_listing_at: Option<u64>,

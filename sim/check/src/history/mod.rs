@@ -6,6 +6,10 @@
 //! - the frames and API calls that entered and left the shards;
 //! - the results of comparing each outgoing frame or response with the simulated disks at the moment it was sent.
 //!
+//! A *command* is a message with the `sync_once` flag. The commands of a channel are stored in a separate *command
+//! channel*. Deleting a channel ends its current *generation*, and a recreated channel starts a new one. A *load* is a
+//! storage read that a shard starts.
+//!
 //! Unless stated otherwise, times are nanoseconds since the start of the run.
 
 pub mod cluster;
@@ -213,8 +217,8 @@ impl Call {
 
 /// A shard counts as overloaded if its inputs wait at least this long, in nanoseconds.
 ///
-/// The first SEND to a channel needs about 20 consecutive shard turns. If each turn is delayed this long, the SEND
-/// times out.
+/// The first SEND to a channel needs about 20 consecutive turns (iterations of a shard's event loop). If each turn is
+/// delayed this long, the SEND times out.
 pub const OVERLOAD_THRESHOLD: u64 = wukong_api::limits::SEND_TIMEOUT.as_nanos() as u64 / 20;
 
 /// The complete record of one run.
@@ -256,7 +260,8 @@ pub struct History {
     /// Maximum latency of a message between two shards when there is no fault.
     pub shard_msg_latency_max: u64,
     /// The two output buffer limits of one connection, in bytes. At the first limit, the connection may be marked as
-    /// lagging. Above the second, it may be closed.
+    /// lagging, which means that it misses pushes and later catches up from the log. Above the second limit, the
+    /// connection may be closed.
     pub output_buffer_limits: (u64, u64),
     /// The page sizes of the shards, which limit how much work they do in one step.
     pub page_sizes: PageSizes,
@@ -289,7 +294,7 @@ pub struct History {
     pub leader_changes: Vec<(u64, u16, u8, bool)>,
     /// The records that exist only for a cluster.
     pub cluster: cluster::ClusterHistory,
-    /// The channels that have a head row on some disk at the end of the run.
+    /// The channels that have a head row (the stored summary of a channel's log) on some disk at the end of the run.
     pub heads: Vec<ChannelKey>,
     /// Whether CONNECT requires a valid token.
     pub token_auth: bool,
@@ -351,8 +356,11 @@ impl History {
     /// With the scenario setting `page_size=2`, a shard reads at most 4 rows or ranges at a time instead of about a
     /// million, so an ordinary workload can reach the limit.
     ///
-    /// Nothing is recorded if the limit has its production value, because that limit must not cause timeouts. Nothing
-    /// is recorded in a cluster either, because one throttled node would justify the timeouts of all other nodes.
+    /// Nothing is recorded in these cases:
+    ///
+    /// - The limit has its production value, which must not cause timeouts.
+    /// - The run is a cluster, where one throttled node would justify the timeouts of all other nodes.
+    /// - The interval is shorter than [`OVERLOAD_THRESHOLD`].
     pub fn record_throttled(&mut self, from: u64, to: u64) {
         if self.nodes <= 1 && self.page_sizes.loads < PageSizes::default().loads && to - from >= OVERLOAD_THRESHOLD {
             self.throttled.push((from, to));

@@ -16,7 +16,8 @@ use wukong_proto::Text;
 
 /// Returns whether a read for `uid` may return the message `r`.
 ///
-/// A message with an audience is visible to that audience, to its sender, to the system uid and to reads without a uid.
+/// A message without an audience is visible to all users. A message with an audience is visible to that audience, to
+/// its sender, to the system uid and to reads without a uid.
 pub(super) fn is_visible_to(uid: &Text, r: &Record) -> bool {
     r.audience().is_empty() || r.audience().contains(uid) || ["", SYSTEM_UID, &r.from_uid].contains(&uid.as_str())
 }

@@ -1,7 +1,8 @@
-//! Checks AVAILABILITY, which consists of two rules:
+//! Checks the invariant `AVAILABILITY`, which consists of two rules:
 //!
-//! - Without faults, no node rejects a SEND, API call or login as busy or unavailable, unless a queue is full.
-//! - During a rolling restart, no SEND that the server can retry fails with SystemError or RateLimit.
+//! - Without faults, no node rejects a SEND, API call or login as busy or unavailable, unless a queue is full or the
+//!   disk is too slow. Some API calls may also be rejected as busy if they conflict with a concurrent call.
+//! - During a rolling restart, a SEND does not fail with SystemError or RateLimit if the server can retry it.
 //!
 //! The `send_progress` oracle checks that no SEND fails with SystemError in a run without faults.
 

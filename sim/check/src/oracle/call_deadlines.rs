@@ -1,5 +1,9 @@
-//! Checks CALL: every API call that a shard has read gets a response by its deadline, even if no other input wakes the
-//! server. The response may be a timeout error only if a fault or overload delayed the call.
+//! Checks the invariant `CALL`: every API call that a shard has read gets a response by its deadline, even if no other
+//! input wakes the server. The response may be a timeout error only if a fault, overload or throttling delayed the
+//! call.
+//!
+//! A shard is *throttled* while it has the maximum number of storage reads in flight, in a scenario that reduces this
+//! maximum.
 
 use super::{Logs, violation};
 use crate::clock::SEC;

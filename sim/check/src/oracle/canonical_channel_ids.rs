@@ -1,6 +1,7 @@
 //! Checks INV-43: two users have at most one person channel, regardless of which of them sends first.
 //!
-//! Also checks that the id of a channel and the id of its command channel can be converted into each other.
+//! Also checks that the id of a channel and the id of its command channel can be converted into each other. The command
+//! channel stores the channel's `sync_once` messages.
 
 use super::{Logs, violation};
 use crate::history::{History, Violation};

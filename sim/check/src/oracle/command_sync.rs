@@ -1,6 +1,9 @@
 //! Checks INV-37: command sync returns a user's stored command until an acknowledgment covers it. An acknowledgment for
 //! one channel does not affect the commands of another channel.
 //!
+//! A *command* is a message with the `sync_once` flag. It is stored in the *command channel* that belongs to the
+//! channel it was sent to.
+//!
 //! A *sync* (`CommandSync` call) returns the user's pending commands, and the server remembers the last returned seq of
 //! each channel. An *ack* (`CommandAck` call) names no seqs. It acknowledges the commands that the user's last sync
 //! returned.
@@ -53,6 +56,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                             return fail(format!("{name} seq {} was returned again after ack of {acked_seq}", seqs[0]));
                         }
                     }
+                    // Look for a missing command. `low` is the last seq whose SEND was acknowledged before the sync. A
+                    // response that reached the limit may end before `low`.
                     let full = list.len() == *limit as usize;
                     for (channel, low, _) in &call.bounds {
                         let Some(start) = start_seq(h, &outbox_lag, *channel, user, call) else { continue };
@@ -158,8 +163,8 @@ fn by_channel<'a>(h: &History, list: impl Iterator<Item = (&'a Text, u64)>) -> B
 
 /// Returns the commands that were stored during `sync`, up to time `until`, in channels that are not in `sync.bounds`.
 ///
-/// When the sync started, the simulator did not know that these channels belong to the user. The sync may still have
-/// returned their commands.
+/// `sync.bounds` lists the user's channels that the simulator knew when the sync started. The sync may also have
+/// returned commands of other channels.
 fn commands_in_new_channels<'a>(h: &'a History, sync: &'a Call, until: u64) -> impl Iterator<Item = (ChannelIx, u64)> {
     let (first, until) = (h.events.partition_point(|(at, _)| *at < sync.started), completion_time(h, sync).min(until));
     let is_new = |c: ChannelIx| h.channels[c as usize].origin.is_some() && sync.bounds.iter().all(|b| b.0 != c);
@@ -202,7 +207,8 @@ fn possibly_acked_seqs(h: &History, syncs: &[Vec<&Call>]) -> AckedSeqs {
         for (sync, last_seqs) in user_syncs.filter(|(sync, _)| sync.started <= until) {
             match last_seqs {
                 Some(last_seqs) => last_seqs.iter().copied().for_each(&mut raise),
-                // The response is unknown, so the sync may have returned every command.
+                // The response is unknown, so the sync may have returned every command. `u64::MAX - 1` stands for all
+                // seqs.
                 None => {
                     sync.bounds.iter().map(|(channel, ..)| (*channel, u64::MAX - 1)).for_each(&mut raise);
                     commands_in_new_channels(h, sync, until).for_each(&mut raise);
@@ -245,8 +251,9 @@ fn start_seq(h: &History, outbox_lag: &OutboxLag, commands: ChannelIx, user: Use
         t::PERSON | t::AGENT => c.users.contains(&user).then_some(0),
         t::LIVE => None,
         t::TEMP => {
-            // In a temporary channel, the first command to the user creates the user's membership row. As for any new
-            // member, the row appears after a delay, so the command must have been sent by `since`.
+            // In a temporary channel, the first command to the user creates the membership row that links the user to
+            // the channel. As for any new member, the row appears after a delay. It certainly exists only if the
+            // command was sent by the time `since`.
             let is_for_user = |i: &Intent| i.channel == Some(commands) && i.audience.contains(&user);
             let was_sent =
                 |c: &Call| matches!(c.response, Some(ApiResponse::Sent(_))) && c.ended.is_some_and(|e| e <= since);
@@ -268,7 +275,7 @@ mod tests {
     use super::*;
     use wukong_api::store::Record;
 
-    /// Returns a history in which commands 1 and 2 are stored for `b`. Each call takes one second.
+    /// Returns a history in which commands 1 and 2 are stored for user `b`. Each call takes one second.
     ///
     /// `steps` holds the seqs that each sync returns. `acks` holds the indexes of the syncs that are followed by an
     /// ack.

@@ -5,7 +5,10 @@
 //! messages.
 //!
 //! The expected result depends on the user's *membership row* for each channel. This row records whether the user is
-//! still a member and how far the user has read.
+//! still a member and how far the user has read. The row has *ended* if the user is no longer a member.
+//!
+//! `Call::bounds` holds `(channel, low, high)` for each channel that a call may read. During the call, the channel's
+//! last seq was in `low..=high`.
 
 use super::audience::is_visible_to;
 use super::membership_rows::{OutboxLag, has_rows};
@@ -56,7 +59,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// Returns the channel generation that the messages in `c` belong to, or `None` if the channel is unknown.
+/// Returns the channel generation that the messages in `c` belong to, or `None` if the channel is unknown. A channel
+/// starts a new generation when it is deleted and created again.
 fn generation_of(h: &History, c: &Conversation) -> Option<ChannelIx> {
     let channel = *h.channel_by_id.get(&c.stored_id)?;
     Some(c.recents.first().map_or(channel, |r| h.generation(channel, r.message_id)))
@@ -82,7 +86,7 @@ pub(super) fn may_exceed_limit(
         return false;
     }
     // Returns the order keys of the messages that may have been the newest in channel `c` during the call. `shown_seq`
-    // is the newest seq that the response shows. It is included even if it is older than expected.
+    // is the newest seq that the response shows for `c`. That message is included even if it is older than expected.
     let order_keys = |c: ChannelIx, shown_seq: u64| {
         let (_, low, high) = call.bounds.iter().find(|(b, ..)| *b == c).copied().unwrap_or((c, 0, u64::MAX));
         let visible = log(c).iter().filter(|r| is_visible_to(&q.uid, r));
@@ -113,16 +117,18 @@ fn row_state(
     match c.key.kind {
         // If person channels use allow lists, the user's row depends on the allow list.
         t::PERSON if h.person_whitelist => None,
-        // A deny list may have ended the row of one of the two participants.
+        // A deny list may have ended the membership of one of the two participants.
         t::AGENT if h.model().may_have_ended(&c.key, &q.uid, to) => None,
         t::PERSON | t::AGENT => is_party.then(|| h.model().pair_row(&c.key, &q.uid, completion, from, to)),
-        // The visitor may also have been added as a member, so the state of the visitor's row is unknown.
+        // The user is the visitor of this channel, and may also have been added as a member. The state of the row is
+        // therefore unknown.
         t::CUSTOMER_SERVICE if is_party => None,
         _ => Some(h.model().row(&c.key, &q.uid, completion, from, to)),
     }
 }
 
-/// Returns the lower and upper bound on the first seq that the response may show for `channel`.
+/// Returns the lower and upper bound on the first seq that the response may show for `channel`. The result is a range
+/// because the read position and the hidden seqs in `state` may be uncertain.
 fn first_shown_seq(h: &History, channel: ChannelIx, q: &ConversationSync, state: &RowState) -> (u64, u64) {
     let user = h.user_ix(&q.uid).unwrap_or_default();
     let (name, kind) = (h.client_channel_id(channel, user), h.channels[channel as usize].key.kind);
@@ -164,8 +170,8 @@ fn must_be_listed(
     };
     let (_, from) = first_shown_seq(h, channel, q, &state);
     let log = logs.get(channel as usize).map(Vec::as_slice).unwrap_or_default();
-    // The server omits the channel if its newest `msg_count` messages have all expired. The channel is therefore
-    // required only if none of these messages can expire.
+    // The server omits the channel if its newest `msg_count` messages have all expired. The oracle therefore requires
+    // the channel only if none of these messages can expire.
     let log: Vec<&Record> = log.iter().filter(|r| is_visible_to(&q.uid, r)).collect();
     let older = log.partition_point(|r| r.seq <= low).saturating_sub(q.msg_count as usize);
     let may_expire = log[older..].iter().any(|r| r.expire > 0);
@@ -208,7 +214,8 @@ fn check_conversation(
     }
     let (from, from_max) = first_shown_seq(h, channel, q, &state);
     let lowest = c.recents.last().map_or(0, |r| r.seq);
-    // If messages can expire, the number of recent messages is unpredictable, so it is not checked.
+    // `short` means that the response has fewer recent messages than requested. If messages can expire, their number is
+    // unpredictable, so it is not checked.
     let short = (c.recents.len() as i64) < q.msg_count && log.iter().all(|r| r.expire == 0);
     if short && log.iter().any(|r| (from_max..lowest).contains(&r.seq) && is_visible_to(&q.uid, r)) {
         return Err(format!("recent messages start at seq {lowest}, but more from seq {from_max} on would fit"));

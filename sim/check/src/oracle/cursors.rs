@@ -1,13 +1,17 @@
-//! Checks INV-33: the cursors in the row that links a member to a channel (the *membership row*) never decrease during
-//! the membership, except when the backend marks messages as unread. A read position never points beyond the last
-//! message.
+//! Checks INV-33: the cursors of a membership row never decrease during the membership, except when the backend marks
+//! messages as unread. A read position never points beyond the last message.
+//!
+//! A *membership row* links a user to a channel. Its *cursors* are seqs: where the membership starts, how far the user
+//! has read, and how far the user has deleted the conversation. The *command cursor* is the seq up to which the user
+//! has acknowledged the channel's commands (`sync_once` messages).
 
 use super::{Logs, violation};
 use crate::history::{ChannelIx, Event, History, Violation};
 use std::collections::BTreeMap;
 use wukong_api::api::{ApiRequest, CursorMove};
 
-/// Returns the highest seq in any generation of `channel` that was deleted by `at`, or 0 if there is none.
+/// Returns the highest seq that `channel` had before any of its deletions up to time `at`, or 0 if there was no
+/// deletion. The history keeps each deleted log as a separate *generation*.
 ///
 /// A read position may be this high even if the current log is shorter. Membership rows keep their cursors when the
 /// channel is deleted, and a call that moves a cursor may have read the last seq before the deletion.

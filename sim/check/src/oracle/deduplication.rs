@@ -1,4 +1,5 @@
-//! Checks INV-9: a channel stores at most one message for each pair of sender and `client_msg_no`.
+//! Checks INV-9: a channel stores at most one message for each pair of sender and `client_msg_no`. Messages with an
+//! empty `client_msg_no` are not deduplicated.
 
 use super::{Logs, violation};
 use crate::history::{History, Violation};

@@ -1,5 +1,5 @@
-//! Checks S80 of `docs/spec/cluster-and-raft.md`: after a channel is deleted, no read returns its old messages, and no
-//! later SEND is acknowledged with the id of an old message.
+//! Checks rule S80 of `docs/spec/cluster-and-raft.md`: after a channel is deleted, no read returns its old messages,
+//! and no later SEND is acknowledged with the id of an old message.
 
 use super::{Logs, ObservedSend, observed_sends, violation};
 use crate::history::{ChannelIx, Event, History, Violation};
@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use wukong_api::api::{ApiRequest, ApiResponse};
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+    // The successful deletions as `(channel, start time, end time)`.
     let mut deletions: Vec<(ChannelIx, u64, u64)> = Vec::new();
     for call in &h.calls {
         if let (ApiRequest::DeleteChannel { channel_id, .. }, Some(ApiResponse::Done), Some(ended)) =
@@ -19,6 +20,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     if deletions.is_empty() {
         return Ok(0);
     }
+    // By message id: the time at which the message was first stored.
     let mut stored: BTreeMap<i64, u64> = BTreeMap::new();
     for (at, event) in &h.events {
         if let Event::Stored { id, .. } = event {
@@ -34,6 +36,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         })
     };
     let mut checked = 0;
+    // Reason 1 is Success.
     for ObservedSend { intent, id, from, to, conn, .. } in
         observed_sends(h).into_iter().filter(|send| send.reason == Some(1))
     {

@@ -1,6 +1,6 @@
 //! Checks INV-14: every stored message is written to every connection of its recipients, except the connection that
 //! sent it. Only connections that logged in before the message was stored and stayed open to the end of the run are
-//! checked.
+//! checked. Messages with an expiry are not checked.
 //!
 //! A `no_persist` message must be delivered too, but only in a run without faults. The `delivery_latency` oracle checks
 //! the timing.
@@ -18,6 +18,7 @@ const DELIVERY_TIMEOUT: u64 = 5 * SEC;
 struct ExpectedDelivery {
     /// Time at which the message was stored, or acknowledged if it is a `no_persist` message.
     at: u64,
+    /// Index of the message in `History::intents`.
     intent: u32,
     channel: u32,
     /// Seq in the channel's log, or 0 for a `no_persist` message.
@@ -57,7 +58,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             _ => {}
         }
     }
-    // Delivery is not guaranteed if the run stopped before its recovery phase.
+    // Delivery is not guaranteed if the run stopped before its recovery phase, the final period without faults.
     let Some(recovery_start) = recovery_start else { return Ok(0) };
     let persistent =
         stored.into_iter().map(|((channel, seq), (at, intent))| ExpectedDelivery { at, intent, channel, seq });
@@ -104,7 +105,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
 /// `from..=end`.
 ///
 /// For a `no_persist` message, the connection must have logged in before the message was sent, and must never have
-/// lagged. A lagging connection catches up from the log, which does not contain `no_persist` messages.
+/// lagged (read more slowly than messages arrived). A lagging connection catches up from the log, which does not
+/// contain `no_persist` messages.
 fn must_receive(
     h: &History,
     lifetimes: &ConnLifetimes,

@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum time from storing a message to writing it to a connection if no fault delays it, in nanoseconds.
 const DELIVERY_TIMEOUT: u64 = 5 * SEC;
-/// If the server writes no older message for this many nanoseconds, the delivery queue counts as stalled and no longer
-/// extends a deadline.
+/// If the server writes no older message for this many nanoseconds, the oracle considers the delivery queue stalled and
+/// stops extending the deadline.
 const QUEUE_STALL_TIMEOUT: u64 = 2 * SEC;
 
 /// Returns the delivery deadline of a message stored at `at`, extended while older messages are still being written.
@@ -70,7 +70,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         let is_in_log =
             logs.get(generation as usize).and_then(|log| log.get(seq as usize - 1)).is_some_and(|r| r.message_id == id);
         let deadline = fault_windows.deadline(*at, DELIVERY_TIMEOUT);
-        // Skip truncated rows, deadlines after the end of the run, and messages that may have expired first.
+        // Skip the message if its log entry was truncated later, if its deadline is after the end of the run, or if it
+        // may have expired before its delivery.
         if !is_in_log || deadline > end || h.intents[intent as usize].expire > 0 {
             continue;
         }

@@ -16,6 +16,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             continue;
         }
         checked += 1;
+        // Reason 1 is Success.
         if send.reason == Some(1) {
             let message =
                 format!("message {} was accepted into {}, which was disbanded", send.intent, h.show_channel(channel));

@@ -1,3 +1,6 @@
+//! Checks INV-3, INV-4, INV-5 and INV-49: a message is durable when the server acknowledges or delivers it, and it
+//! stays in the log with the same seq and id. `no_persist` messages are not checked.
+//!
 //! Also checks a part of INV-34: the participants of a channel have durable membership rows when the server
 //! acknowledges a message. A membership row links a user to a channel.
 
@@ -8,7 +11,8 @@ use wukong_proto::ReasonCode;
 
 /// Returns every SENDACK, RECV and API response that implies that a message is committed.
 ///
-/// Each item is `(time, channel, seq, message id, violations found at that time, kind of output)`.
+/// Each item is `(time, channel, seq, message id, violations, kind of output)`. The simulator found the violations by
+/// comparing the output with the simulated disks at that time.
 fn commit_claims(h: &History) -> impl Iterator<Item = (u64, u32, u64, i64, ViolationFlags, &'static str)> {
     let calls = h.calls.iter().filter_map(|c| match (&c.response, c.intent) {
         (Some(ApiResponse::Sent(s)), Some(intent)) if s.seq > 0 && s.reason == ReasonCode::SUCCESS => {

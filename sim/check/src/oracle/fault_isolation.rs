@@ -1,5 +1,7 @@
 //! Checks FAULT-ISOLATION: while one node is stalled (paused or isolated) and there is no other fault, a SEND that does
 //! not depend on that node is acknowledged within one second and delivered promptly.
+//!
+//! The check is skipped in runs with high latencies, reduced page sizes, non-default rate limits or interceptors.
 
 use super::{Logs, ObservedSend, conn_lifetimes, is_open_at, is_recipient, observed_sends, violation};
 use crate::clock::SEC;
@@ -11,12 +13,15 @@ use wukong_api::config::UserLimits;
 use wukong_proto::ReasonCode;
 
 const INVARIANT: &str = "FAULT-ISOLATION";
+/// Maximum time from a SEND to its SENDACK, in nanoseconds. Also the delivery timeout for person channels.
 const ACK_TIMEOUT: u64 = SEC;
-/// Delivery timeout for all channels except person channels. A member's slot may just have moved away from the stalled
-/// node. The push then waits until the slot's new leader has rebuilt its list of connections (presence resync).
+/// Maximum time from the SENDACK to the delivery in all channels except person channels, in nanoseconds.
+///
+/// It is longer because a member's slot may just have moved away from the stalled node. The push then waits until the
+/// slot's new leader has rebuilt its list of connections (presence resync).
 const DELIVERY_TIMEOUT: u64 = ACK_TIMEOUT + RECOVERY_MARGIN;
 
-/// A period in which one stalled or isolated node is the only fault.
+/// A period in which one stalled node is the only fault.
 struct NodeStall {
     node: u8,
     from: u64,
@@ -32,14 +37,14 @@ impl NodeStall {
         let shutdowns = h.events.iter().filter(|(_, e)| matches!(e, Event::Crash { .. } | Event::Stopping { .. }));
         let faults = h.faults.iter().enumerate().filter(|(i, f)| *i != fault && f.0 != FaultKind::Hang && f.2 >= from);
         let to = faults.map(|(_, f)| f.1).chain(shutdowns.map(|(at, _)| *at)).fold(to, u64::min);
-        // Test for disruption slightly before the stall. The stall itself delays inputs, and such a delay is recorded
-        // as a fault window that starts when the input arrived.
+        // Test for a disruption 10 ms before the stall, not at its start. The stall itself delays inputs. Such a delay
+        // is recorded as a fault window that starts when the input arrived, which can be just before the stall.
         let before = from.saturating_sub(SEC / 100);
         (from < to && !fault_windows.is_disrupted(before, before)).then_some(Self { node, from, to })
     }
 
-    /// Returns whether the stalled node did not lead `slot` at any time before the end of the stall, and the slot's
-    /// leader did not change during the stall.
+    /// Returns whether both conditions hold: the stalled node never led `slot` before the end of the stall, and the
+    /// slot's leader did not change during the stall.
     fn is_slot_unaffected(&self, h: &History, slot: u16) -> bool {
         h.leader_changes_of(slot).all(|(at, node, _)| at >= self.to || (node != self.node && at < self.from))
     }
@@ -49,8 +54,8 @@ impl NodeStall {
         let i = &h.intents[send.intent as usize];
         let Some(c) = i.channel.map(|c| &h.channels[c as usize]) else { return false };
         let uids = || c.users.iter().chain([&i.from]).map(|user| &h.users[*user as usize]);
-        // Slot 0 stores the system accounts. A SEND needs it only if it involves a system account, or may be rejected
-        // because the sender is not one.
+        // Slot 0 stores the list of system accounts. A SEND needs that slot only if the SEND involves a system account,
+        // or if it may be rejected because the sender is not a system account.
         let is_ordinary_send = || {
             h.model().possible_reasons(h, send.intent, self.from, self.to).reasons.iter().eq([&ReasonCode::SUCCESS])
                 && uids().all(|uid| h.model().is_system(uid, self.from, self.to).is_impossible())
@@ -84,7 +89,7 @@ fn check_stall(h: &History, stall: &NodeStall) -> Result<u64, Violation> {
         }
     }
     // The server stops serving a kicked connection some time before it closes the connection. To exclude kicked
-    // connections, require that the connection stays open for that long after the delivery deadline.
+    // connections, require that the connection stays open for `TOKEN_KICK_CLOSE_DELAY` after the delivery deadline.
     let is_listening = |conn: ConnIx, from: u64| {
         let (ix, open_until) =
             (conn as usize, from + DELIVERY_TIMEOUT + wukong_api::limits::TOKEN_KICK_CLOSE_DELAY.as_nanos() as u64);

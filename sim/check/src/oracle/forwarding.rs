@@ -1,9 +1,9 @@
-//! Checks FORWARD: only the node that received a SEND forwards it to the channel's authority, and at most once per
-//! attempt.
+//! Checks FORWARD: only the node that received a SEND from the sender (the *owner*) forwards it, and at most once per
+//! attempt. The SEND goes to the channel's *authority*, which appends messages to the channel's log.
 //!
 //! An *attempt* is a sequence of forwarded SENDs that the authority must accept in order. If the authority does not
 //! accept one of them, the sequence has a *gap*, and the authority returns the later SENDs as out of order (semantics
-//! 4.4.7). The node may forward a SEND again, in a new attempt, only after such a gap or after a fault.
+//! 4.4.7). The owner may forward a SEND again, in a new attempt, only after such a gap or after a fault.
 
 use super::{Logs, violation};
 use crate::history::cluster::ForwardedSend;
@@ -28,9 +28,9 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         }
         let Some(previous) = last.insert(forward.id, forward) else { continue };
         let after_gap = previous.to == forward.to && was_after_gap(h, previous, forward.at);
-        // A leader that transfers its slot returns SENDs as `Moved` during the last two phases of the drain, which is
-        // before the fault window starts. For such a SEND, also accept a fault window that starts shortly after the
-        // retry.
+        // A leader that transfers its slot first drains the slot in three phases. During the last two phases, it
+        // returns SENDs as `Moved`, but the fault window of the transfer starts only after the drain. For such a SEND,
+        // also accept a fault window that starts shortly after the retry.
         let moved = h.cluster.not_accepted.get(&(previous.attempt, previous.position)) == Some(&SendOutcome::Moved);
         let until = forward.at
             + if moved { (2 * TRANSFER_DRAIN_TIMEOUT + TRANSFER_ELECTION_TIMEOUT).as_nanos() as u64 } else { 0 };
@@ -45,15 +45,16 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     Ok(h.cluster.forwards.len() as u64)
 }
 
-/// Returns whether the authority returned `forward` as out of order, and a gap in its attempt justifies that.
+/// Returns whether the authority returned `forward` as out of order, and a gap in the same attempt justifies that
+/// outcome.
 ///
-/// A gap is an earlier SEND that the authority did not accept. `returned_at` is a time by which `forward` had been
-/// returned.
+/// A gap is an earlier SEND that the authority did not accept. `returned_at` is an upper bound on the time at which the
+/// authority returned `forward`.
 fn was_after_gap(h: &History, forward: &ForwardedSend, returned_at: u64) -> bool {
     let (outcomes, own) = (&h.cluster.not_accepted, (forward.attempt, forward.position));
-    // If a client's resend and the original SEND are at the authority at the same time, they get the same outcome. If
-    // the original is behind a gap in another attempt, the resend is therefore returned too, and starts a gap in its
-    // own attempt.
+    // If a client's resend and the original SEND are at the authority at the same time, they get the same outcome. The
+    // original may follow a gap in another attempt. The authority then returns both as out of order, and the resend
+    // starts a gap in its own attempt.
     let starts_gap = |f: &ForwardedSend| {
         f.attempt == forward.attempt
             && f.position <= forward.position

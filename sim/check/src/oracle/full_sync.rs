@@ -16,10 +16,12 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let Some(recovery_start) = h.events.iter().find(|(_, e)| *e == Event::RecoveryStarted).map(|(at, _)| *at) else {
         return Ok(0);
     };
-    // Consider only the final reads, which started after the last message was stored.
+    // Consider only the *final reads*: the calls that started in the recovery phase (the end of the run, without
+    // faults), after the last message was stored.
     let last_stored_at =
         h.events.iter().filter(|(_, e)| matches!(e, Event::Stored { .. })).map(|(at, _)| *at).max().unwrap_or(0);
     let calls = || h.calls.iter().filter(|c| c.started > recovery_start.max(last_stored_at) && c.ended.is_some());
+    // By channel: the uids that read it, and all seqs that their reads returned.
     let mut reads: BTreeMap<u32, (BTreeSet<&Text>, BTreeSet<u64>)> = BTreeMap::new();
     for call in calls() {
         if let (Some(ApiResponse::Messages(page)), Some((channel, ..)), ApiRequest::MessageSync(q)) =
@@ -62,8 +64,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
 /// Returns the log of `channel` without the entries that only a minority of the replicas had when the final reads
 /// started.
 ///
-/// One final read may trigger the election that commits these entries. Other final reads may have returned before that,
-/// so the oracle cannot require the entries.
+/// One final read may trigger the election that commits these entries. Other final reads may have returned before that
+/// election, so the oracle cannot require any read to return the entries.
 fn majority_log<'a>(h: &History, logs: &'a Logs, channel: u32) -> &'a [Record] {
     let log = logs.get(channel as usize).map(Vec::as_slice).unwrap_or_default();
     h.cluster.majority_log_len.get(&channel).and_then(|end| log.get(..*end)).unwrap_or(log)
@@ -84,7 +86,8 @@ fn check_paged_sync(h: &History, logs: &Logs, call: &Call, rows: &[Conversation]
     check_conversations_listed(h, logs, call, rows)
 }
 
-/// Checks that an unfiltered conversation sync lists every channel that has messages for its user.
+/// Checks that an unfiltered conversation sync lists every channel that has messages for its user. Returns the number
+/// of channels checked.
 fn check_conversations_listed(h: &History, logs: &Logs, call: &Call, rows: &[Conversation]) -> Result<u64, Violation> {
     let ApiRequest::ConversationSync(q) = &call.request else { return Ok(0) };
     let at = call.ended.unwrap_or(call.started);
@@ -118,6 +121,8 @@ fn check_conversations_listed(h: &History, logs: &Logs, call: &Call, rows: &[Con
         let kind = c.key.kind;
         let is_visitor =
             is_party && !matches!(kind, wukong_api::ids::channel_type::PERSON | wukong_api::ids::channel_type::AGENT);
+        // Skip the channel unless the user certainly has a live membership row, and the row does not hide the last
+        // message.
         if !has_rows(&c.key)
             || is_system_pair
             || row_is_uncertain

@@ -14,7 +14,7 @@ use wukong_api::limits::SHUTDOWN_GRACE;
 const GRACE: u64 = SHUTDOWN_GRACE.as_nanos() as u64 - 10 * MS;
 /// The shutdown grace period plus the time to close connections and exit.
 const EXIT_TIMEOUT: u64 = SHUTDOWN_GRACE.as_nanos() as u64 + SEC;
-/// Exit timeout if the disk is slow or stalled. The process must stop waiting for the disk on its own.
+/// Exit timeout if the disk is slow or stalled. The process must give up waiting for the disk and exit by itself.
 const STALLED_DISK_EXIT_TIMEOUT: u64 = 9 * SEC;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
@@ -23,7 +23,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     // process ended.
     let mut stopping_since: BTreeMap<u8, u64> = BTreeMap::new();
     let mut crashed_at: BTreeMap<u8, u64> = BTreeMap::new();
-    // `unstored` holds SENDs that were received but not stored. `unacked` holds stored messages without a SENDACK.
+    // `unstored` maps each message that was received but not stored to the connections that sent it. `unacked` holds,
+    // for each connection, the stored messages without a SENDACK and the times at which they were stored.
     let mut unstored: BTreeMap<u32, BTreeSet<ConnIx>> = BTreeMap::new();
     let mut unacked: BTreeMap<ConnIx, BTreeMap<u32, u64>> = BTreeMap::new();
     let mut checked = 0;
@@ -53,6 +54,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 stopping_since.entry(node).or_insert(*at);
             }
             Event::CloseOut { conn, reason: CloseReason::Stopping } => {
+                // The high four bits of `shard` are the node index.
                 let since = stopping_since.get(&(h.conns[conn as usize].shard >> 4)).copied().unwrap_or(0);
                 checked += 1;
                 let pending = unacked.get(&conn).and_then(|o| o.iter().find(|(_, stored)| **stored < since));
@@ -93,10 +95,11 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// Checks that a process that started to shut down at `since`, and was still running at `at`, had not exceeded its exit
-/// timeout.
+/// Checks that a process had not exceeded its exit timeout at time `at`. The process started to shut down at time
+/// `since`, and was still running at `at`.
 fn check_exit_time(h: &History, since: u64, at: u64) -> Result<(), Violation> {
-    // The process waits for the writes that it issued in the grace period, and a slow disk may have queued many.
+    // The process waits for the disk writes that it issued in the grace period. On a slow disk, many of them may still
+    // be queued, so the longer timeout applies.
     let disk_stalled = h.faults.iter().any(|(kind, from, to)| {
         matches!(kind, FaultKind::DiskStall | FaultKind::SlowDisk) && *from <= since + EXIT_TIMEOUT && *to > since
     });

@@ -1,5 +1,7 @@
 //! Checks INV-10: all successful responses for the same deduplication key (channel, sender and `client_msg_no`) have
 //! the same message id and seq.
+//!
+//! `no_persist` messages and messages with an empty `client_msg_no` are not checked.
 
 use super::{Logs, ObservedSend, observed_sends, violation};
 use crate::history::{History, Violation};

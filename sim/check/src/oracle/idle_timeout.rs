@@ -5,8 +5,9 @@ use crate::clock::SEC;
 use crate::history::{Event, History, Violation};
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    // Clocks drift by less than a second in three minutes, and a stalled shard notices the timeout late.
+    // Clocks drift by less than a second in three minutes, and a paused shard notices the timeout late.
     let slack = 3 * SEC + h.pause_max;
+    // `frozen` marks the connections whose client stopped reading at some time. They may stay open for longer.
     let frozen = super::conn_lifetimes(h).frozen;
     // With reduced rate limits, the server may still be decoding input that it read long ago, so the connection may
     // stay open for longer.

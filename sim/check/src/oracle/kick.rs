@@ -20,6 +20,7 @@ use wukong_api::error::CloseReason;
 use wukong_api::ids::channel::person_key;
 use wukong_proto::Text;
 
+/// Maximum time from a conflicting login, a device quit or a ban to the close of the connection, in nanoseconds.
 const KICK_TIMEOUT: u64 = 5 * SEC;
 /// Longer timeout for a connection whose token was replaced (semantics 3.3.1).
 const TOKEN_KICK_TIMEOUT: u64 = 10 * SEC;
@@ -41,7 +42,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         for (index, new) in conns.iter().enumerate() {
             for old in &conns[..index] {
                 let Some(at) = displaced_at(h, &lifetimes, *new, *old) else { continue };
-                // A connection that is already closing after a token change keeps its later deadline.
+                // If a token change has already started to close `old`, the connection keeps the later deadline of that
+                // change.
                 let uid = &h.users[h.conns[*old as usize].user as usize];
                 let already_quitting = h.model().may_have_disconnected(
                     uid,
@@ -51,8 +53,9 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 );
                 let deadline = fault_windows
                     .cluster_deadline(at, if already_quitting { TOKEN_KICK_TIMEOUT } else { 0 } + KICK_TIMEOUT + slack);
-                // After a fault, the user's registry is rebuilt from the open connections. If `new` has ended by then,
-                // the registry does not learn of its login, and may never kick `old`.
+                // After a fault, the leader of the user's slot rebuilds its list of the user's connections from those
+                // that are still open. If `new` has ended by then, the leader does not learn of that login, and may
+                // never kick `old`.
                 if fault_windows.is_disrupted(at, at + SEC)
                     && lifetimes.ended[*new as usize]
                         .is_some_and(|ended_at| ended_at < deadline.saturating_add(TOKEN_KICK_TIMEOUT))
@@ -71,6 +74,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             }
         }
     }
+    // The reverse direction: every kick must have a cause.
     for (at, event) in &h.events {
         if let Event::CloseOut { conn, reason: CloseReason::Kicked } = *event {
             checked += 1;
@@ -98,8 +102,9 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// Returns whether the connection has the master device level (1), according to the stored tokens or the backend's
-/// token checks up to `at`.
+/// Returns whether the connection has the master device level (1) at time `at`.
+///
+/// The level comes from the backend's token checks if they are enabled, and otherwise from the stored tokens.
 pub(super) fn is_master(h: &History, conn: ConnIx, at: u64) -> Maybe {
     let info = &h.conns[conn as usize];
     let uid = &h.users[info.user as usize];
@@ -133,9 +138,9 @@ fn may_displace(h: &History, new: ConnIx, old: ConnIx, at: u64) -> bool {
 
 /// Returns the connections whose login may have been accepted although they got no successful CONNACK.
 ///
-/// There are two cases:
+/// The key of the map is the connection index. There are two cases:
 ///
-/// - The connection ended before its CONNACK. Its value in the map is `u64::MAX`.
+/// - The connection sent CONNECT but got no CONNACK. The value is `u64::MAX`.
 /// - The response that accepted the login may have been lost between nodes, and the retried CONNECT was rejected
 ///   because of the token (reason 2) or a ban (reason 19). The value is the time of the rejection.
 fn uncertain_logins(h: &History) -> BTreeMap<usize, u64> {
@@ -183,7 +188,8 @@ fn check_forced_logouts(
             }
             _ => continue,
         };
-        // A connection that is already closing after a token change keeps its later deadline.
+        // If a token change has already started to close a connection, the connection keeps the later deadline of that
+        // change.
         let already_quitting = flags.iter().any(|f| {
             h.model().may_have_disconnected(uid, *f, call.started.saturating_sub(TOKEN_KICK_TIMEOUT), call.started)
         });

@@ -1,5 +1,5 @@
 //! Checks the second part of INV-28: a kicked client gets a DISCONNECT, has time to read it, and gets the SENDACKs for
-//! its earlier SENDs.
+//! its earlier SENDs. The `kick` oracle checks the first part, that is, which connections the server kicks (closes).
 //!
 //! No DISCONNECT is required if the same device has reconnected, the user is banned, or the user has too many
 //! connections.

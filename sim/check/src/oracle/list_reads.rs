@@ -47,8 +47,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 return violation("INV-46", at, message);
             }
         }
-        // Check atomicity for each replacement of the list that overlaps the read, unless another change of the list
-        // interferes.
+        // Check atomicity for each replacement of the list that overlaps the read. Skip a replacement if another change
+        // of the same list may have taken effect between the start of the replacement and the end of the read.
         for other in h.calls.iter().filter(|o| o.started <= at && o.ended.is_none_or(|e| e >= call.started)) {
             let ApiRequest::ChangeList { channel: changed_channel, list: changed_list, change: ListChange::Set(uids) } =
                 &other.request
@@ -109,6 +109,8 @@ fn check_counts(
 }
 
 /// Checks that a read during the replacement of a list returned either the old or the new list.
+///
+/// The replacement started at time `started`, and `set` is the new list. The read ended at time `at`.
 fn check_atomic_replace(
     h: &History,
     started: u64,

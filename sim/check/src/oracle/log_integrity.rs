@@ -1,7 +1,7 @@
 //! Checks INV-1 and INV-6: the seqs of a log have no gaps, and a log holds only messages that were sent and allowed.
 //!
-//! Also checks a part of INV-14: the persisted `distributed` watermark of a channel never covers a message whose push
-//! to the recipients is still in flight.
+//! Also checks a part of INV-14: the persisted `distributed` watermark of a channel does not cover a message whose push
+//! to the recipients is still in flight. After a crash, the server pushes only the messages above this watermark again.
 
 use super::{Logs, violation};
 use crate::history::fault_windows::FaultWindows;
@@ -24,8 +24,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             Event::PhantomRow { reason: message, .. } => {
                 return violation("INV-6", *at, format!("log contains {message}"));
             }
-            // Faults are exempt: a push from an earlier leader or on an earlier link may still be in flight after its
-            // retry has been accepted.
+            // The rule is not checked during a fault window of a cluster. A push from an earlier leader, or on an
+            // earlier link, may still be in flight after its retry has been accepted.
             Event::EarlyDistributed { channel, distributed, in_flight } if !fault_windows.is_disrupted(*at, *at) => {
                 let name = h.show_channel(*channel);
                 let message = format!(

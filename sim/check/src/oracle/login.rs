@@ -1,8 +1,8 @@
 //! Checks INV-29: a CONNECT gets at most one CONNACK. The server writes nothing before the CONNACK or after a close,
 //! and writes no malformed frame.
 //!
-//! A login is accepted only if its token is valid and the user is not banned. It is rejected with AuthFail (2) only if
-//! the token is invalid, and with Ban (19) only if the user is banned.
+//! A login is accepted (reason 1) only if its token is valid and the user is not banned. It is rejected with AuthFail
+//! (2) only if the token is invalid, and with Ban (19) only if the user is banned.
 
 use super::{Logs, violation};
 use crate::history::model::verdict::is_visitor;
@@ -78,7 +78,7 @@ fn possible_auth_states(h: &History, conn: ConnIx, at: u64) -> ((bool, bool), (b
     let is_valid = |t: &wukong_proto::Text| !t.is_empty() && t == token;
     let mut token_states = (tokens.iter().any(|(t, _)| is_valid(t)), tokens.iter().any(|(t, _)| !is_valid(t)));
     if is_visitor(uid) {
-        // A visitor needs no token as long as none of the visitor's devices has one.
+        // A visitor (a uid that ends with `___vstr`) needs no token as long as none of the visitor's devices has one.
         let (own, others) = h.model().has_token(uid, info.flag, info.opened, at);
         token_states =
             (own.yes && token_states.0 || own.no && others.no, own.yes && token_states.1 || own.no && others.yes);

@@ -1,7 +1,7 @@
 //! Checks LOW-SPACE: no new message is stored while disk space is low.
 //!
-//! A message is new if it was first sent after every shard knew that space is low. It must not be stored until a shard
-//! learns that space is available again.
+//! A message is new if it was first sent after every shard knew that space is low. Such a message must not be stored
+//! until a shard learns that space is available again, or until the process restarts.
 
 use super::{Logs, violation};
 use crate::history::{Event, History, Violation};

@@ -11,8 +11,8 @@ use crate::history::fault_windows::{outages, stalled_within};
 use crate::history::{Event, History, Violation};
 
 /// Time within which a node without a majority must close its connections. The node waits five seconds for a majority,
-/// and then closes them within two more seconds (semantics 3.8.8). One more second allows for clock drift and timer
-/// delays.
+/// and then closes its connections within two more seconds (semantics 3.8.8). One more second allows for clock drift
+/// and timer delays.
 const MINORITY_CLOSE_TIMEOUT: u64 = 8 * SEC;
 /// Time for the cluster to stabilize. Covers a shutdown that uses its whole grace period, and several split votes.
 const STABILIZE_TIMEOUT: u64 = 15 * SEC;
@@ -45,7 +45,8 @@ pub fn check_minority_closes_conns(h: &History, _: &Logs) -> Result<u64, Violati
 /// Checks MAJORITY.
 ///
 /// The cluster is *unstable* while a node is not ready or a slot does not have exactly one leader. Other oracles extend
-/// their deadlines during such a period, so this check ensures that the period ends.
+/// their deadlines during such a period, and would miss a cluster that stays unstable. This check ensures that the
+/// period ends.
 pub fn check_majority_elects_leaders(h: &History, _: &Logs) -> Result<u64, Violation> {
     let end = h.events.last().map_or(0, |(at, _)| *at);
     let shutdowns = h.events.iter().filter(|(_, e)| matches!(e, Event::Crash { .. } | Event::Stopping { .. }));

@@ -1,8 +1,8 @@
 //! Checks INV-34: a user who has been a member of a channel for five seconds has a live membership row. Five seconds
 //! after the membership ends, the user has no live row. Both rules also hold across crashes.
 //!
-//! A *membership row* is stored in the user's slot and links the user to a channel. The oracle observes the rows
-//! through the API calls that list a user's channels.
+//! A *membership row* is stored in the user's slot and links the user to a channel. The row is *live* while the user is
+//! a member. The oracle observes the rows through the API calls that list a user's channels.
 //!
 //! Both users of a person channel must have a row when the first SENDACK is sent. `sim/src/world/tap.rs` checks that
 //! during the run.
@@ -17,10 +17,12 @@ use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::ids::{ChannelKey, channel_type as t};
 
 /// Computes how far membership rows may lag behind changes of member lists. A change reaches the rows asynchronously,
-/// through the outbox.
+/// through the outbox, which is a durable queue of updates for other slots.
 ///
-/// Nothing is guaranteed for five seconds after a process start, a leader change or a fault window of a cluster. The
-/// first field holds the downtimes as `(crash time, restart time)`.
+/// Nothing is guaranteed for at least five seconds after a process start, a leader change or a fault window of a
+/// cluster.
+///
+/// The first field has one entry per process start or leader change: `(time of the latest crash, time of the event)`.
 pub(super) struct OutboxLag(Vec<(u64, u64)>, FaultWindows);
 
 impl OutboxLag {
@@ -37,9 +39,9 @@ impl OutboxLag {
         Self(downtimes, FaultWindows::new(h))
     }
 
-    /// Returns the time up to which all list changes must be visible in the rows at time `at`.
+    /// Returns a time such that all list changes made up to that time must be visible in the rows at time `at`.
     ///
-    /// Returns `None` shortly after a restart or a fault window, when nothing is guaranteed.
+    /// Returns `None` shortly after a restart, a leader change or a fault window, when nothing is guaranteed.
     pub fn applied_up_to(&self, h: &History, at: u64) -> Option<u64> {
         let lag = OUTBOX_DELAY_MAX + h.pause_max + h.stall_max;
         // Each batch of outbox entries needs several disk syncs, so the duration of a slow-disk fault is added to the
@@ -115,7 +117,7 @@ fn has_live_row(
     }
 }
 
-/// Returns whether channels of this type have membership rows.
+/// Returns whether channels of this type have membership rows that make them appear in a user's conversations.
 #[must_use]
 pub(super) fn has_rows(key: &ChannelKey) -> bool {
     !matches!(key.kind, t::LIVE | t::TEMP)

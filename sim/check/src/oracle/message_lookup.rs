@@ -1,5 +1,7 @@
 //! Checks INV-38 for lookups of specific messages and of the last message: an acknowledged message is found, and every
-//! returned message matches the log. Messages with an expiry, and messages looked up by id, need not be found.
+//! returned message matches the log.
+//!
+//! The oracle does not check that a message is found if the message has an expiry, or if it is looked up by message id.
 
 use super::audience::is_visible_to;
 use super::{Logs, violation};

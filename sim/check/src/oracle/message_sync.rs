@@ -20,6 +20,10 @@ fn unlimited_window(q: &MessageSync, last: u64) -> Option<(u64, u64)> {
     window_with_limit(q, last, u64::MAX)
 }
 
+/// Returns the window of a sync that returns at most `n` messages from a log that ends at seq `last`.
+///
+/// With `pull_up`, the sync reads from `start` toward newer messages, and otherwise toward older messages. `start` is
+/// inclusive and `end` is exclusive. If both are 0, the sync returns the newest messages.
 fn window_with_limit(q: &MessageSync, last: u64, n: u64) -> Option<(u64, u64)> {
     let (start, end) = (q.start, q.end);
     let (from, to) = if last == 0 {
@@ -64,7 +68,8 @@ fn is_valid_page(q: &MessageSync, log: &[Record], seqs: &[u64], more: bool, last
     let expected = window(q, last);
     let record = |s: u64| (s as usize).checked_sub(1).and_then(|i| log.get(i));
     // The oracle does not know exactly which messages had expired, and the server skips expired messages when it fills
-    // a page. If any message can expire, only weaker checks are therefore possible.
+    // a page. So if any message can expire, the oracle checks only the order, the range and the limit, and that no
+    // message without an expiry is skipped.
     if log.iter().take(last as usize).any(|r| r.expire > 0) {
         let unlimited = unlimited_window(q, last);
         let ascending = seqs.windows(2).all(|w| w[0] < w[1]);
@@ -87,7 +92,8 @@ fn is_valid_page(q: &MessageSync, log: &[Record], seqs: &[u64], more: bool, last
         && (more || !is_truncated(q, last, expected))
 }
 
-/// Checks a page of a log in which some messages are hidden from the reader. Hidden messages do not count toward the
+/// Returns whether `seqs` and `more` are a correct response for a log in which some messages are hidden from the
+/// reader. A message is hidden if its sender restricted it to other users. Hidden messages do not count toward the
 /// limit.
 fn is_valid_page_with_hidden(q: &MessageSync, log: &[Record], seqs: &[u64], more: bool, last: u64) -> bool {
     let unlimited = unlimited_window(q, last);

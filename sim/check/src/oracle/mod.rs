@@ -203,9 +203,10 @@ struct ObservedSend {
 
 /// Returns all send attempts of the run.
 ///
-/// If a connection sent an intent several times, a SENDACK may carry the result of its own SEND or of the previous one.
-/// The `from` of such an attempt is therefore the time of the previous SEND.
+/// If a connection sent an intent several times, a SENDACK may carry the result of its own SEND or of the previous
+/// SEND. For a resend that got a SENDACK, `from` is therefore the time of the previous SEND.
 fn observed_sends(h: &History) -> Vec<ObservedSend> {
+    // By connection and intent: the times of the SENDs, and the number of SENDACKs so far.
     let mut sends: BTreeMap<(ConnIx, IntentIx), (Vec<u64>, usize)> = BTreeMap::new();
     let mut out = Vec::new();
     for (at, event) in &h.events {
@@ -235,6 +236,8 @@ fn observed_sends(h: &History) -> Vec<ObservedSend> {
     }
     for call in &h.calls {
         let (Some(intent), ApiRequest::Send(q)) = (call.intent, &call.request) else { continue };
+        // The response holds the result only if the call waited for it. The call waits if it sets `wait` or `check`, or
+        // if it has both a channel and `subscribers`.
         let result = match &call.response {
             Some(ApiResponse::Sent(sent))
                 if q.wait || q.check || !(q.channel_id.is_empty() || q.subscribers.is_empty()) =>
@@ -272,7 +275,8 @@ fn first_read_times(h: &History) -> Vec<u64> {
 
 /// Returns whether `user` is a recipient of the message between `from` and `to`.
 ///
-/// The recipients are the message's audience if it has one, and otherwise the users in its channel.
+/// If the sender restricted the message to certain users (its *audience*), they are the recipients. Otherwise the users
+/// in the message's channel are.
 fn is_recipient(h: &History, intent: IntentIx, user: UserIx, from: u64, to: u64) -> Maybe {
     let i = &h.intents[intent as usize];
     match i.channel {
@@ -294,8 +298,9 @@ impl ConnsByUser {
 
     /// Returns the connections that may receive the message, in ascending order.
     ///
-    /// This is a cheap filter to apply before [`is_recipient`]. Unless the channel has exactly two participants and the
-    /// message has no audience, it returns all connections.
+    /// This is a cheap filter to apply before [`is_recipient`]. For a message without an audience in a channel with
+    /// exactly two participants, it returns the connections of these two users. For any other message, it returns all
+    /// connections.
     fn candidates(&self, h: &History, intent: IntentIx) -> Vec<ConnIx> {
         let i = &h.intents[intent as usize];
         let pair = i.channel.filter(|_| i.audience.is_empty()).and_then(|c| h.channels[h.origin(c) as usize].pair());

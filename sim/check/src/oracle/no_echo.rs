@@ -5,7 +5,8 @@ use crate::history::{Event, History, Violation};
 use std::collections::BTreeMap;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    // The sending connection is known only if all SENDs of an intent used the same connection.
+    // By message (intent): the sending connection. It is `None` if the client sent the message on several connections,
+    // because the oracle then cannot tell which SEND was stored.
     let mut origin: BTreeMap<u32, Option<u32>> = BTreeMap::new();
     for (_, event) in &h.events {
         if let Event::SendIn { conn, intent } = *event {

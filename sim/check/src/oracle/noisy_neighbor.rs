@@ -31,7 +31,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let burst = u64::from(h.rate_limits.burst) * SEC;
     let mut users: BTreeMap<u32, RateUsage> = BTreeMap::new();
     let mut seen_conns = vec![false; h.conns.len()];
-    // Each RateLimit response must be explained by overload, not by the user's send rate.
+    // The number of RateLimit responses must not exceed the number of rejections for overload. A user's send rate alone
+    // must never cause such a response.
     let (mut checked, mut rate_limit_responses) = (0, 0);
     for (at, event) in &h.events {
         match *event {

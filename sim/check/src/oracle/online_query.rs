@@ -1,5 +1,7 @@
 //! Checks online status queries (reported as INV-41): a response lists every device that was connected during the whole
-//! call, and no device that disconnected long before it.
+//! call, and no device that disconnected long before the call.
+//!
+//! During an outage in a cluster, such as a partition, a response may omit connected devices.
 
 use super::{ConnLifetimes, IDLE_TIMEOUT_NS, Logs, conn_lifetimes, violation};
 use crate::clock::SEC;

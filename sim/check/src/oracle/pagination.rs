@@ -20,9 +20,10 @@ struct ListReads {
     full: Option<Vec<String>>,
     /// Entries of all pages, concatenated. `None` if there was no paged read.
     paged: Option<Vec<String>>,
-    /// Channels whose first message was never acknowledged. Another call may activate such a channel between the full
-    /// read and the paged read. That creates its membership rows (semantics 6.2.8), so the channel may appear in only
-    /// one of the two reads.
+    /// In a cluster, the channels that were sent a message but have no acknowledged message yet. Another call may
+    /// activate (load) such a channel between the full read and the paged read. Activation creates the rows that put
+    /// the channel in its participants' channel lists (semantics 6.2.8), so the channel may appear in only one of the
+    /// two reads.
     unacked_channels: Vec<String>,
     /// Time at which the last read ended.
     ended: u64,

@@ -1,5 +1,5 @@
-//! Checks INV-44: a message from a system account, or sent through the API without `check`, is never rejected because
-//! of a member, allow or deny list.
+//! Checks INV-44: a message is never rejected because of a member, allow or deny list if a system account sent it, or
+//! if it was sent through the API without a request for permission checks (`check`).
 //!
 //! Such a message can still be rejected because of a ban, or because its channel is disbanded.
 

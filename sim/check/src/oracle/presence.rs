@@ -13,13 +13,15 @@ use std::collections::BTreeMap;
 use wukong_api::limits::TOKEN_KICK_CLOSE_DELAY;
 use wukong_proto::Text;
 
-/// Maximum time for an update to travel between a connection's owner and its user's authority.
+/// Maximum time for an update to travel between the shard that owns a connection and the leader of the user's slot, in
+/// nanoseconds.
 pub const PROPAGATION_TIMEOUT: u64 = 5 * SEC;
 
 /// The period in which a connection may have been in its user's registry.
 pub struct Presence {
     pub conn: ConnIx,
-    /// Whether the connection has the master device level.
+    /// Whether the connection has the master device level. A login with this level closes the user's other connections
+    /// with the same device flag.
     pub master: Maybe,
     /// Time at which the client opened the connection.
     pub opened: u64,
@@ -42,6 +44,8 @@ impl Presence {
         let info = &h.conns[self.conn as usize];
         let (slot, open) = (h.slot(&h.users[info.user as usize]), self.opened..=self.ended);
         let elections = || h.leader_changes_of(slot).filter(|(at, _, on)| *on && open.contains(at)).map(|(at, ..)| at);
+        // A CONNECT that was pending during an election may have been accepted by the old leader and retried with the
+        // new one.
         let login_retried = elections().filter(|at| self.connected.is_none_or(|connected| *at <= connected));
         // A new leader rebuilds the registry (presence resync). If a connection's node is unreachable at that time, the
         // connection is left out and later closed.
@@ -49,11 +53,13 @@ impl Presence {
             fault_windows.has_outage(*at, at + RECOVERY_MARGIN)
                 && self.ended <= fault_windows.deadline(*at, PROPAGATION_TIMEOUT)
         });
+        // The slot's leader lost its link to the connection's node.
         let is_leader_link_drop = |(at, node, from): &&(u64, u8, u8)| {
             *from == info.shard >> 4 && open.contains(at) && is_slot_leader(h, slot, *node, *at)
         };
         let link_drops = h.cluster.link_drops.iter().filter(is_leader_link_drop).map(|(at, ..)| *at);
         let kicks = h.cluster.kicks.get(&self.conn).into_iter().flatten().copied();
+        // A kick removes the connection from the registry, but a fault may lose the request to close the connection.
         let kick_lost = kicks.filter(|at| fault_windows.is_disrupted(*at, at + RECOVERY_MARGIN));
         login_retried.chain(missed_resync).chain(link_drops).chain(kick_lost).collect()
     }
@@ -89,7 +95,7 @@ pub fn presences(h: &History) -> BTreeMap<&Text, Vec<Presence>> {
         let ends = [crash, closed.get(&conn).copied(), h.hooks.closed.get(&conn).copied()];
         let ended = ends.into_iter().flatten().min().unwrap_or(u64::MAX);
         // A kicked connection leaves the registry before it ends. Any connection may have been kicked, even one that
-        // finally ended for another reason, so the margin applies to all of them.
+        // finally ended for another reason, so `early_margin` applies to all connections.
         let early_margin = TOKEN_KICK_CLOSE_DELAY.as_nanos() as u64
             + PROPAGATION_TIMEOUT
             + h.pause_max
@@ -110,7 +116,7 @@ pub fn presences(h: &History) -> BTreeMap<&Text, Vec<Presence>> {
         };
         presence.possible_drops = presence.find_possible_drops(h, &fault_windows);
         // Skip a login that was rejected because of its token (reason 2) or a ban (reason 19). The exception is a
-        // CONNECT that may have been accepted first, and was retried because that response was lost.
+        // CONNECT whose first attempt may have been accepted, and that was retried because the response was lost.
         let was_accepted = |at| presence.may_have_dropped(at) && may_be_accepted(h, conn, at);
         if connack.is_some_and(|(at, reason)| matches!(reason, 2 | 19) && !was_accepted(*at)) {
             continue;

@@ -1,5 +1,5 @@
-//! Checks INV-15: a RECV is written only to a user who was a recipient at some time between the authorization of the
-//! message and the write. The system uid never receives a message.
+//! Checks INV-15: a RECV is written only to a user who was a recipient at some time between the first arrival of the
+//! message at the server and the write. The system uid never receives a message.
 
 use super::{Logs, first_read_times, is_recipient, violation};
 use crate::history::{Event, History, Violation};

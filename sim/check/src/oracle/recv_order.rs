@@ -10,6 +10,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let mut checked = 0;
     for (at, event) in &h.events {
         let Event::RecvOut { conn, channel, seq, id, dup: false, .. } = *event else { continue };
+        // A `no_persist` message has seq 0, so it has no position in the order.
         if seq == 0 {
             continue;
         }

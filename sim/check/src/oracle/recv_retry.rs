@@ -11,9 +11,10 @@ use wukong_api::limits::{RECV_RETRY_BATCH_INTERVAL, RECV_RETRY_INTERVAL, UNACKED
 
 /// Minimum time between two transmissions of a RECV.
 const RETRY_INTERVAL: u64 = 60 * SEC;
+/// The first transmission plus five retries.
 const TRANSMISSIONS_MAX: u32 = 6;
-/// Maximum time until all replicas know that a message was distributed. After that, a new leader does not push the
-/// message again.
+/// Maximum time until all replicas know that a message was distributed (pushed to its recipients). After that time, a
+/// new leader does not push the message again.
 const DISTRIBUTED_SYNC_TIMEOUT: u64 = 60 * SEC;
 
 /// The transmissions of one message to one connection.
@@ -27,8 +28,8 @@ struct RecvState {
     acked: Option<u64>,
     /// Time of the SENDACK for a SEND that followed the RECVACK, which proves that the RECVACK was processed.
     ack_processed_at: Option<u64>,
-    /// Whether the server certainly kept the message for retries (semantics 5.7.4). This is `true` if all messages
-    /// written to the connection up to this one fit in its retry buffer together.
+    /// Whether the server certainly kept the message for retries (semantics 5.7.4). This is `true` if this message and
+    /// all earlier messages on the connection together fit in the connection's retry buffer.
     is_retained: bool,
 }
 
@@ -45,8 +46,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let first_read_at = first_read_times(h);
     let mut checked = 0;
     let mut retained: BTreeMap<u32, (usize, usize)> = BTreeMap::new();
-    // Message ids of RECVACKs: those that each connection has sent since its last SEND, and those that directly
-    // preceded each SEND.
+    // Both maps hold the message ids of RECVACKs. `acks_since_send` holds those that each connection has sent since its
+    // last SEND. `acks_before_send` holds those that directly preceded each SEND.
     let mut acks_since_send: BTreeMap<u32, Vec<i64>> = BTreeMap::new();
     let mut acks_before_send: BTreeMap<(u32, u32), Vec<i64>> = BTreeMap::new();
     for (at, event) in &h.events {
@@ -79,8 +80,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     state.is_retained = *count <= UNACKED_MAX && *bytes <= UNACKED_BYTES_MAX;
                 }
                 let name = || format!("{} seq {seq} on {}", h.show_channel(channel), h.show_conn(conn));
-                // A fault can lose the acknowledgement of a push. The push is then repeated, even if the connection has
-                // already received the message, so the limits below do not apply.
+                // A fault can lose the acknowledgment of a push between two shards. The push is then repeated, even if
+                // the connection has already received the message, so the limits below do not apply.
                 if dup
                     && fault_windows.is_disrupted(
                         first_read_at[intent as usize].min(state.first_at),
@@ -145,7 +146,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
 /// Returns how long the retries of a RECV, first written at `first_at`, may have waited behind other retries on the
 /// same connection.
 ///
-/// The server writes retries in batches, one batch per `RECV_RETRY_BATCH_INTERVAL`.
+/// The server writes retries in batches, one batch per `RECV_RETRY_BATCH_INTERVAL`. A gap of about that length between
+/// two retries therefore counts as waiting time.
 fn queueing_delay(h: &History, target_conn: u32, first_at: u64) -> u64 {
     let (batch_interval, retry_at) =
         (RECV_RETRY_BATCH_INTERVAL.as_nanos() as u64, first_at + RECV_RETRY_INTERVAL.as_nanos() as u64);

@@ -1,5 +1,5 @@
-//! Checks the last part of INV-18: messages that a process stored or distributed before a graceful shutdown are not
-//! redelivered by the next process.
+//! Checks the last part of INV-18: if a process stored a message or distributed it (pushed it to its recipients) and
+//! then shut down gracefully, the next process does not redeliver that message.
 //!
 //! The DUP flag marks a redelivery, so the first RECV of such a message on a connection must not have that flag.
 //!

@@ -1,5 +1,5 @@
 //! Checks INV-42: the messages that one connection sends to one channel are stored in the order in which they were
-//! sent.
+//! sent. Messages that were sent more than once are not checked.
 
 use super::{Logs, violation};
 use crate::history::{Event, History, Violation};
@@ -15,7 +15,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             Event::SendIn { intent, .. } => *send_counts.entry(intent).or_default() += 1,
             // Ignore rows that are not in the final log. A partitioned leader writes rows that are truncated later,
             // although the sender's connection stays open. If the channel was deleted, the oracle also cannot tell
-            // which generation such a row belongs to.
+            // whether such a row belongs to the log before or after the deletion.
             Event::Stored { channel, seq, id, .. }
                 if (h.is_cluster() || h.deleted.contains(&channel))
                     && !is_in_log(h.generation(channel, id), seq, id) => {}

@@ -1,5 +1,7 @@
 //! Checks INV-50: after all faults have ended, every SEND gets a definite result, and never SystemError (reason 15,
 //! outcome unknown). Earlier in the run, a SEND may time out only if a fault or overload delayed it.
+//!
+//! SystemError is always allowed if an interceptor (a hook that must approve the message) may have given no verdict.
 
 use super::hooks::interceptors::InterceptorCalls;
 use super::{Logs, violation};
@@ -51,7 +53,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 let oldest_sent_at = pending.pop_front().unwrap_or(*at);
                 let after_recovery = recovered_at.is_some_and(|c| sent_at >= c);
                 // The timeout starts when the server decodes the SEND. Under backpressure, decoding happens later than
-                // `sent_at`. Count only the timeouts of SENDs that were decoded immediately.
+                // `sent_at`. Count only the timeouts of SENDs that were decoded immediately: their SENDACK comes within
+                // 50 ms of the earliest possible timeout.
                 let timed_out =
                     reason == 15 && (EARLIEST_TIMEOUT..EARLIEST_TIMEOUT + 50 * MS).contains(&(at - sent_at));
                 let unexplained_timeout = timed_out

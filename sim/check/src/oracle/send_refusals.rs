@@ -4,6 +4,8 @@
 //!   and a rejected message is not stored.
 //! - INV-46: a send fails if a completed API call has removed the sender's permission.
 //! - INV-6: a stored message was allowed in at least one of its attempts.
+//!
+//! SystemError and RateLimit do not depend on permissions, so this oracle accepts them for any send.
 
 use super::hooks::interceptors::InterceptorCalls;
 use super::{Logs, ObservedSend, observed_sends, violation};
@@ -56,9 +58,9 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         );
     }
     for send in &sends {
-        // Check only intents that were sent once, because two SENDs of an intent can have different results. Between
-        // them, the sender may lose its permission, or another message with the same `client_msg_no` may fail and so
-        // end a conflict.
+        // Check rejections only for messages that were sent once, because two SENDs of a message can have different
+        // results. Between them, the sender may lose its permission. Or another message with the same `client_msg_no`
+        // may fail, which ends the conflict with that message.
         let refused = send.reason.is_some_and(|r| r != 1) && send_counts.get(&send.intent) == Some(&1);
         let outcome_unknown = send.reason.is_some_and(|r| matches!(ReasonCode(r), ReasonCode::SYSTEM_ERROR));
         if refused && !outcome_unknown && stored.contains(&send.intent) {
@@ -81,7 +83,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
 /// Returns whether a SEND that got SystemError before its timeout may have been authorized after that response.
 ///
 /// The server responds early in this way if a link between nodes goes down, and the outcome is then unknown (semantics
-/// 4.10.5). The SEND may still be authorized at any time until its row is first written.
+/// 4.10.5). The SEND may still be authorized at any time until the message is first written to the log.
 fn is_allowed_after_response(h: &History, send: &ObservedSend) -> bool {
     let written = || h.events.iter().find(|(_, e)| matches!(e, Event::Stored { intent, .. } if *intent == send.intent));
     let early = h.is_cluster() && send.to - send.from < super::send_progress::EARLIEST_TIMEOUT;

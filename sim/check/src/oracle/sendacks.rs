@@ -13,7 +13,8 @@ const ACK_TIMEOUT: u64 = 10 * SEC;
 /// Maximum number of pending SENDs, across all connections, at which `ACK_TIMEOUT` applies.
 ///
 /// The timeout starts when the server decodes a SEND. The oracle cannot observe that moment, and an overloaded shard
-/// delays it. Up to this load, only reduced rate limits or a connection's limit on pending bytes can delay decoding.
+/// decodes late. Up to this number of SENDs, only reduced rate limits or a connection's limit on pending bytes can
+/// delay decoding.
 const LIGHT_LOAD_PENDING_MAX: usize = 200;
 /// SENDACK timeout if backpressure may have delayed the decoding of the SEND.
 const OVERLOAD_ACK_TIMEOUT: u64 = 60 * SEC;

@@ -1,9 +1,9 @@
 //! Checks the last part of INV-14: a connection is closed as slow only if its client is not reading and its output
-//! buffer has exceeded the limit.
+//! buffer has exceeded the limit. The comments in `check` explain a few exceptions for clients that are reading.
 //!
 //! The output buffer has two limits (semantics 2.4.4). Above the lower one, the connection is *lagging*: the server
-//! skips its messages, and later *catches up* by reading them from the log in pages. Above the higher one, the server
-//! closes the connection.
+//! skips its messages, and the connection later *catches up* on them from the log, one page at a time. Above the higher
+//! one, the server closes the connection.
 //!
 //! The server may also close a lagging connection, so that the client reconnects and syncs. It must not send a
 //! DISCONNECT in that case, because SDKs treat a DISCONNECT as a kick.
@@ -23,17 +23,17 @@ const CATCH_UP_TIMEOUT: u64 = 5 * SEC;
 /// Maximum time that a write stays in the output buffer if the client is reading.
 const WRITE_DELAY_MAX: u64 = MS;
 
-/// Latency between shards at or above which a connection may catch up more slowly than a busy group produces messages.
-/// A connection catches up by one page per round trip.
+/// Latency between shards, in nanoseconds, at which a lagging connection may no longer keep up with a busy group. A
+/// connection catches up by only one page per round trip between shards.
 const SLOW_SHARD_MSG_LATENCY: u64 = 10 * MS;
 
 /// Returns whether slow shard messages explain why `conn` did not catch up.
 ///
-/// This requires a cluster with a high shard message latency, and that the connection got at least four catch-up pages
-/// in the last second before it was closed.
+/// This requires a cluster with a high shard message latency. Also, the connection must have received at least four
+/// catch-up pages in the last second before it was closed.
 fn is_catch_up_too_slow(h: &History, conn: ConnIx, closed_at: u64) -> bool {
     // `turn` is the time of the connection's latest RECV, and `written` counts its RECVs at that time. RECVs with the
-    // same time belong to one turn of the shard.
+    // same time belong to one turn (one iteration of the shard's event loop).
     let (mut turn, mut written, mut caught_up) = (0, 0, 0);
     for (at, event) in h.events.iter().filter(|(at, _)| *at <= closed_at && closed_at <= at + SEC) {
         match *event {
@@ -94,9 +94,9 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             continue;
         }
         // A scenario's reduced buffer limit can be smaller than the responses to one burst of requests. The shard may
-        // then close the connection before it learns that the client has read them. This is excused only if pushed
-        // messages fill at most a quarter of the limit, because pushes must stop once the user's shard learns that the
-        // connection lags.
+        // then close the connection before it learns that the client has read the responses. Such a close is excused
+        // only if pushed messages fill at most a quarter of the limit. More pushed bytes would be a bug, because pushes
+        // must stop once the user's shard learns that the connection lags.
         let ConnInfo { buffered_since, peak_buffered, buffered_push_bytes, .. } = h.conns[conn as usize];
         let is_burst = *at <= buffered_since + WRITE_DELAY_MAX && 4 * buffered_push_bytes <= h.output_buffer_limits.1;
         let filled_by_responses = small_limits && threshold == h.output_buffer_limits.1 && is_burst;

@@ -1,13 +1,15 @@
 //! Checks INV-48 for stream messages, which the backend updates by appending events. Each event belongs to a *lane*,
-//! one stream of updates to the message.
+//! one stream of updates to the message. A *delta* event appends text to its lane. A *snapshot* event replaces all
+//! earlier text of its lane.
 //!
-//! - The events of a message are numbered without gaps, and each is applied once. Deltas get no event seq of their own.
+//! - The events of a message are numbered without gaps by their *event seq*, and each is applied once. Deltas get no
+//!   event seq of their own.
 //! - A lane that has ended never changes.
-//! - The text of a lane is the result of its accepted deltas.
+//! - The text of a lane is the result of its accepted deltas and snapshots.
 //! - EVENT frames go only to the message's recipients (reported as INV-13).
 //!
-//! The simulated texts consist of tokens that identify their events (`sim/src/world/client/stream.rs`). A *delta* event
-//! appends `[n]`. A *snapshot* event replaces all earlier text with `(n)`.
+//! The simulated texts consist of tokens that identify their events (`sim/src/world/client/stream.rs`). A delta has the
+//! token `[n]`, and a snapshot has the token `(n)`.
 
 use super::{Logs, is_recipient, violation};
 use crate::history::{Call, Event, History, Violation};
@@ -136,7 +138,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         h.events.iter().filter(|(_, e)| e.resets_volatile_state()).map(|(at, _)| *at).collect();
     // A new leader of a slot has none of the previous leader's in-memory text, even if it is the same node.
     state_resets.extend(h.leader_changes.iter().filter(|_| h.nodes > 1).map(|(at, ..)| *at));
-    // Text is also lost if a deposed leader accepted it before it learned of its successor.
+    // Text is also lost if an old leader accepted it before it learned that another node had become the leader.
     state_resets.extend(h.calls.iter().map(|c| c.started).filter(|at| h.cluster.unstable.overlaps(*at, *at)));
     for call in &h.calls {
         let Some(ApiResponse::Messages(page)) = &call.response else { continue };
@@ -195,8 +197,8 @@ fn check_lane_ends(msg_no: &Text, message: &EventLog<'_>) -> Result<(), Violatio
         message.iter().filter(|a| a.has_type("stream.finish") && a.may_be_applied()).map(|a| a.started).min();
     for a in message.iter().filter(|a| !a.is_delta()) {
         let Some(at) = a.accepted else { continue };
-        // The response to a retry can report that the lane ended after the event was first accepted. So use the time of
-        // that response, not the time of acceptance.
+        // The response to a retry can report a lane end that happened after the event was first accepted. So use the
+        // time of that response, not the time of acceptance.
         for (_, status, _, ended) in a.responses.iter().filter(|t| t.1.is_terminal()) {
             record_end(&a.lane, *ended, *status);
         }

@@ -60,6 +60,8 @@ pub(super) fn single_fault(base: &Scenario) -> Option<Scenario> {
             u64::from(nodes) * 4 * SEC,
         ),
     };
+    // `group` is the share of SENDs that go to a group, per mille. `offline` is the number of group members that never
+    // connect. A hang gets large, busy groups, so that it can start in the middle of a fan-out.
     let (think, group, offline) = if kind == FaultKind::Hang { (400 * MS, 700, 600) } else { (SEC, 300, 0) };
     let users = rng.between(6, 12) as u32;
     let backend = Backend {

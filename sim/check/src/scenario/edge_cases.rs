@@ -81,8 +81,8 @@ fn single_group(_: &mut Rng, s: &mut Scenario) {
     (p.users, p.group, p.idle, p.abort, p.disconnect, p.garbage) = (6, 1_000, 0, 0, 0, 0);
 }
 
-/// Makes backends restrict messages to an audience, request permission checks for messages, and set `whitelist_only` on
-/// users. Also increases the rate of reads.
+/// Makes backends restrict messages to certain users (an audience), request permission checks for messages, and set the
+/// `whitelist_only` flag on users. Also increases the rate of reads.
 fn permissions(rng: &mut Rng, s: &mut Scenario) {
     for b in &mut s.backends {
         (b.audience, b.check_permissions, b.whitelist_only) =
@@ -92,7 +92,7 @@ fn permissions(rng: &mut Rng, s: &mut Scenario) {
     }
 }
 
-/// Makes clients close their connection before CONNACK arrives.
+/// Makes clients close some of their connections before CONNACK arrives.
 fn early_close(rng: &mut Rng, s: &mut Scenario) {
     let share = *rng.pick(&[50, 200, 500]);
     s.populations.iter_mut().for_each(|p| p.early_close = share);
@@ -127,7 +127,8 @@ fn late_shard(rng: &mut Rng, s: &mut Scenario) {
     s.node.shard_delay = Nanos(if s.node.shards > 1 { rng.between(500, 6_000) * MS } else { 0 });
 }
 
-/// Pauses a shard for longer than the request timeouts and then crashes its process.
+/// Pauses a shard for longer than the request timeouts and then crashes its process. Does nothing if the run is shorter
+/// than 20 seconds.
 fn long_pause(rng: &mut Rng, s: &mut Scenario) {
     if s.run.length.0 < 20 * SEC {
         return;

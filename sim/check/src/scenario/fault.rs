@@ -1,4 +1,4 @@
-//! The `fault` lines of a scenario.
+//! The `fault` lines of a scenario, which is the text description of a simulation run.
 //!
 //! All faults are generated or written by hand before the run starts. They are never chosen randomly per event, so a
 //! failing scenario can be shrunk by removing faults.
@@ -58,7 +58,7 @@ pub enum FaultKind {
     Reset,
     /// The latency of all links between nodes is multiplied by `amount`.
     SlowNet,
-    /// Clients and backends pause, so that channels quiesce.
+    /// Clients and backends pause, so that channels quiesce (stop their timers and heartbeats).
     Idle,
     /// The operator deletes the channel with index `after` (modulo the channel count) and retries until the call
     /// succeeds.
@@ -69,7 +69,8 @@ pub enum FaultKind {
     /// The node writes `after` more RECVs and then pauses for `duration` at the next RECV, possibly in the middle of a
     /// fan-out.
     Hang,
-    /// The receiver or interceptor `to` handles a fraction `share` of its calls as specified by `mode`.
+    /// The hook receiver or interceptor with ID `to` misbehaves, as specified by `mode`, in a fraction `share` of its
+    /// calls.
     Hook,
 }
 
@@ -121,9 +122,10 @@ pub enum RowKind {
     Assignment,
     /// Stream events of messages.
     Events,
-    /// A slot's outbox entries, and its rows that mark replaced lists (such as member lists) for removal.
+    /// A slot's outbox entries, and the rows that mark replaced member, deny and allow lists for removal.
     Outbox,
-    /// A channel's head row and dirty marker.
+    /// A channel's head row, which summarizes its log, and its dirty marker, which says that the head row may be behind
+    /// the log.
     Head,
     /// Log entries and epoch markers.
     Log,

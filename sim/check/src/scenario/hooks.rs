@@ -1,5 +1,8 @@
 //! The `hooks`, `feed` and `interceptor` lines of a scenario, and the generator for them and for hook faults.
 //!
+//! A *hook* is a call from the server to a *receiver*, such as a webhook or a plugin. A *dead letter* holds hook events
+//! that the server has stopped retrying.
+//!
 //! A scenario without these lines runs without hooks.
 
 use super::Scenario;
@@ -87,7 +90,7 @@ lines! {
         poison: u32 = 0,
         /// A channel type that the feed excludes. 0 excludes none.
         exclude_type: u8 = 0,
-        /// Whether the feed includes commands.
+        /// Whether the feed includes commands (messages with the `sync_once` flag).
         commands: bool = true,
         /// In an `offline` feed, whether any connection makes a user count as online. If `false`, only a connection
         /// with the master device level does.

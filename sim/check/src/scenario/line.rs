@@ -1,4 +1,5 @@
-//! Parsing and formatting of scenario lines, which consist of a keyword and `key=value` pairs.
+//! Parsing and formatting of scenario lines, which consist of a keyword and `key=value` pairs. A scenario is the
+//! complete input of a simulation run.
 //!
 //! An omitted key has its default value, and formatting omits keys that have their default value.
 
@@ -39,8 +40,8 @@ macro_rules! numbers {
 }
 numbers!(u8 u16 u32 u64 i64);
 
-/// A page size (the number of items per step) for all paged operations of the server. `None`, written `default`, keeps
-/// the production page size of each operation.
+/// The page size for the server's paged operations, which process a long list in steps. The page size is the number of
+/// items per step. `None`, written `default`, keeps the production page size of each operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PageSize(pub Option<u32>);
 

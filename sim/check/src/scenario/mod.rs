@@ -3,7 +3,12 @@
 //! Each line has a keyword and `key=value` pairs. The keys are the field names of the corresponding struct. Durations
 //! need a unit (`3s`, `20ms`, `5us`, `7ns`), ranges are written `1ms..20ms`, and booleans are `on` or `off`.
 //!
-//! Save the text to reproduce a run. A seed produces a different scenario whenever the generator changes.
+//! A run has an *active phase*, in which the workload and the faults run, and then a *recovery phase* without faults.
+//! The workload comes from *populations* (sets of simulated users and their devices) and from *backends* (simulated
+//! application servers that call the API). A *command* is a message with the `sync_once` flag.
+//!
+//! The generator in [`plan`] creates a scenario from a seed. To reproduce a run later, save the text of its scenario:
+//! after a change to the generator, the same seed may produce a different scenario.
 
 mod cluster;
 pub mod edge_cases;
@@ -57,7 +62,8 @@ pub enum PopulationKind {
 pub enum RecoveryLength {
     /// The run ends after the final checks.
     Short,
-    /// After the final checks, the run stays idle until all channels should have quiesced and been evicted from memory.
+    /// After the final checks, the run stays idle until all channels should have quiesced (stopped their timers) and
+    /// been unloaded from memory.
     Long,
 }
 
@@ -70,24 +76,28 @@ lines! {
         shards: u8 = 1,
         /// Number of slots. Must be above 0.
         slots: u16 = 64,
-        /// Number of rows that a slot caches in memory: 0 (`0`), 3 (`small`) or the default (`large`).
+        /// Number of rows in a slot's overlay (its in-memory row cache): 0 (`0`), 3 (`small`) or the default (`large`).
+        ///
+        /// In a cluster, the two reduced sizes also make replication to a peer pause as soon as 200 bytes are queued
+        /// for that peer.
         overlay: Size = Size::Large,
         /// Size of the deduplication cache: 0 bytes (`0`), 512 bytes (`small`) or the default (`large`).
         dedup: Size = Size::Large,
         /// Number of work messages (logins and chat messages) that may be in flight from one shard to another: 64
         /// (`0`), 200 (`small`) or the default (`large`).
         credit: Size = Size::Large,
-        /// Exercises the encoding of shard messages. 0 disables this.
+        /// Exercises the encoding of shard messages (the messages that shards send to each other). 0 disables this.
         ///
         /// On a standalone node, one of every `wire` shard messages is encoded and decoded. In a cluster, a frame
         /// between nodes carries at most `wire * 256` bytes of shard messages.
         wire: u32 = 0,
-        /// Output buffer size at which a connection is marked as lagging: 2 KiB (`0`), 16 KiB (`small`) or the default
-        /// (`large`).
+        /// Output buffer size at which a connection is marked as lagging (its client reads too slowly): 2 KiB (`0`), 16
+        /// KiB (`small`) or the default (`large`). Call this size the lag threshold.
         ///
         /// The two reduced sizes also change two other limits. First, the connection is closed when its buffer reaches
-        /// eight times this size plus 24 KiB, instead of twice this size. Second, if no payload is larger than this
-        /// size, a client that does not read may miss only 256 messages instead of 1,024.
+        /// eight times the lag threshold plus 24 KiB, instead of twice the threshold. Second, a lagging connection may
+        /// miss only 256 messages instead of 1,024. The second change applies only if no population has a `payload`
+        /// above the threshold.
         output_buffer: Size = Size::Large,
         /// Limits of conversation sync. With `0`, the server reads a user's stored rows 2 at a time and returns at most
         /// 3 conversations. With `small`, it reads them 3 at a time. `large` uses the defaults.
@@ -105,23 +115,25 @@ lines! {
         token_auth: bool = false,
         /// Whether a manager token is configured.
         manager_token: bool = false,
-        /// Whether a message in a person channel requires the sender to be on the recipient's allow list.
+        /// Whether a message in a person channel (a chat between two users) requires the sender to be on the
+        /// recipient's allow list. A recipient with `allow_stranger` is exempt.
         person_whitelist: bool = false,
         /// Whether the nodes of a cluster compare and repair the logs of quiesced channels (anti-entropy). These
         /// repairs can hide replication bugs, so some scenarios disable them.
         anti_entropy: bool = true,
         /// Whether a cluster has the *cluster slot*, an additional slot that stores the cluster-wide state. All
-        /// generated clusters have it. It changes the timing, so some older scenario files reproduce their case only
-        /// without it.
+        /// generated clusters have this slot. It changes the timing of a run, so some older scenario files reach the
+        /// situation that they test only if the slot is disabled.
         cluster_slot: bool = false,
         /// Duration by which one shard starts later than the others, at every process start.
         shard_delay: line::Nanos = line::Nanos(0),
         /// Additional duration of each disk sync during the first second after a process starts.
         cold_sync: line::Nanos = line::Nanos(0),
-        /// Number of entries that a slot's log retains. A follower that is further behind gets a snapshot in small
-        /// chunks (usually 3 rows). 0 selects the production settings. Applies only to clusters.
+        /// Number of applied entries that a slot's log retains. The log retains up to twice as many for a lagging
+        /// follower. A follower that is further behind gets a snapshot in small chunks (usually 3 rows). 0 selects the
+        /// production settings. Applies only to clusters.
         log_entries: u64 = 0,
-        /// Seed for the hash maps of the core. It must not affect anything that clients see.
+        /// Seed for the hash maps of the server's core. It must not affect anything that clients see.
         hash_seed: u64 = 0,
     }
 }
@@ -152,9 +164,9 @@ impl Node {
     #[must_use]
     pub fn page_sizes(&self) -> PageSizes {
         let Some(size) = self.page_size.0 else { return PageSizes::default() };
-        // Keep the default limit on loads in flight if a cluster has the smallest conversation limits. The checks at
-        // the end of a run request all conversation pages of all users at once, and each request reads all rows of its
-        // user.
+        // If a cluster has the smallest conversation limits, keep the default for `loads`, the limit on concurrent
+        // storage reads. Such a run needs many reads: the checks at the end request all conversation pages of all users
+        // at once, and each request reads all rows of its user.
         let loads = if self.nodes > 1 && self.conversations == Size::Zero { PageSizes::default().loads } else { size };
         PageSizes { snapshot: PageSizes::default().snapshot, loads, ..PageSizes::all(size) }
     }
@@ -234,9 +246,10 @@ lines! {
         /// Maximum payload size in bytes.
         payload: u32 = 64,
         /// Number of messages that each user sends by following a fixed script that does not depend on timing. With 0,
-        /// devices choose random actions until the active phase ends.
+        /// there is no script, and devices choose random actions until the active phase ends.
         scripted_sends: u32 = 0,
-        /// Whether the two scripted users of a channel take turns, which makes the order of its messages deterministic.
+        /// With `scripted_sends`: whether the two users of each channel take turns sending. This makes the order of the
+        /// channel's messages independent of timing.
         alternate: bool = false,
         /// Fraction of the RECVs that are acknowledged immediately, per mille.
         ack: u32 = 950,
@@ -273,7 +286,7 @@ lines! {
         impostors: u32 = 0,
         /// Interval at which all connections of the population are aborted. 0 disables this.
         storm: line::Nanos = line::Nanos(0),
-        /// Fraction of the users that have a visitor uid, per mille.
+        /// Fraction of the users that have a visitor uid (a uid that ends in `___vstr`), per mille.
         visitors: u32 = 0,
         /// Fraction of the SENDs that go to a group, per mille.
         group: u32 = 0,
@@ -298,8 +311,8 @@ lines! {
         bad_channel: u32 = 5,
         /// Fraction of the SENDs without a `client_msg_no`, per mille.
         no_msg_no: u32 = 20,
-        /// Fraction of the SENDs that are not encrypted, per mille. This also sets the probability that a client sends
-        /// a message before CONNACK, which is four times as high.
+        /// Fraction of the SENDs that are not encrypted, per mille. Four times this value is also the probability that
+        /// a client sends a message before it receives CONNACK.
         unencrypted: u32 = 20,
         /// Fraction of the SENDs in person channels that users address to themselves, per mille.
         to_self: u32 = 5,
@@ -313,7 +326,7 @@ lines! {
         population: u32 = 0,
         /// Number of channels.
         count: u32 = 1,
-        /// The channel type (semantics 4.5), from 2 to 255.
+        /// The channel type (section 4.5 of docs/spec/semantics.md), from 2 to 255.
         channel_type: u8 = 2,
         /// Fraction of the population's users that are initially members, per mille.
         share: u32 = 800,
@@ -373,7 +386,8 @@ lines! {
         undo: u32 = 700,
         /// Fraction of the API sends that ask the server to respond only when the outcome is known, per mille.
         wait: u32 = 500,
-        /// Fraction of the backend's group messages that have an audience, per mille.
+        /// Fraction of the backend's group messages that have an audience (a list of the users who may see the
+        /// message), per mille.
         audience: u32 = 0,
         /// Fraction of the backend's messages for which the server checks the sender's permissions, per mille.
         check_permissions: u32 = 0,

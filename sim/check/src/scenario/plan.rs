@@ -1,7 +1,10 @@
-//! Generates a scenario from a seed.
+//! Generates a scenario (the complete input of a simulation run) from a seed.
 //!
 //! Each seed chooses which kinds of faults are enabled (swarm testing), how heavy the load is, and how often clients
 //! act.
+//!
+//! The arguments of `Rng::chance` are probabilities per mille. The string passed to `Rng::fork` is an arbitrary label
+//! that selects an independent random stream. Changing a label changes what existing seeds generate.
 
 use super::edge_cases;
 use super::fault::{CrashSurvival, Fault, FaultFields, FaultKind, Target, Trigger};
@@ -14,14 +17,15 @@ use crate::rng::Rng;
 /// Milliseconds per hour.
 pub const HOUR_MS: i64 = 3_600_000;
 
-/// Generates a standalone scenario without hooks that runs for at least `events` inputs.
+/// Generates a scenario for a standalone node, without hooks. The run aims to give the shards at least `events` inputs.
 #[must_use]
 pub fn generate(seed: u64, events: u64) -> Scenario {
     let mut rng = Rng::fork(seed, "plan", 0);
     let think: u64 = *rng.pick(&[20 * MS, 100 * MS, 100 * MS, 500 * MS, 500 * MS, 5 * SEC, 20 * SEC]);
     let workload = Workload::generate(&mut rng, think);
     let devices: u64 = workload.populations.iter().map(|p| u64::from(p.users * p.devices.div_ceil(2))).sum();
-    // The length is an estimate. If it is too short, the run continues until it has processed `events` inputs.
+    // The length is an estimate. If it is too short, the run continues until it has processed `events` inputs, but for
+    // at most ten times the length.
     let inputs_per_action = if workload.groups.is_empty() { 25 } else { 60 };
     let length = (events / inputs_per_action / devices.max(1) * think).clamp(3 * SEC, 3600 * SEC) / MS * MS;
     let mut s = Scenario {
@@ -47,8 +51,8 @@ pub fn generate(seed: u64, events: u64) -> Scenario {
     s.node.shard_output_buffer = *limits_rng.pick(&[Size::Zero, Size::Small, Size::Large, Size::Large]);
     if let Some(size) = *Rng::fork(seed, "pages", 0).pick(&[None, Some(2), Some(3)]) {
         s.node.page_size = PageSize(Some(size));
-        // With only 2 or 3 members per page, the simulated users already fill several pages, so no offline members are
-        // needed.
+        // Offline members only serve to make a member list longer than one page. With 2 or 3 members per page, the
+        // simulated users already fill several pages, so remove the offline members.
         s.groups.iter_mut().for_each(|g| (g.offline_first, g.offline) = (0, 0));
         // With such small pages, paged operations need hundreds of times more steps. At the highest latencies, the
         // server could not keep up with the clients, and the oracles could not check any time limit. Cap the latencies,
@@ -143,10 +147,10 @@ fn generate_for_nodes(nodes: u8, seed: u64, events: u64) -> Scenario {
     s
 }
 
-/// Generates a scenario in which one node is down while the only slot grows. When the node returns, it needs a snapshot
-/// that is larger than the credit window of a link.
+/// Generates a scenario in which one node is down while the data of the only slot grows. When the node returns, it
+/// needs a snapshot that is larger than the credit window (the flow control limit) of the link between two nodes.
 ///
-/// The snapshot transfer can complete only if credit is returned while the transfer is in progress.
+/// The snapshot transfer can complete only if the receiving node returns credit while the transfer is in progress.
 fn large_snapshot(s: &Scenario, rng: &mut Rng) -> Scenario {
     let node = Target::Node(rng.below(u64::from(s.node.nodes)) as u8);
     let crash =
@@ -162,7 +166,8 @@ fn large_snapshot(s: &Scenario, rng: &mut Rng) -> Scenario {
     }
 }
 
-/// Adds faults that delete channels between `from` and `to`. The next write to a deleted channel recreates it.
+/// Adds faults that delete channels at times between `from` and `to`, in nanoseconds. The next write to a deleted
+/// channel recreates it.
 fn add_channel_deletes(faults: &mut Vec<Fault>, rng: &mut Rng, from: u64, to: u64) {
     for _ in 0..rng.between(1, 4) {
         let (at, after) = (Nanos(rng.between(from, to) / US * US), rng.below(16) as u32);
@@ -302,7 +307,8 @@ pub(super) fn has_slow_readers(s: &Scenario) -> bool {
 
 /// Keeps only the first population and makes its clients often stop reading while they continue to send.
 ///
-/// These clients exceed both the limit on missed messages and the limit on buffered responses.
+/// These clients exceed two limits of a connection: the number of messages that it may miss while it lags, and the size
+/// of the responses in its output buffer.
 fn make_slow_readers(s: &mut Scenario) {
     (s.node.rate_limit, s.node.shard_output_buffer) = (Size::Large, Size::Large);
     // The run must be long enough, because the server closes a lagging connection only after the client has read
@@ -426,6 +432,7 @@ fn fault_fields(rng: &mut Rng, kind: FaultKind, length: u64, shards: u8) -> Faul
         FaultKind::LowSpace => f.duration = ms(rng, 100, 9_000),
         FaultKind::Pause => {
             f.duration = ms(rng, 10, 12_000);
+            // 255 means all shards.
             f.shard = if rng.chance(300) { 255 } else { rng.below(u64::from(shards)) as u8 };
         }
         FaultKind::Storm => f.share = rng.between(200, 1000) as u32,

@@ -118,7 +118,7 @@ lines! {
         bytes: u32 = 8,
         /// Number of messages in `send`.
         times: u32 = 1,
-        /// The start seq in `sync`.
+        /// The message sequence number (seq) at which `sync` starts.
         start: u64 = 0,
         /// The end seq in `sync`. 0 means no bound.
         end: u64 = 0,

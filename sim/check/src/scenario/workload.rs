@@ -1,5 +1,7 @@
-//! Generates the workload of a scenario: client populations, their groups, and the backends that make API calls while
-//! the clients chat.
+//! Generates the workload of a scenario: populations (sets of simulated clients), their group channels, and the
+//! backends that make API calls while the clients chat.
+//!
+//! Probabilities, including each `share` and the arguments of `Rng::chance`, are per mille.
 
 use super::line::Nanos;
 use super::{Backend, Groups, Population, PopulationKind};
@@ -59,7 +61,7 @@ impl Workload {
         workload
     }
 
-    /// Adds the groups of a population and, usually, a backend for it.
+    /// Adds the groups of population `p` and, usually, a backend for it. Adds nothing if `p` never sends to groups.
     fn add_groups(&mut self, rng: &mut Rng, population_ix: u32, p: &Population) {
         if p.group == 0 {
             return;
@@ -72,8 +74,8 @@ impl Workload {
         };
         g.share = *rng.pick(&[1000, 900, 600]);
         if rng.chance(if hot { 500 } else { 80 }) {
-            // The server reads members in pages of 512. Put about that many offline members before the simulated users,
-            // so that the members at the page boundary are connected users.
+            // The server reads members in pages of 512. Add about that many offline members whose uids sort before
+            // those of the simulated users. The page boundary then falls among the connected users.
             g.offline_first = rng.between(508, 512) as u32;
             g.offline = g.offline_first + rng.below(40) as u32;
             g.count = 1;

@@ -1,7 +1,9 @@
 //! Actions that simulated devices start by themselves: logins, pings, random actions and the `step` lines of a
 //! scenario.
 //!
-//! A population is a set of generated users whose devices share one configuration. Probabilities are in per mille.
+//! A population is a set of generated users whose devices share one configuration. The *active phase* is the part of a
+//! run in which the workload and the faults run. A *frozen* connection is one whose client has stopped reading.
+//! Probabilities are in per mille.
 
 use super::DeviceState;
 use super::json::{CONNECT_ID, DISCONNECT_ID, PING_ID};
@@ -112,7 +114,8 @@ impl<M: SimStateMachine> World<M> {
         self.flush_to_server(conn);
     }
 
-    /// Sends a PING and schedules the next one. After the active phase, all devices send pings.
+    /// Sends a PING and schedules the next one. During the active phase, only devices with `sends_pings` do so. After
+    /// it, all devices do.
     pub(crate) fn on_ping_timer(&mut self, device: u32, conn: ConnIx) {
         let d = &self.devices[device as usize];
         if d.state != DeviceState::Active(conn) || !(d.sends_pings || self.phase > Phase::Active) {
@@ -147,7 +150,8 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         let d = &mut self.devices[device as usize];
-        // An impostor never has a valid token. Its token is chosen separately below.
+        // In the active phase, 5% of the logins use a wrong token. This does not apply to an impostor, which is a
+        // device that never has a valid token. Its token is chosen separately below.
         let wrong_token =
             self.scenario.node.token_auth && self.phase == Phase::Active && d.rng.chance(50) && !d.is_impostor;
         let client_timestamp = self.wall_ms(self.conns[conn as usize].node) as i64;

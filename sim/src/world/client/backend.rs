@@ -1,5 +1,5 @@
 //! A simulated application backend. While users chat, the backend uses the API to change members, deny and allow lists,
-//! channel flags and tokens. It also sends its own messages.
+//! channel flags and tokens. It also sends its own messages, including *commands* (messages with the `sync_once` flag).
 //!
 //! Each backend manages one population, which is a set of generated users. In this file, `index` is the index of a
 //! backend in `World::backends`, and probabilities are in per mille.
@@ -149,8 +149,8 @@ impl<M: SimStateMachine> World<M> {
         self.call(request, false, logs);
     }
 
-    /// Changes the members of a random group. After an injected storage read error, this may be scheduled to run before
-    /// the server retries the read.
+    /// Changes the members of a random group. After injecting a storage read error, the simulator may schedule this
+    /// call so that the members change before the server retries the read.
     pub(crate) fn change_random_members(&mut self) {
         if self.phase == Phase::Active && !self.backends.is_empty() {
             let index = self.rng.clients.index(self.backends.len());
@@ -169,8 +169,8 @@ impl<M: SimStateMachine> World<M> {
                 uids.push(self.history.users[user as usize].clone());
             }
         }
-        // Sometimes add more uids than one slot command can hold. The server must then build the new list with several
-        // commands before it replaces the old one.
+        // Sometimes add more uids than one slot command (an entry of the slot's log) can hold. The server must then
+        // build the new member list with several slot commands before it replaces the old list.
         if self.backends[index].rng.chance(60) {
             let uids_per_command = self.history.page_sizes.command_uids;
             uids.extend(
@@ -312,8 +312,9 @@ impl<M: SimStateMachine> World<M> {
         self.call(ApiRequest::FindMessages { locator, seqs, ids: Vec::new(), client_msg_nos }, false, vec![channel]);
     }
 
-    /// Records a new API message in the history as an [`Intent`], which describes what the sender meant to send. `log`
-    /// is the channel that should store the message. API messages have no `client_seq`.
+    /// Records a new API message in the history as an [`Intent`], which describes what the sender meant to send, and
+    /// returns the index of the intent. `log` is the channel that should store the message. API messages have no
+    /// `client_seq`.
     pub(super) fn add_api_intent(
         &mut self,
         from: &Text,
@@ -338,8 +339,9 @@ impl<M: SimStateMachine> World<M> {
         ix
     }
 
-    /// Randomly enables the permission check, restricts the message to an audience, or does neither. Records the choice
-    /// in `intent`, and returns a request that has default values in all other fields.
+    /// Randomly enables the permission check, restricts the message to an audience (a list of users), or does neither.
+    /// Records the choice in `intent`. Returns a request with the chosen options and with default values in all other
+    /// fields.
     pub(super) fn random_send_options(&mut self, index: usize, intent: IntentIx) -> SendRequest {
         let (config, i, rng) =
             (&self.scenario.backends[index], &self.history.intents[intent as usize], &mut self.backends[index].rng);
@@ -458,7 +460,8 @@ impl<M: SimStateMachine> World<M> {
         self.call_with_intent(request, intent);
     }
 
-    /// Picks a random user, and logs out all of that user's devices that have the same device flag as the first one.
+    /// Picks a random user, and logs out all devices of that user that have the same device flag as the user's first
+    /// device.
     fn quit_devices(&mut self, index: usize) {
         let (user, uid) = self.random_user(index);
         let flag = self.devices.iter().find(|d| d.user == user).map_or(0, |d| d.flag);

@@ -72,7 +72,8 @@ impl<M: SimStateMachine> World<M> {
             let channel = self.history.intern_channel(key.clone(), parties);
             self.history.intern_command_channel(channel);
             let digits = 5 + g.uid_padding as usize;
-            // Members that never log in. The prefix makes their uids sort before or after those of the other members.
+            // Members that never log in. The prefix "a" or "z" makes their uids sort before or after those of the other
+            // members.
             let mut members: Vec<Text> = (0..g.offline)
                 .map(|i| Text::from(format!("{}{line}x{i:0digits$}", if i < g.offline_first { "a" } else { "z" })))
                 .collect();
@@ -93,7 +94,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Returns the channel and its command channel. A membership change reads both logs.
+    /// Returns the channel and its command channel, which stores its `sync_once` messages. A membership change reads
+    /// the logs of both.
     pub(crate) fn logs_of(&mut self, channel: ChannelIx) -> Vec<ChannelIx> {
         vec![channel, self.history.intern_command_channel(channel)]
     }
@@ -105,8 +107,8 @@ impl<M: SimStateMachine> World<M> {
             t::CUSTOMER_SERVICE => (format!("{}|desk{line}x{n}", uid(a)), vec![a]),
             t::COMMUNITY_TOPIC => (format!("com{line}@topic{n}"), Vec::new()),
             t::VISITORS => (uid(a).to_string(), vec![a]),
-            // The IDs of agent channels and person channels both have the form `x@y`. Use the opposite order of the
-            // person channel of `a` and `b`, so that channel IDs stay unique in the simulation.
+            // The IDs of agent channels and person channels both have the form `x@y`. Order the two uids in the
+            // opposite way from the person channel of `a` and `b`, so that channel IDs stay unique in the simulation.
             t::AGENT => {
                 let (a, b) = if *channel::compose(uid(a), uid(b)) == *format!("{}@{}", uid(a), uid(b)) {
                     (b, a)

@@ -3,8 +3,9 @@
 //! Devices log in, send and receive through the `Session` of the client crate. They encode frames themselves for the
 //! cases that `Session` does not support: JSON-RPC, deliberate protocol violations and delayed acknowledgements.
 //!
-//! A population is a set of generated users whose devices share one configuration. An intent describes a message that a
-//! device means to send; all retries of the message share one intent.
+//! A *population* is a set of generated users whose devices share one configuration. An *intent* describes a message
+//! that a device means to send; all retries of the message share one intent. The *active phase* is the part of a run in
+//! which the workload and the faults run.
 
 pub mod actor;
 pub mod backend;

@@ -1,5 +1,9 @@
 //! Makes API calls for simulated clients and backends. These include the message syncs, conversation syncs and command
 //! syncs that a client application requests through its backend.
+//!
+//! A *command* is a message with the `sync_once` flag. Each channel has a separate *command channel* that stores its
+//! commands. The *active phase* of a run, which has the workload and the faults, is followed by a fault-free *recovery
+//! phase*.
 
 use crate::state_machine::SimStateMachine;
 use crate::world::{Phase, World};
@@ -14,11 +18,12 @@ impl<M: SimStateMachine> World<M> {
     /// node is available.
     ///
     /// If `any_shard` is set, the call goes to a random shard instead of the request's target shard. `channels` lists
-    /// the channels that the call may read. For each of them, the history records the range in which the call must find
-    /// the last seq, so that the oracles can check the response.
+    /// the channels that the call may read. For each of them, the history records a lower and an upper bound on the
+    /// last seq that the call may see, so that the oracles can check the response.
     pub(crate) fn call(&mut self, request: ApiRequest, any_shard: bool, channels: Vec<ChannelIx>) -> Option<usize> {
         let Some(n) = self.pick_node().filter(|n| self.is_up(*n)) else {
-            // The devices already use the new token, so this call must be retried.
+            // A `SetToken` call must be retried, because the devices already use the new token. Other calls are
+            // dropped.
             if let ApiRequest::SetToken { uid, token, device_flag, .. } = request {
                 let user = self.history.intern_user(&uid);
                 self.schedule_set_token(user, device_flag, token);
@@ -127,7 +132,8 @@ impl<M: SimStateMachine> World<M> {
         let c = &self.history.channels[channel as usize];
         let client_channel_id = self.history.client_channel_id(channel, user);
         let channel_id = if c.origin.is_some() { channel::command_id(&client_channel_id) } else { client_channel_id };
-        // Only the user of an agent channel addresses it by the agent's uid. All others use the full channel ID.
+        // An agent channel connects a user and an agent. Only that user addresses it by the agent's uid. All others use
+        // the full channel ID.
         let needs_full_id = c.key.kind == channel_type::AGENT && c.users.first() != Some(&user);
         let channel_id = if needs_full_id { c.key.id.clone() } else { channel_id };
         ChannelLocator { login_uid: self.history.users[user as usize].clone(), channel_id, channel_type: c.key.kind }
@@ -152,8 +158,8 @@ impl<M: SimStateMachine> World<M> {
         self.call(ApiRequest::CommandSync { uid, limit }, false, logs);
     }
 
-    /// Requests the next page if `call` read one page of a list or of a user's channels, and more entries may follow.
-    /// Does nothing during the recovery phase.
+    /// Requests the next page if `call` read one page of a member, deny or allow list, or of a user's channels, and
+    /// more entries may follow. Does nothing during the recovery phase.
     pub(super) fn request_next_page(&mut self, call: usize) {
         let c = &self.history.calls[call];
         let next_request = match (&c.request, &c.response) {

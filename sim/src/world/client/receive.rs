@@ -44,12 +44,12 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         (d.state, d.connect_failures) = (DeviceState::Active(conn), 0);
-        // The JavaScript SDK resends all unacknowledged messages in the string order of their `client_seq` (10, 11, 8,
-        // 9).
+        // The JavaScript SDK resends all unacknowledged messages sorted by `client_seq` as a string, for example in the
+        // order 10, 11, 8, 9.
         let mut resends: Vec<_> = d.pending.values().copied().collect();
         if d.is_scripted {
-            // Scripted runs are compared with each other. Use numeric order, so that the final channel log does not
-            // depend on which messages were unacknowledged.
+            // Two runs of a scripted scenario must produce the same channel logs. Use numeric order, so that the logs
+            // do not depend on which messages were unacknowledged.
             resends.sort_by_key(|intent| self.history.intents[*intent as usize].client_seq);
         }
         let ping_delay = d.rng.below(60 * SEC);

@@ -99,7 +99,8 @@ impl<M: SimStateMachine> World<M> {
 
     /// Runs the next step of the device's script, unless that step has to wait.
     pub(super) fn run_script_step(&mut self, device: u32, conn: ConnIx) {
-        // Scripts start only when all devices are logged in and all groups have their members.
+        // Scripts start only when all devices are logged in and the API calls that add the group members
+        // (`retried_calls`) have completed.
         self.scripts_started |= self.retried_calls.iter().all(|call| call.done)
             && self.devices.iter().all(|d| matches!(d.state, DeviceState::Active(_)));
         let can_proceed = self.scripts_started

@@ -1,5 +1,5 @@
-//! Generates and encodes the SENDs of simulated devices: direct messages, group messages, commands, and invalid
-//! messages that the server must reject.
+//! Generates and encodes the SENDs of simulated devices: direct messages, group messages, commands (messages with the
+//! `sync_once` flag), and invalid messages that the server must reject.
 //!
 //! Each message starts as a [`Draft`] and is recorded in the history as an [`Intent`]. All retries of a message share
 //! one intent. Probabilities are in per mille.
@@ -92,8 +92,8 @@ impl<M: SimStateMachine> World<M> {
         }
         let defect = random_defect(rng, p);
         let omit_msg_no = rng.chance(p.no_msg_no);
-        // JSON-RPC devices send neither bad signatures nor oversized payloads, and always set a `client_msg_no`.
-        // JSON-RPC has no signatures.
+        // JSON-RPC devices send no bad signatures, because JSON-RPC has no signatures. They also send no oversized
+        // payloads, and always set a `client_msg_no`.
         let (defect, omit_msg_no) = match defect {
             SendDefect::Signature | SendDefect::Size if d.json => (SendDefect::None, false),
             defect => (defect, omit_msg_no && !d.json),
@@ -108,7 +108,8 @@ impl<M: SimStateMachine> World<M> {
         Draft { channel, msg_no: None, omit_msg_no, bytes, defect, flags, expire }
     }
 
-    /// Records `draft` as a new intent of the device and assigns its `client_seq`. Does not send it.
+    /// Records `draft` as a new intent of the device, assigns its `client_seq`, and returns the index of the intent.
+    /// Does not send the message.
     pub(crate) fn add_intent(&mut self, device: u32, mut draft: Draft) -> IntentIx {
         let ix = self.history.intents.len() as IntentIx;
         let d = &self.devices[device as usize];
@@ -172,8 +173,8 @@ impl<M: SimStateMachine> World<M> {
             (_, Some(c)) => {
                 let origin = self.history.origin(c);
                 let channel = &self.history.channels[origin as usize];
-                // The user of an agent channel addresses it by the agent's uid (semantics 4.2.3). All other senders,
-                // including the agent, use the full channel ID.
+                // An agent channel connects a user and an agent. That user addresses it by the agent's uid (semantics
+                // 4.2.3). All other senders, including the agent, use the full channel ID.
                 let needs_full_id = channel.key.kind == channel_type::AGENT && channel.users.first() != Some(&i.from);
                 let id =
                     if needs_full_id { channel.key.id.clone() } else { self.history.client_channel_id(origin, i.from) };
@@ -256,8 +257,8 @@ impl<M: SimStateMachine> World<M> {
         self.flush_to_server(conn);
     }
 
-    /// Makes each logged-in device, except impostors and scripted devices, send one more message after the cluster has
-    /// recovered from all faults. Each of these messages must get a SENDACK (INV-50).
+    /// Makes each logged-in device send one more message after the cluster has recovered from all faults. Each of these
+    /// messages must get a SENDACK (INV-50). Skips scripted devices and impostors (devices without a valid token).
     pub(crate) fn send_probes(&mut self) {
         for device in 0..self.devices.len() as u32 {
             let d = &self.devices[device as usize];

@@ -1,8 +1,9 @@
-//! The backend workload for streamed messages. A backend sends a message, appends events to the lanes of that message,
-//! and finishes the stream. Sometimes the backend resends an event, or has two events in flight at once.
+//! The backend workload for streamed messages. A backend sends a message, appends events to it, and finishes the
+//! stream. Sometimes the backend resends an event, or has two events in flight at once.
 //!
-//! Each `stream.delta` event appends a unique marker `[n]` to the text of its lane, and each `stream.snapshot` event
-//! replaces the text with `(n)`. Here `n` is the index of the API call that first sent the event.
+//! Each event belongs to a *lane*, a named part of the message that has its own text. Each `stream.delta` event appends
+//! a unique marker `[n]` to the text of its lane, and each `stream.snapshot` event replaces the text with `(n)`. Here
+//! `n` is the index of the API call that first sent the event.
 
 use crate::state_machine::SimStateMachine;
 use crate::world::World;
@@ -26,7 +27,7 @@ pub struct OpenStream {
     send_call: Option<usize>,
     /// Index of the call that sent the latest event, if any.
     last_event_call: Option<usize>,
-    /// `true` if the message is restricted to an audience.
+    /// `true` if the message is restricted to an audience, which is a list of users.
     has_audience: bool,
 }
 
@@ -52,7 +53,8 @@ impl<M: SimStateMachine> World<M> {
         let stream_lost = last_call.is_some_and(|c| c.response == Some(ApiResponse::Refused(Refusal::StreamLost)));
         let call_index = self.history.calls.len();
         let rng = &mut self.backends[index].rng;
-        // After `StreamLost`, usually restore the text with a snapshot, which is choice 70 below.
+        // `StreamLost` means that the server has lost the accumulated text. In that case, usually restore the text with
+        // a snapshot, which is choice 70 below.
         let choice = if stream_lost && rng.chance(700) { 70 } else { rng.below(100) };
         let snapshot = format!(r#"{{"kind":"text","text":"({call_index})"}}"#);
         let end_payload =

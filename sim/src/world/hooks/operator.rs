@@ -3,7 +3,9 @@
 //! During the run, the operator lists the dead letters and fetches, retries or drops them. At the end, the operator
 //! drains the feeds: it repairs the hook receivers and waits until all hook events are delivered.
 //!
-//! An item is one event in a hook call. Until a receiver is repaired, it fails every call that contains a poison item.
+//! A *feed* is the sequence of events of one type for one hook receiver. An *item* is one event in a hook call. The
+//! simulator marks some items as *poison*: until a hook receiver is repaired, it fails every call that contains such an
+//! item.
 
 use crate::state_machine::SimStateMachine;
 use crate::world::{Event, Phase, World};
@@ -16,8 +18,8 @@ use wukong_core::api::{ApiRequest, ApiResponse};
 use wukong_core::ids::{DeadLetterId, ShardId, SlotId};
 use wukong_core::store::hooks::{DeadLetter, DeadLetterCause};
 
-/// The feeds count as drained when they have made no call for the longest retry interval (call timeout plus maximum
-/// backoff) plus this margin, in nanoseconds.
+/// The feeds count as drained when no hook call was made for a certain time. That time is the longest retry interval
+/// (call timeout plus maximum backoff) plus this margin, in nanoseconds.
 const FEED_IDLE_MARGIN: u64 = 10 * SEC;
 /// Time limit for one drain stage, in nanoseconds. No scenario has a backlog that takes longer to deliver.
 const DRAIN_TIMEOUT: u64 = 3_000 * SEC;
@@ -182,8 +184,8 @@ impl<M: SimStateMachine> World<M> {
         self.coverage.dead_letter_rejected += u64::from(dead_letter.cause == DeadLetterCause::Rejected);
         self.coverage.dead_letter_max_retry_age += u64::from(dead_letter.cause == DeadLetterCause::MaxRetryAge);
         // Compute the latest simulated time at which the dead letter can have been created. Its age follows from its
-        // wall clock timestamp, minus the error that clock drift can cause. If the scenario has clock jumps, the
-        // timestamp is unusable, so assume age 0.
+        // wall clock timestamp. Reduce that age by the largest error that clock drift can cause. If the scenario has
+        // clock jumps, the timestamp is unusable, so assume age 0.
         let has_clock_jumps = self.scenario.faults.iter().any(|f| f.kind == FaultKind::ClockJump);
         let age = if has_clock_jumps { 0 } else { self.wall_ms(0).saturating_sub(dead_letter.at_ms) * MS };
         let clock_error = 2 * MS + self.now / 1_000_000 * 3 * self.scenario.run.drift.unsigned_abs();

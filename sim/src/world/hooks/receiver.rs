@@ -1,7 +1,10 @@
 //! Simulates how hook receivers and interceptors respond to calls, including injected faults.
 //!
-//! An item is one event in a hook call. Some items are poison: a receiver fails every call that contains one, until the
-//! simulated operator repairs the receivers at the end of the run.
+//! A *hook receiver* is notified of events. An *interceptor* decides whether a SEND or a login is allowed, and may
+//! rewrite the payload of a SEND.
+//!
+//! An *item* is one event in a hook call. Some items are *poison*: a hook receiver fails every call that contains one,
+//! until the simulated operator repairs the receivers at the end of the run.
 
 use crate::state_machine::SimStateMachine;
 use crate::world::net::global_process_id;
@@ -165,7 +168,7 @@ impl<M: SimStateMachine> World<M> {
     /// Decides whether an interceptor denies, rewrites or allows a SEND.
     ///
     /// An interceptor either always or never denies a given message. The reason code is derived from the message's
-    /// intent index, so few messages share a code. Each rewritten payload is unique.
+    /// intent index (its index in `History::intents`), so few messages share a code. Each rewritten payload is unique.
     fn intercept_send(&mut self, to: Receiver, check: &SendCheck, rng: &mut Rng) -> HookResult {
         let interceptor = self.scenario.interceptors.iter().find(|c| c.receiver() == to);
         let (Some(interceptor), Some(intent)) = (interceptor, tag(&check.payload)) else {
@@ -185,8 +188,9 @@ impl<M: SimStateMachine> World<M> {
     }
 }
 
-/// Decides whether the token interceptor allows a login. It denies invalid tokens, and impostors, whose device IDs
-/// start with `stranger`. The first device of each user gets the master device level.
+/// Decides whether the token interceptor allows a login. It denies invalid tokens. It also denies impostors, the
+/// simulated devices that have no valid token, whose device IDs start with `stranger`. The first device of each user
+/// gets the master device level.
 fn intercept_login(check: &TokenCheck) -> HookResult {
     if check.device_id.starts_with("stranger") || ["no such token", MANAGER_TOKEN].contains(&check.token.as_str()) {
         return HookResult::Denied(ReasonCode::AUTH_FAIL);

@@ -1,5 +1,8 @@
-//! Checks the retention invariant (INV-51) on the disks. A replica may prune only messages that are deleted and already
-//! distributed. By the end of the run, it must have pruned all deleted messages.
+//! Checks the retention invariant (INV-51) on the disks.
+//!
+//! Deleting a message only marks its seq as deleted. Each replica later *prunes* the message, that is, removes its row.
+//! A replica may prune only messages that are deleted and already distributed (pushed to their recipients). By the end
+//! of the run, it must have pruned all deleted messages.
 
 use super::INVARIANT;
 use super::model::ChannelModel;
@@ -72,6 +75,8 @@ impl<M: SimStateMachine> World<M> {
                 let longest = model.written_sizes.entry(seq).or_default();
                 *longest = (record.payload.len() as u64).max(*longest);
                 if record.is_tombstone() {
+                    // A follower receives a tombstone in place of a message that the leader has pruned, so the rules
+                    // for pruning apply.
                     check_prunable(model, &head, seq)?;
                     self.coverage.hit("follower stored tombstone");
                 }

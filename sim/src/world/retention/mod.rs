@@ -48,13 +48,15 @@ const CALL_TIMEOUT: u64 = 12 * SEC;
 const JOBS_MAX: usize = 12;
 const SENDERS: [&str; 3] = ["scribe0", "scribe1", "scribe2"];
 
-/// Returns `true` if a log record belongs to the retention workload. Only this workload produces tombstones.
+/// Returns `true` if a log record belongs to the retention workload. A tombstone (an empty record in place of a removed
+/// message) has no sender, but only this workload produces tombstones.
 #[must_use]
 pub fn is_workload_record(record: &Record) -> bool {
     record.is_tombstone() || SENDERS.contains(&record.from_uid.as_str())
 }
 
-/// An API call that is retried until it succeeds. An `AppendEvent` call is retried only if it gets no response.
+/// An API call that is retried until it succeeds. As an exception, an `AppendEvent` call is retried only if it gets no
+/// response.
 #[derive(Clone, Debug)]
 struct Job {
     /// Index into `RetentionWorkload::models`.
@@ -194,16 +196,18 @@ impl RetentionWorkload {
 }
 
 impl<M: SimStateMachine> World<M> {
-    /// Adds a random job, starts all jobs that are due, and schedules the next action. After the active phase, adds
-    /// jobs only if a retention rule or an expiry still requires a deletion. These jobs enforce the rules on all
-    /// channels.
+    /// Adds a random job, starts all jobs whose `retry_at` time has come, and schedules the next action.
+    ///
+    /// After the active phase, no random jobs are added. Instead, if a retention rule or an expiry still requires a
+    /// deletion, adds one job per channel that enforces the channel's rule.
     pub(crate) fn on_retention_action(&mut self) {
         let (now, active) = (self.now, self.phase == Phase::Active);
         let needs_rule_pass = !active && self.retention.jobs.is_empty() && self.find_unmet_rule().is_some();
         let (is_paused, workload) = (self.is_workload_paused(), &mut self.retention);
         let channel = workload.rng.index(workload.models.len());
         if active && workload.jobs.len() < JOBS_MAX && workload.models[channel].has_rule {
-            // After a third of the run, the first channel gets no more messages or events, so that it can quiesce.
+            // After a third of the run, the first channel gets no more messages or stream events, so that it becomes
+            // idle and quiesces.
             let request = workload.random_request(
                 channel,
                 now,
@@ -236,7 +240,8 @@ impl<M: SimStateMachine> World<M> {
         self.retention.jobs.insert(call, job);
     }
 
-    /// Handles the response if `call` belongs to the retention workload. Returns `true` in that case.
+    /// Handles the response if `call` belongs to the retention workload, and returns `true` in that case. A late
+    /// response to a call that was already retried is dropped.
     pub(crate) fn try_take_retention_response(&mut self, call: CallId, response: &ApiResponse) -> bool {
         if let Some(job) = self.retention.jobs.remove(&call.0) {
             self.log_event(format_args!("call {call} returns {response:?}"));

@@ -1,8 +1,10 @@
 //! The model that checks the retention invariant (INV-51) for one channel.
 //!
 //! A message may be deleted only by an API call, by a retention rule or because it expired. A message whose deletion
-//! has completed must never be read again. Readers must get all other messages, and deleted messages must not make a
-//! page of results shorter.
+//! has completed must never be read again. Readers must get all other messages that are visible to them and have not
+//! expired. Deleted messages must not count toward the page size of a read.
+//!
+//! A deleted message stays on disk until the replica *prunes* it (removes its row).
 
 use crate::sometimes::Coverage;
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,8 +63,8 @@ pub struct ChannelModel {
     delete_requests: Vec<(Selection, Option<u64>)>,
     /// For each seq, the time at which a delete response confirmed its deletion.
     confirmed_deleted_at: BTreeMap<u64, u64>,
-    /// The seqs of the messages that got a stream event before any delete request could have selected them. Deleting
-    /// such a message must also remove its event.
+    /// The seqs of the messages that got a stream event while they were not deleted and no delete request was in
+    /// flight. Deleting such a message must also remove its event.
     pub with_events: BTreeSet<u64>,
 }
 
@@ -127,7 +129,8 @@ impl ChannelModel {
     }
 
     /// Records and checks an acknowledgement. A resend may be stored as a new message only if the original is deleted
-    /// and may already be pruned. For that, the original must be older than `prune_delay`, with a tolerance of 10%.
+    /// and may already be pruned. The original may be pruned once it is older than `prune_delay` nanoseconds, less a
+    /// tolerance of 10%.
     pub fn on_acked(
         &mut self,
         coverage: &mut Coverage,
@@ -221,9 +224,9 @@ impl ChannelModel {
         candidates.fold((0, 0), |(count, sum), (_, bytes)| (count + 1, sum + bytes))
     }
 
-    /// Returns the seq of an acknowledged message that must eventually be deleted and is not deleted yet. Such a
-    /// message exceeds the rule's count or byte limit. If `check_ages` is set, any message with an expiry or under an
-    /// age limit also qualifies.
+    /// Returns the seq of an acknowledged message that must eventually be deleted and is not deleted yet, if any. Such
+    /// a message exceeds the rule's count or byte limit. If `check_ages` is set, a message also qualifies if it has an
+    /// expiry or if the rule has an age limit, however young the message is.
     pub fn first_overdue(&self, check_ages: bool) -> Option<u64> {
         let (mut count, mut bytes) = (0, 0);
         self.messages().rev().filter(|(seq, ..)| !self.deleted.contains(*seq)).find_map(|(seq, _, m)| {
@@ -235,7 +238,8 @@ impl ChannelModel {
     }
 
     /// Checks the response to a read that started at `started_at`. The response must not contain a message whose
-    /// deletion completed before that time. It also must not omit a message that is visible to the reader.
+    /// deletion completed before that time. It also must not omit a requested message that was acknowledged before that
+    /// time and is visible to the reader, unless the message is deleted or has an expiry.
     pub fn check_read(
         &self,
         coverage: &mut Coverage,

@@ -1,4 +1,4 @@
-//! Tests groups, commands, kicks and history paging with wukongimjssdk 1.0.4.
+//! Tests groups, commands (messages with `sync_once`), kicks and history paging with wukongimjssdk 1.0.4.
 
 use crate::sdk::helpers::{
     SDK_TIMEOUT, assert_stays_disconnected, post_ok, received_texts, send_across_crash, token_auth_options,
@@ -125,6 +125,7 @@ fn history_is_paged_through_data_source() {
     server.api().set_token("bob", "t", 1);
     let bob = SdkUser::start("bob", "t", &server);
     bob.wait_until_connected();
+    // Returns the seqs of one page. `mode` is the pull mode: 0 pages toward older messages, and 1 toward newer ones.
     let page = |start: u64, end: u64, mode: u8| -> Vec<u64> {
         let request = json!({
             "command": "messages", "peer": "g", "type": 2, "start": start, "end": end, "limit": 20, "mode": mode,

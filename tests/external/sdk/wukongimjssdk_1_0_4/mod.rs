@@ -1,7 +1,8 @@
 //! Tests with wukongimjssdk 1.0.4.
 //!
-//! In addition to the shared cases, these tests cover syncing and automatic recovery after a crash, a stalled disk and
-//! a graceful shutdown. Every acknowledged message must be stored exactly once.
+//! This module runs the cases that all SDKs share (`shared_cases!`). Its own tests cover syncing, and the SDK's
+//! automatic recovery after a server crash, a stalled disk and a graceful shutdown. Every acknowledged message must be
+//! stored exactly once.
 
 mod groups;
 
@@ -133,7 +134,7 @@ fn users_chat_and_offline_user_syncs() {
     sent_to_bob.sent.truncate(20);
     consistency::compare(&stored, &[&sent_to_bob, &chat.b.state().sender_log]).assert_clean("person channel");
 
-    // A login with a wrong token is rejected (status 3) with the reason code 2.
+    // The SDK must report a rejected login (status 3) with the reason code 2 (`AuthFail`).
     server.api().set_token("cid", "right", 1);
     let wrong_token = SdkUser::start("cid", "wrong", &server);
     let refused = wait_for("the login to be rejected", SDK_TIMEOUT, || wrong_token.state().statuses.first().copied());
@@ -170,7 +171,8 @@ fn sdk_reconnects_after_crashes_without_message_loss() {
             chat.wait_for_connects(crash + 1);
             // After a reconnect, the SDK may send a message twice: first with the keys of the previous session, then
             // with the new keys. When the server rejects the first copy, the SDK stops tracking the message. If the
-            // next crash came before the SENDACK for the second copy, the SDK would never resend the message.
+            // next crash came before the SENDACK for the second copy, the SDK would never resend the message. So wait
+            // for these SENDACKs first.
             chat.directions().iter().for_each(|(user, _)| user.wait_for_earlier_acks());
         }
         sleep(1.0);
@@ -191,8 +193,8 @@ fn disk_stall_blocks_acks_and_loses_no_acked_message() {
         Server::service(token_auth_options().shorten_timeout("send", 3_000).arg("--test-stall-file").arg(&stall));
     let chat = Chat::start(&server);
     let acked_counts = || chat.directions().map(|(p, _)| p.state().sender_log.acked());
-    // In the test mode that kills a cluster node, pause the kills: the node could not restart while the disk is
-    // stalled.
+    // With `WUKONGIM_TEST_NODES=3+kill`, the test harness repeatedly kills a cluster node (the *victim*). Pause these
+    // kills, because the node could not restart while the disk is stalled.
     server.victim.suspend_kills();
     chat.keep_sending_during(|| {
         sleep(1.0);

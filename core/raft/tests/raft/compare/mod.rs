@@ -41,10 +41,11 @@ const MESSAGE_ORDERS: u64 = 2_000;
 #[derive(Debug, Default)]
 struct Stats {
     accepted: u64,
-    /// Scripts for which the raft-rs result depends on the delivery order.
+    /// Scripts for which the raft-rs result depends on the delivery order. This includes the scripts for which only
+    /// some other order reproduces our result.
     rejected_by_order: u64,
-    /// Scripts in which a raft-rs node campaigned while a connected node still rejected votes because of the lease of a
-    /// former leader.
+    /// Scripts in which a raft-rs node campaigned while a connected node still rejected votes, because that node had
+    /// recently heard from a former leader (the leader's *lease*).
     rejected_by_lease: u64,
     /// Scripts in which a restarted raft-rs node learned a commit index before a leader had confirmed that the node's
     /// log matches its own.
@@ -193,8 +194,10 @@ fn behavior_matches_raft_rs() {
     }
 }
 
-/// The list of mutants (deliberate bugs) omits two kinds that this comparison cannot detect. Some have an effect only
-/// while messages or writes are in flight. Others are hidden by pre-vote when only one node campaigns.
+/// Checks that the comparison detects mutants (deliberate bugs) in our implementation.
+///
+/// The list omits two kinds of mutants that the comparison cannot detect. Some have an effect only while messages or
+/// writes are in flight. Others are hidden by pre-vote when only one node campaigns.
 #[cfg(feature = "mutants")]
 #[test]
 fn comparison_detects_mutants() {

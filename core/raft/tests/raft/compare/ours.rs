@@ -14,6 +14,8 @@ use wukong_raft::group::{
 };
 use wukong_raft::message::{Body, Entry, Envelope, Item, Message};
 
+/// The election timeout, which is also the duration of a lease. It is so much longer than `HEARTBEAT_INTERVAL` that the
+/// time that passes for heartbeats is negligible.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1_000);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(1);
 

@@ -49,8 +49,8 @@ pub struct Round {
     pub restart: Option<usize>,
     /// Number of proposals to each current leader, before any time passes in this round.
     pub early_proposals: usize,
-    /// Nodes whose clock advances in this round. It advances by three times the duration of the leader lease. The
-    /// quorum check interval has the same duration as the lease.
+    /// Nodes whose clock advances in this round, by three times the duration of the leader lease. The lease is the time
+    /// after hearing from a leader during which a node rejects votes. The quorum check interval has the same duration.
     pub ticking: NodeSet,
     /// The node that campaigns in this round, if any. No other node's election timeout expires.
     pub campaigner: Option<usize>,

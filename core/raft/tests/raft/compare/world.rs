@@ -12,7 +12,8 @@
 use super::script::{Rng, Round, Script};
 use std::collections::VecDeque;
 
-/// Maximum number of campaigns per round. The first may fail and only inform the candidate of a newer term.
+/// Maximum number of campaigns per round. The first campaign may fail, in which case the candidate only learns of a
+/// newer term.
 const CAMPAIGN_ATTEMPTS: usize = 3;
 /// Number of consecutive heartbeats that each leader sends. This is enough to probe a follower, repair its log and send
 /// it the commit index.
@@ -47,8 +48,9 @@ pub struct NodeState {
     pub is_leader: bool,
     /// The leader according to this node, or `None` if it knows none.
     ///
-    /// The comparison uses `None` for a node that is not connected to a leader, because the implementations differ
-    /// there. In ours, the response to a stale request informs a follower of the newer term. In raft-rs, it does not.
+    /// The comparison uses `None` for a node that is not connected to a leader, because the implementations differ for
+    /// such a node. In ours, the response to a stale request informs a follower of the newer term. In raft-rs, it does
+    /// not.
     pub leader: Option<usize>,
     /// The payloads in the node's log.
     pub log: Vec<u32>,
@@ -93,8 +95,8 @@ pub struct RoundResult {
 pub struct Trace {
     pub rounds: Vec<RoundResult>,
     pub truncated: usize,
-    /// `true` if a node connected to a candidate still honored the lease of a former leader. The result then depends on
-    /// which node informs that node of the newer term.
+    /// `true` if a candidate was connected to a node that still honored the lease of a former leader. The result then
+    /// depends on who informs that node of the newer term.
     pub stale_lease: bool,
     /// `true` if a restarted node learned a commit index before a leader had confirmed again that the node's log
     /// matches its own. The implementations differ in this case. raft-rs relies on the progress that the leader

@@ -1,8 +1,9 @@
-//! Chaos test (scenario S99 in cluster-and-raft 5.3): runs random transcript commands, including faults, and checks the
-//! invariants of `check.rs` after every step.
+//! Chaos test (scenario S99 in cluster-and-raft 5.3): runs random commands, including faults, and checks the invariants
+//! of `check.rs` after every step. The commands are those of *transcripts*, the test scripts that `command.rs`
+//! describes.
 //!
 //! This file tests *elected* groups, whose replicas elect their leader. `slot.rs` tests *assigned* groups, whose leader
-//! is chosen by the slot leader.
+//! is chosen from outside, by the leader of a slot.
 
 use super::command;
 use super::file::Transcript;
@@ -68,8 +69,9 @@ pub fn run_after_transcript(name: &str, text: &str, seed: u64) -> Result<(), Str
     }
 }
 
-/// Runs `steps` random commands and then heals all faults. The group must then have one leader and identical replicas.
-/// Set `MSGS` in the environment to include the messages of the recovery in a failure report.
+/// Runs `steps` random commands and then heals all faults. The group must then have one leader and identical replicas,
+/// except in the two cases described below. Set `MSGS` in the environment to include the messages of the recovery in a
+/// failure report.
 fn run_random_steps(seed: u64, rng: &mut Rng, (mut world, mut script): Run, steps: usize) -> Result<(), String> {
     for step in 0..steps {
         script.push(random_command(rng, &world, step));

@@ -2,6 +2,8 @@
 //!
 //! A script gives each request a *label*, such as `x` in `propose A x`. The Raft group identifies the same request by a
 //! number, the *request context* (`ctx`).
+//!
+//! `Node::disk` is the durable state of a replica. `Node::memory` also includes the writes in flight.
 
 use super::names::{format_position, name};
 use super::print;
@@ -27,11 +29,11 @@ pub struct Invariants {
     pub reads: BTreeMap<String, Option<u64>>,
     /// The highest index that any leader has committed.
     pub hw: u64,
-    /// The leader of each epoch, with its incarnation.
+    /// The leader of each epoch (Raft term), with its incarnation, which increases with each restart.
     leaders: BTreeMap<u64, (Replica, u64)>,
     /// The body of the first entry that was written at each position.
     items: BTreeMap<Position, Body>,
-    /// The index at which the epoch marker of each epoch was first written.
+    /// For each epoch, the index at which its marker (the log item that starts the epoch) was first written.
     markers: BTreeMap<u64, u64>,
     /// The epoch of the committed entry at each index.
     committed: BTreeMap<u64, Epoch>,
@@ -218,6 +220,8 @@ impl Invariants {
         self.alarms.push(text);
     }
 
+    /// Checks a replica after a step: a tick must move its deadline into the future, its commit index must not
+    /// decrease, and its in-memory state must match what it has written.
     pub fn on_step(&mut self, node: &Node, now: Instant, is_tick: bool) {
         let Some(group) = &node.group else { return };
         let node_name = name(node.me);
@@ -235,6 +239,7 @@ impl Invariants {
             self.fail(format!("{node_name} has a different epoch or vote in memory than it wrote"));
         }
         let current = node.memory.configs.last().expect("a group has a config");
+        // Skip the check if the membership came from an `assign` command instead of from the log.
         let elected = group.config_index() > 0 || group.membership().version == current.1.version;
         if elected && group.config_index() != current.0 {
             self.fail(format!(

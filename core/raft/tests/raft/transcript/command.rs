@@ -1,11 +1,12 @@
-//! Parses and runs the commands of a transcript.
+//! Parses and runs the commands of a transcript (a test script with recorded output).
 //!
-//! `A,B` is a list of replicas, `A>B` is the link from A to B, and `[..]` marks optional arguments.
+//! `A,B` is a list of replicas, `A>B` is the link from A to B, `Kind` is a message type such as `VoteReq`, and `[..]`
+//! marks optional arguments.
 //!
 //! Setup:
 //!
 //! - `cluster voters=A,B,C [learners=D] [mode=assigned] [lease=on] [preferred=A] [seed=1]` creates a new cluster.
-//!   `tail=`, `fetch=`, `uncommitted=`, `unsynced=`, `reads=` and `catch-up=` override its `Bounds`.
+//!   `tail=`, `fetch=`, `uncommitted=`, `unsynced=`, `reads=` and `catch-up=` override its size limits (`Bounds`).
 //! - `join E` adds a replica with an empty disk.
 //! - `node A log=1x2,3x1 [epoch=5] [vote=B] [hw=1] [corrupt]` restarts A from the given state. In this example, the log
 //!   has two entries of epoch 1 and one of epoch 3.
@@ -19,11 +20,11 @@
 //!
 //! Network:
 //!
-//! - `deliver|drop|dup [A>B] [Kind] [n] [last]` acts on the matching messages that are in flight. `queue` prints all
-//!   messages in flight.
+//! - `deliver|drop|dup [A>B] [Kind] [n] [last]` delivers, drops or duplicates the matching messages in flight: all of
+//!   them, the oldest n or, with `last`, the newest n. `queue` prints all messages in flight.
 //! - `partition LINKS [Kind]` drops messages, and `hold LINKS [Kind]` delays them, until `heal [LINKS]`. `LINKS` is `A`
 //!   (all links of A), `A-B` (both directions) or `A>B`.
-//! - `send A>B Kind e=1 ..` injects a forged message.
+//! - `send A>B Kind e=1 ..` injects a forged message with epoch 1.
 //!
 //! Disks and processes:
 //!
@@ -38,10 +39,11 @@
 //! Requests:
 //!
 //! - `propose A x [y ..]` proposes one batch.
-//! - `read|lease-read A r1`, `transfer A B`, `snapshot A [size=] [keep=]`, `peer-up A B`.
-//! - `config A add-learner|remove-learner|promote|remove D`, `config A replace B,C,D`.
+//! - `read|lease-read A r1` starts a read with the label `r1`, and `transfer A B` transfers leadership from A to B.
+//! - `snapshot A [size=] [keep=]` takes a snapshot, and `peer-up A B` tells A that B is reachable again.
+//! - `config A add-learner|remove-learner|promote|remove D` and `config A replace B,C,D` change the membership.
 //! - `fence A epoch=2`, `handover A B` and `assign A epoch=2 leader=B voters=.. [out=] [learners=] [version=]
-//!   [incarnation=]` send the commands of the slot leader, which controls a group in `mode=assigned`.
+//!   [incarnation=]` send the commands of the slot leader, which controls a group in `mode=assigned` (see `slot.rs`).
 //!
 //! Inspection:
 //!

@@ -1,5 +1,5 @@
-//! The `expect` command of transcripts. Its assertions must hold regardless of the recorded output, so `UPDATE=1`
-//! cannot hide a failure.
+//! The `expect` command of transcripts (test scripts with recorded output). Its assertions do not depend on the
+//! recorded output, so rewriting that output with `UPDATE=1` cannot hide a failure.
 
 use super::command::Args;
 use super::names::{format_members, name, replica, replicas};

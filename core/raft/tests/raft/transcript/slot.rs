@@ -1,5 +1,5 @@
-//! Chaos test for *assigned* groups: Raft groups of channels, whose leader is chosen by the slot leader instead of by a
-//! vote.
+//! Chaos test for *assigned* groups: the Raft groups of channels, which do not elect their leader. Each channel belongs
+//! to a *slot* (a hash partition), and the slot's leader chooses the channel's leader.
 //!
 //! A model of the slot leader starts epochs, sends fences, and chooses the group's leaders and members. A *fence* tells
 //! a replica to reject older epochs and to report its durable log position. The commands of the model may reach only
@@ -134,6 +134,7 @@ impl Run {
     }
 
     /// Once a quorum has responded to the fence, picks the voter with the highest durable position as the leader.
+    /// Responses from corrupt replicas do not count.
     fn pick_leader(&mut self) {
         let mut responses: Vec<(Replica, Position, u64)> = Vec::new();
         for m in self.world.slot_messages.iter().filter(|m| m.epoch.0 == self.slot.epoch) {
@@ -209,7 +210,8 @@ impl Run {
         }
     }
 
-    /// Heals all faults. The group must then accept a write, converge and quiesce.
+    /// Heals all faults. The group must then accept a write, converge and quiesce (stop its timers and messages). This
+    /// is not required if a replica is still corrupt and the group has no leader.
     fn finish(mut self) -> Result<(), String> {
         let all = ["A", "B", "C", "D"];
         for line in ["heal", "resume A,B,C,D", "disk A,B,C,D ok"] {

@@ -1,4 +1,5 @@
-//! The simulated cluster that a transcript controls: replicas, their disks and the network between them.
+//! The simulated cluster that a transcript (a test script) controls: replicas, their disks and the network between
+//! them.
 
 use super::check::Invariants;
 use super::disk::Disk;
@@ -28,7 +29,7 @@ pub struct Node {
     pub writes: VecDeque<(WriteToken, Ops)>,
     /// The durable state.
     pub disk: Disk,
-    /// The durable state with the writes in flight applied.
+    /// The durable state plus the writes in flight.
     pub memory: Disk,
     /// The complete snapshots that this replica can send.
     pub snapshots: Vec<Arc<Snapshot>>,
@@ -66,7 +67,8 @@ pub struct World {
     pub settings: Settings,
     /// The mutant to enable. It stays enabled across `cluster` commands.
     pub mutant: Option<RaftMutant>,
-    /// Messages that replicas sent to an address outside the cluster, which is normally the slot leader.
+    /// Messages that replicas sent to an address outside the cluster. That address is normally the slot leader, which
+    /// chooses the group's leader in `mode=assigned`.
     pub slot_messages: Vec<Envelope>,
     /// Reports from replicas that the model of the slot leader (`slot.rs`) has not handled yet.
     pub reports: Vec<(Replica, Report)>,
@@ -187,7 +189,8 @@ impl World {
         let Some(group) = self.node_mut(r).group.as_mut() else { return };
         group.step(now, input);
         if group.is_leader() {
-            // A real leader first pushes the committed messages to their recipients. Here, that completes immediately.
+            // A real leader first pushes the committed messages to their recipients, and then marks them as
+            // distributed. This test has no recipients, so the messages are marked immediately.
             group.advance_distributed(group.hw());
         }
         while let Some(output) = self.node_mut(r).group.as_mut().and_then(RaftGroup::poll_output) {

@@ -24,8 +24,10 @@ pub(super) fn snapshots(api: &Api) -> Result<&BackupSnapshots, HttpError> {
 
 /// Checks that the caller may read backups, and returns this node's [`BackupSnapshots`].
 ///
-/// Unlike other routes, a backup exposes user tokens. Requests from web pages are therefore always rejected. Remote and
-/// proxied requests are accepted only if a manager token is configured. The middleware has already checked that token.
+/// These routes are stricter than the others, because a backup contains the tokens of all users. Requests from web
+/// pages (those with an `Origin` header) are always rejected. Remote and proxied requests are accepted only if a
+/// manager token (the secret that protects the HTTP API) is configured. In that case, the middleware has already
+/// checked the request's token.
 fn authorize<'a>(api: &'a Api, request: &Parts) -> Result<&'a BackupSnapshots, HttpError> {
     let has_header = |name: &str| request.headers.contains_key(name);
     let is_local =

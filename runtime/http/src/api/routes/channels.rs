@@ -1,4 +1,6 @@
 //! Routes that manage channels and their member, deny and allow lists (http-api 6).
+//!
+//! The routes use upstream's names for these lists: subscribers, blacklist and whitelist.
 
 use super::super::streaming;
 use super::{
@@ -20,7 +22,8 @@ use wukong_util::time_format::rfc3339;
 
 /// The maximum number of entries in a list that is returned without pagination.
 const FULL_LIST_ENTRIES_MAX: usize = 1_000_000;
-/// The memory in bytes to reserve from the response budget for one list entry, assuming a uid of the maximum length.
+/// The number of bytes to reserve for one list entry in the memory budget for responses. It allows for a uid of the
+/// maximum length.
 pub(super) const ENTRY_BYTES: usize = 200;
 /// The maximum number of uids that one shard call adds or removes.
 const UIDS_PER_CALL: usize = 10_000;

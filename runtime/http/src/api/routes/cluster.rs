@@ -32,8 +32,8 @@ pub(super) fn routes(table: RouteTable) -> RouteTable {
         .post("/cluster/transfer", transfer)
 }
 
-/// Resolves a node id from a request. Returns `None` if `id` is 0 or the local node, and an error if the node is
-/// unknown.
+/// Resolves a node id from a request. Returns the cluster and the node if `id` is another node, `None` if `id` is 0 or
+/// the local node, and an error if the node is unknown.
 pub(super) fn remote_node(api: &Api, id: u64) -> Result<Option<(&Cluster, NodeId)>, HttpError> {
     if id == 0 || id == api.node_id {
         return Ok(None);
@@ -46,8 +46,8 @@ pub(super) fn remote_node(api: &Api, id: u64) -> Result<Option<(&Cluster, NodeId
     })
 }
 
-/// Returns the id of each slot's leader node, indexed by slot, with 0 for a slot without a leader. Returns `None` if
-/// the local shard that is asked for the leaders does not respond.
+/// Returns the id of each slot's leader node, indexed by slot, with 0 for a slot without a leader. The leaders come
+/// from a local shard. Returns `None` if that shard does not respond.
 pub(super) async fn slot_leaders(api: &Api) -> Option<Vec<u64>> {
     let Some(cluster) = &api.cluster else { return Some(vec![api.node_id; usize::from(SLOTS)]) };
     Some(cluster.routes().await?.iter().map(|route| route.leader.node().0.into()).collect())
@@ -116,8 +116,8 @@ async fn route_batch(State(api): State<Arc<Api>>, uri: Uri, body: Bytes) -> Hand
 /// Checks whether this node is ready to serve requests. If it is ready, returns `(name, message)` warnings about the
 /// cluster. If it is not ready, returns the reason as `Err`.
 ///
-/// The node stays ready if some, but not all, slots have no leader, because other nodes could not serve those slots
-/// either.
+/// Slots without a leader cause only a warning, because other nodes could not serve those slots either. If no slot has
+/// a leader, the node is not ready.
 pub(super) async fn check_readiness(api: &Api) -> Result<Vec<(&'static str, String)>, String> {
     if let Some(reason) =
         api.cluster.as_ref().and_then(|cluster| cluster.no_majority_error()).or_else(|| api.core.not_ready_reason())
@@ -172,7 +172,7 @@ async fn readyz(State(api): State<Arc<Api>>) -> Response {
     }
 }
 
-/// Returns this node's addresses and status, for `/cluster/status` and for other nodes that request them.
+/// Returns this node's addresses and status. `/cluster/status` uses them, and other nodes request them by RPC.
 pub(super) async fn process_info(api: &Api) -> ProcessInfo {
     ProcessInfo {
         addresses: api.addresses.clone(),
@@ -197,8 +197,9 @@ fn node_json(id: u64, peer_addr: &str, info: Result<ProcessInfo, String>) -> Val
 /// Converts the status of the cluster slot (the Raft group that stores the cluster state) to JSON.
 fn cluster_slot_json(report: ClusterReport) -> Value {
     let stored = report.stored.map(|mut state| {
-        // Hide the fingerprint of the manager token, because it could be used to test guesses of the token. The caller
-        // does not need the fingerprint: it already has the token.
+        // The stored settings contain a fingerprint of the manager token (the secret that protects the HTTP API). Hide
+        // the fingerprint, because an attacker could use it to test guesses of the token. The caller already has the
+        // token and does not need the fingerprint.
         state.settings.remove("managerToken");
         let members =
             state.identity.members.iter().map(|member| json!({"id": member.node.0, "peer_addr": member.addr}));

@@ -48,8 +48,8 @@ pub async fn append(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     }
 }
 
-/// Handles `POST /message/eventsync`: returns those lanes of a message that have changed since the event
-/// `from_msg_event_seq`.
+/// Handles `POST /message/eventsync`: returns the lanes of a message. A lane is included only if its last event has a
+/// seq above `from_msg_event_seq`.
 pub async fn sync(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let limit = match fields.i64("limit")? {
@@ -67,6 +67,7 @@ pub async fn sync(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
         after_seq,
         limit,
         include_private: fields.u8("include_private")? == 1,
+        // 0 disables the check that the lanes belong to a particular message id.
         for_message_id: 0,
     };
     match call_shard(&api, ApiRequest::EventSync(Box::new(request))).await? {

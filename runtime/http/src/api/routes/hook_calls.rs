@@ -1,5 +1,5 @@
-//! Routes that list recent calls to hook receivers (webhooks, plugins and the search index), and that send test events
-//! to webhooks (docs/guide/hooks.md).
+//! Routes that list recent calls to hook receivers and send test events to webhooks (docs/guide/hooks.md). A hook
+//! receiver is a webhook, a plugin or the search index.
 
 use super::rpc::ApiRpc;
 use super::{Api, HandlerResult, RouteTable, response};

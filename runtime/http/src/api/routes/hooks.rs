@@ -1,9 +1,10 @@
 //! Routes that report the state of hook receivers and manage their dead letters (docs/guide/hooks.md).
 //!
 //! - A *receiver* is a target of hook calls: a webhook, a plugin or the search index.
-//! - A *feed* is one kind of event for one receiver. An *item* is one event of a feed.
+//! - A *feed* is the stream of events of one kind for one receiver. An *item* is one event of a feed.
 //! - An *interceptor* is a receiver that checks each message before the server accepts the message.
-//! - A *dead letter* holds items that the server has stopped retrying, until an operator retries or drops them.
+//! - A *dead letter* holds items that the server has stopped retrying. It is kept until an operator retries or drops
+//!   it.
 
 use super::rpc::ApiRpc;
 use super::{Api, Fields, HandlerResult, HttpError, Params, RouteTable, call_shard, response, unexpected_response};
@@ -27,7 +28,8 @@ use wukong_hooks::Hub;
 use wukong_net::rpc::RpcError;
 use wukong_util::time_format::rfc3339;
 
-/// The default number of dead letters per page, and the number that a bulk retry or drop processes concurrently.
+/// The default number of dead letters per page. A bulk retry or drop also uses this page size, and processes all
+/// entries of a page concurrently.
 const PAGE_SIZE_DEFAULT: usize = 100;
 const PAGE_SIZE_MAX: usize = 1_000;
 /// The maximum number of pages of dead letters that one retry or drop request with `"all": true` processes.
@@ -163,10 +165,11 @@ impl ReceiverStates {
     }
 }
 
-/// Periodically compares the hook receivers of all nodes, and logs each `/hooks` warning that the previous comparison
-/// did not produce. Skips the comparison while this node has no receivers.
+/// Periodically compares the hook receivers of all nodes, and logs the warnings that `GET /hooks` would show. A warning
+/// is not logged again if the previous comparison also produced it. Skips the comparison while this node has no
+/// receivers.
 ///
-/// A mismatch cannot be a startup error, because webhooks and plugins are rolled out one node at a time.
+/// A mismatch must not prevent startup, because operators roll out webhooks and plugins one node at a time.
 pub async fn run_receiver_comparison(api: Arc<Api>) {
     let mut logged = Vec::new();
     loop {
@@ -377,7 +380,7 @@ async fn get_dead_letter(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult
     Ok(response::raw(&result))
 }
 
-/// Handles `POST /hooks/retry` and `POST /hooks/drop`, for one dead letter or for all.
+/// Handles `POST /hooks/retry` and `POST /hooks/drop`, for one dead letter (`id`) or for all of them (`"all": true`).
 async fn retry_or_drop(api: Arc<Api>, body: Bytes, make_request: fn(DeadLetterId) -> HookRequest) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let (count, next) = match (parse_optional_id(&api, &fields.text("id")?)?, fields.boolean("all")?) {

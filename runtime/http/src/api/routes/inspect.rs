@@ -111,7 +111,8 @@ async fn membership(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let (uid, channel) = (params.required("uid")?, channel_from_query(&params)?);
     let key = stored_key_for_read(uid, &channel.id, channel.kind)
         .map_err(|_| HttpError::new("channel_id is not valid for this uid"))?;
-    // A person channel has no lists of its own. The deny and allow lists of the other participant apply to `uid`.
+    // A person channel (a chat between two users) has no lists of its own. Instead, the deny and allow lists of the
+    // other user apply to `uid`.
     let lists_owner = peer(&key.id, uid).filter(|_| key.kind == channel_type::PERSON).unwrap_or(key.id.as_str());
     let lists = InspectRequest::Lists { uid: uid.to_owned(), channel: EntityKey::new(lists_owner, key.kind) };
     let Value::Object(mut result) = inspect_slot_of(&api, lists_owner, lists).await? else {

@@ -32,7 +32,7 @@ pub(super) fn routes(table: RouteTable) -> RouteTable {
 }
 
 /// Parses `channel_id` and `channel_type` from the query. To read a user's own lists and flags, the caller passes the
-/// uid as `channel_id`, with the type of a person channel.
+/// uid as `channel_id` and 1 (person channel) as `channel_type`.
 pub(super) fn channel_from_query(params: &Params) -> Result<ChannelKey, HttpError> {
     let (id, kind) = (params.required("channel_id")?, params.required("channel_type")?);
     match kind.parse() {
@@ -117,7 +117,8 @@ struct ChannelJson {
     channel_type: u8,
 }
 
-/// Returns the channel as the user `uid` sees it: the id of a person channel is the other user's uid.
+/// Returns the channel as the user `uid` sees it. A person channel (a chat between two users) is stored with the id
+/// `a@b`, but each user sees the other user's uid as the channel id.
 fn channel_for_viewer(uid: &str, channel: &ChannelKey) -> ChannelJson {
     let id = match split(&channel.id).filter(|_| channel.kind == channel_type::PERSON) {
         Some((a, b)) if a == uid => b,

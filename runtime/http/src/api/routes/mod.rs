@@ -46,8 +46,8 @@ use wukong_api::ids::channel_type;
 use wukong_api::limits;
 use wukong_proto::Text;
 
-/// The extra time that a handler waits for a shard after `limits::CALL_TIMEOUT`. The shard enforces that timeout
-/// itself, so the handler's timeout expires only if the shard is stalled or has stopped.
+/// The extra time that a handler waits for a shard after `limits::CALL_TIMEOUT`. The shard enforces `CALL_TIMEOUT`
+/// itself, so the handler's longer timeout expires only if the shard is stalled or has stopped.
 const CALL_TIMEOUT_MARGIN: Duration = Duration::from_secs(1);
 
 type HandlerResult = Result<Response, HttpError>;
@@ -196,7 +196,7 @@ fn check_login_uid(login_uid: &str, kind: u8) -> Result<Text, HttpError> {
     Ok(Text::from(login_uid))
 }
 
-/// Parses the channel to read, and the user who reads it, from the query string.
+/// Parses a [`ChannelLocator`] from the query string: the channel to read and the user who reads it.
 fn locator_from_query(params: &Params) -> Result<ChannelLocator, HttpError> {
     let channel_id = Text::from(params.required("channel_id")?);
     Ok(ChannelLocator {

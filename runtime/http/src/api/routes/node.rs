@@ -139,7 +139,8 @@ async fn collect_rows(api: &Api, matches_uid: impl Fn(&str) -> bool, sort: &str,
             rows.extend(
                 page.rows.into_iter().filter(|info| matches_uid(&info.stats.uid)).map(|info| ConnRow { shard, info }),
             );
-            // Limit memory usage. The factor 2 avoids sorting after every page.
+            // Limit memory usage by keeping only the first `limit` rows in sort order. Waiting until there are twice as
+            // many avoids sorting after every page.
             if rows.len() > 2 * limit {
                 rows.sort_unstable_by(&compare);
                 rows.truncate(limit);
@@ -245,7 +246,7 @@ pub(super) async fn local_connz(api: &Api, params: &Params) -> Result<ConnzRespo
 }
 
 /// Closes the connection specified in `body`, on whichever node owns it. If `kick` is true, the client is sent a
-/// DISCONNECT first. Succeeds even if the connection does not exist.
+/// DISCONNECT first. If the connection does not exist or belongs to another user, does nothing and still succeeds.
 async fn close_conn(api: &Api, body: &[u8], kick: bool) -> HandlerResult {
     let fields = Fields::parse(body)?;
     let (uid, id) = (fields.text("uid")?, fields.i64("conn_id")?);
@@ -290,8 +291,8 @@ pub async fn remove(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     close_conn(&api, &body, false).await
 }
 
-/// Returns the CPU usage since the previous call, or since startup, in percent of one CPU. `seconds` is the total CPU
-/// time of the process; if it is `None`, the result is 0.
+/// Returns the CPU usage since the previous call (or since startup, on the first call), in percent of one CPU.
+/// `seconds` is the total CPU time of the process. Returns 0 if `seconds` is `None`.
 fn cpu_percent(api: &Api, seconds: Option<f64>) -> f64 {
     let Some(cpu_time) = seconds.map(Duration::from_secs_f64) else { return 0.0 };
     let now = Instant::now();

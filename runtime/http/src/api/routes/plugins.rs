@@ -110,7 +110,8 @@ async fn forward_to_plugin(
         return Err(HttpError::with_code(StatusCode::PAYLOAD_TOO_LARGE, reason));
     }
     let (plugin_no, path) = path.split_once('/').unwrap_or((&path, ""));
-    // Never pass the manager token to a plugin.
+    // Do not forward the `host` header. If a manager token (the secret that protects the HTTP API) is configured, the
+    // `token` header contains it and must not reach the plugin either.
     let is_withheld = |name: &HeaderName| name == "host" || (name == "token" && api.manager_token.is_some());
     let headers = parts.headers.iter().filter(|(name, _)| !is_withheld(name));
     let request = HttpRequest {
@@ -122,7 +123,8 @@ async fn forward_to_plugin(
         query: first_values(Params::from_uri(&parts.uri).into_pairs()),
         body,
     };
-    // A request for the search route arrives here only if built-in search is disabled, so the error says that.
+    // A request for the search route reaches this handler only if built-in search is disabled. If no plugin serves the
+    // route either, the error explains how to enable search.
     let not_found_error = || match parts.uri.path() {
         wukong_hooks::search::ROUTE => HttpError { msg: super::search::DISABLED_MESSAGE.to_owned(), ..not_found() },
         _ => not_found(),

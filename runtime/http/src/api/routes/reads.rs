@@ -50,8 +50,10 @@ async fn fetch_page_with_reservation(
     }
 }
 
-/// Builds a streaming response from a page of messages. If `with_snapshots` is true, each streamed message (such as an
-/// AI reply) includes the content that its events have accumulated so far.
+/// Builds a response that sends a page of messages in chunks.
+///
+/// Some messages, such as AI replies, are updated by events after they were sent. If `with_snapshots` is true, each
+/// such message includes a snapshot: the content that its events have produced so far.
 fn page_response((page, reservation): (MessagePage, ResponseReservation), with_snapshots: bool) -> HandlerResult {
     let MessagePage { channel_id: id, channel_type: kind, messages, events, .. } = page;
     let empty_page = MessagePage {
@@ -172,7 +174,8 @@ pub async fn message_sync_batch(State(api): State<Arc<Api>>, body: Bytes) -> Han
     let fields = Fields::parse(&body)?;
     let login_uid = fields.required("login_uid")?;
     // Reserve memory for the whole batch up front, because waiting for more memory while holding a reservation could
-    // deadlock. The items are read one at a time, so the batch exceeds `BATCH_BYTES_MAX` by at most one page.
+    // deadlock. The size is checked before each item is read, so the batch exceeds `BATCH_BYTES_MAX` by at most one
+    // page (`SYNC_BYTES_MAX`).
     let mut reservation = api.response_budget.reserve(BATCH_BYTES_MAX + limits::SYNC_BYTES_MAX as usize).await?;
     let (mut items, mut bytes) = (Vec::new(), 0);
     for item in fields.objects("items", BATCH_CHANNELS_MAX)? {

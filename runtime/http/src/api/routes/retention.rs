@@ -35,7 +35,7 @@ pub(super) fn routes(table: RouteTable) -> RouteTable {
         .post("/user/erase", erase_user)
 }
 
-/// Parses a body and rejects fields that are `null` or not in `allowed`.
+/// Parses a body and rejects fields that are `null` or not in any of the lists in `allowed`.
 fn parse_strict<'a>(body: &'a [u8], allowed: &[&[&str]]) -> Result<Fields<'a>, HttpError> {
     let (fields, allowed) = (Fields::parse(body)?, allowed.concat());
     if let Some(name) = fields.names().find(|name| !allowed.iter().any(|k| k.eq_ignore_ascii_case(name))) {
@@ -67,6 +67,7 @@ fn parse_scope(fields: &Fields) -> Result<ChannelKey, HttpError> {
     // would create a rule for a whole channel type.
     let has_channel = fields.has("channel_id") || fields.has("login_uid");
     match (has_channel, fields.u8("channel_type")?, fields.boolean("all")?) {
+        // A command channel has no rule of its own, so `base_key` maps it to the channel that it belongs to.
         (true, _, false) => Ok(channel::base_key(&parse_channel(fields)?)),
         (false, kind @ 1.., false) | (false, kind @ 0, true) => Ok(ChannelKey { id: Text::EMPTY, kind }),
         _ => Err(HttpError::new(
@@ -85,8 +86,11 @@ fn rule_json(id: &str, (kind, rule): (u8, RetentionRule)) -> Value {
     })
 }
 
-/// Handles `GET /retention`: returns the global rule, the rules for channel types, and the state of enforcement. If the
-/// query specifies a channel, the response also includes that channel's own rule.
+/// Handles `GET /retention`: returns the global rule and the rules for channel types. If the query specifies a channel,
+/// the response also includes that channel's own rule.
+///
+/// `unpruned` is the number of channel logs on this node that may still contain rows of deleted messages. `last_pass`
+/// holds the statistics of the last time that this node enforced the rules.
 async fn status(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let (params, retention) = (Params::from_uri(&uri), &api.retention);
     let mut rules: Vec<Value> =
@@ -134,6 +138,7 @@ async fn compact(State(api): State<Arc<Api>>) -> HandlerResult {
 }
 
 fn parse_selection(fields: &Fields) -> Result<Selection, HttpError> {
+    // A negative seq becomes 0, which matches no message.
     let seqs: Vec<u64> =
         fields.i64s("message_seqs", FIND_MESSAGES_MAX)?.into_iter().map(|seq| seq.max(0).unsigned_abs()).collect();
     let (ids, client_msg_nos) =

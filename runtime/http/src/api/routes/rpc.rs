@@ -53,6 +53,8 @@ pub(super) enum ApiRpc {
 
 impl Rpc for ApiRpc {
     fn class(&self) -> RpcClass {
+        // A message lookup can read much data from disk. `RpcClass::Slow` has its own concurrency limit, so such
+        // lookups do not delay short requests.
         if matches!(self, Self::Inspect(_, InspectRequest::Message(_))) { RpcClass::Slow } else { RpcClass::General }
     }
 }
@@ -155,6 +157,8 @@ mod tests {
     fn method_names<R: DeserializeOwned>() -> Vec<String> {
         let error =
             serde_json::from_str::<R>(r#""?""#).err().expect("an unknown variant should be rejected").to_string();
+        // The message quotes each name in backticks: first the unknown variant, which is skipped, then all known
+        // variants.
         error.split('`').skip(3).step_by(2).map(str::to_owned).collect()
     }
 

@@ -25,8 +25,8 @@ pub(super) fn routes(table: RouteTable, api: &Api) -> RouteTable {
     if api.search.is_some() {
         return table.post(ROUTE, user_search);
     }
-    // Built-in search is disabled, so only list the path and add no handler. The generic route `/plugins/{*path}` then
-    // handles the path, so that upstream's search plugin can serve it.
+    // Built-in search is disabled. List the path in `endpoints`, but add no handler. Requests for the path then reach
+    // the generic route `/plugins/{*path}`, so that upstream's search plugin can serve them.
     table.endpoints.push((Method::POST, ROUTE));
     table
 }

@@ -1,6 +1,7 @@
 //! Routes that backends use to send messages and to fetch and acknowledge commands (http-api 4.1 to 4.4).
 //!
-//! A *command* is a message for the client application, not for the user. It is stored until it is acknowledged.
+//! A *command* is a message with the `sync_once` flag. It is meant for the client application, not for the user. Unless
+//! `no_persist` is also set, `/message/sync` returns the command until it is acknowledged.
 
 use super::super::streaming;
 use super::{
@@ -54,6 +55,7 @@ pub(super) fn parse_flags(fields: &Fields) -> Result<Flags, HttpError> {
 pub async fn send(State(api): State<Arc<Api>>, uri: Uri, body: Bytes) -> HandlerResult {
     let (fields, params) = (Fields::parse(&body)?, Params::from_uri(&uri));
     let request = parse_send_request(&fields, &params)?;
+    // Without a `channel_id`, the caller's `client_msg_no` is ignored, so a retry cannot be deduplicated.
     let dedup_key = (!request.channel_id.trim().is_empty()).then(|| request.client_msg_no.clone());
     let timeout = api.settings.send_wait_timeout;
     let response =

@@ -40,7 +40,8 @@ pub(super) async fn collect_shard_metrics(api: &Api) -> (Vec<(usize, ShardMetric
     (shards, complete)
 }
 
-/// Collects the metrics of all components of this node. Histograms are included only if all shards responded.
+/// Collects the metrics of all components of this node. Histograms are included only if all shards responded, because a
+/// partial sum would look like a counter reset.
 pub(super) async fn collect_metrics(api: &Api) -> NodeMetrics {
     let (shards, complete) = collect_shard_metrics(api).await;
     let mut metrics = metrics::shard_metrics(&shards);
@@ -55,8 +56,8 @@ pub(super) async fn collect_metrics(api: &Api) -> NodeMetrics {
     NodeMetrics { metrics, histograms: complete.then_some(histograms) }
 }
 
-/// Records the metrics history and runs the tracer, which exports the processing steps of messages as spans. Runs until
-/// the tokio runtime shuts down, or returns immediately if `api` has no monitor.
+/// Records the metrics history. Also starts the tracer, which exports the processing steps of messages as spans. Runs
+/// until the tokio runtime shuts down, or returns immediately if `api` has no monitor.
 pub async fn run_monitor(api: Arc<Api>) {
     if let Some(monitor) = &api.monitor {
         tokio::spawn(monitor.clone().run_tracer());
@@ -67,7 +68,8 @@ pub async fn run_monitor(api: Arc<Api>) {
 /// Handles `/metrics` for all methods: returns this node's metrics in the Prometheus text format.
 async fn metrics_page(State(api): State<Arc<Api>>) -> Response {
     let mut node_metrics = collect_metrics(&api).await;
-    // The histograms are missing if a shard did not respond. The metrics with upstream's names are then omitted too.
+    // The histograms are missing if a shard did not respond. In that case, also omit the node-wide totals that use
+    // upstream's metric names, because they would be incomplete.
     if let Some(histograms) = &node_metrics.histograms {
         let upstream_aliases = metrics::upstream_metrics(&node_metrics);
         node_metrics.metrics.extend(metrics::histogram_metrics(histograms).into_iter().chain(upstream_aliases));
@@ -87,7 +89,8 @@ pub(super) fn positive_param(params: &Params, name: &str) -> Result<Option<u64>,
     value.map(|text| text.parse().ok().filter(|number| *number > 0).ok_or_else(invalid)).transpose()
 }
 
-/// Queries the node `node_id`, or all nodes if `node_id` is 0, and returns the results by node id.
+/// Queries the node `node_id`, or all nodes if `node_id` is 0, and returns the results by node id. A node that cannot
+/// be reached has an `Err` as its result. The whole call fails only if the node `node_id` does not exist.
 ///
 /// `request` is sent to remote nodes. The result for this node comes from `local_query`.
 pub(super) async fn query_nodes<T: DeserializeOwned + Send + 'static>(

@@ -24,8 +24,9 @@ pub(super) async fn find_local(api: &Api, query: TimelineQuery) -> Result<Timeli
     monitor(api)?.query_timeline(query).await.map_err(HttpError::new)
 }
 
-/// Queries the timelines of all nodes. Returns the merged steps and a JSON summary. The summary says whether steps were
-/// omitted because of the limit, and since when each node's timelines are complete.
+/// Queries the timelines of all nodes. Returns the merged steps and a JSON summary. The summary says whether
+/// `query.limit` caused steps to be omitted. For each node, it also gives the time since which the node's timelines are
+/// complete: older steps may have been overwritten.
 async fn find_in_cluster(api: &Api, query: TimelineQuery) -> Result<(TimelineResult, Value), HttpError> {
     if query.client_msg_no.len().max(query.uid.len()) > TIMELINE_TEXT_MAX {
         return Err(HttpError::new(format!("client_msg_no and uid must be at most {TIMELINE_TEXT_MAX} bytes")));

@@ -1,6 +1,7 @@
 //! Routes for user tokens, devices, online status and system accounts (http-api 8).
 //!
-//! A *system account* is a user who may send to every channel. The routes use upstream's name, "system uid".
+//! A *system account* is a user who is exempt from rate limits and from the member, deny and allow lists of channels
+//! (semantics 9.8). The routes use upstream's name, "system uid".
 
 use super::super::input::parse_text_list;
 use super::{

@@ -12,6 +12,7 @@ use wukong_api::ids::ChannelKey;
 use wukong_api::store::lists::{ChannelFlags, ListKind};
 use wukong_proto::Text;
 
+/// Creates a server with the bench routes enabled, whose shard always returns `response`. `token` is the bench token.
 fn bench_server(response: ApiResponse, token: Option<&str>, manager_token: Option<&str>) -> TestServer {
     let shards = FakeShardApi {
         response,
@@ -111,7 +112,7 @@ fn batch_sends_one_request_per_item() {
 
 #[test]
 fn first_failure_aborts_batch() {
-    // The 600 items are more than the route processes concurrently.
+    // The route runs at most 256 calls at a time, so it sees the first failure before it has started all 600.
     let server = bench_server(ApiResponse::Refused(Refusal::Busy), None, None);
     let users = json!(vec![json!({"uid": "u", "token": "t"}); 600]);
     let response = server.post("/bench/v1/users/tokens", batch("users", users));

@@ -121,7 +121,7 @@ fn random_object(g: &mut FuzzRng, depth: usize) -> String {
 fn random_body(g: &mut FuzzRng) -> Vec<u8> {
     let mut body = match g.below(16) {
         0 => g.bytes(64),
-        // Usually exceeds the parser's nesting limit.
+        // Deep nesting, which must not overflow the parser's stack.
         1 => "[".repeat(g.below(3_000)).into_bytes(),
         2 => random_value(g, 3).into_bytes(),
         _ => random_object(g, 3).into_bytes(),

@@ -296,7 +296,8 @@ fn max_message_seq_returns_latest_seq() {
     for path in ["max_message_seq?channel_id=b&channel_type=1", "max_message_seq?channel_type=2", "last_message"] {
         assert_eq!(server.get(&format!("/channel/{path}")).code, StatusCode::BAD_REQUEST, "{path}");
     }
-    // The channel ID `a@b` does not say which of the two users is reading, so `login_uid` is still required.
+    // Unlike `max_message_seq`, `last_message` requires `login_uid` even with the channel ID `a@b`, which does not say
+    // which of the two users is reading.
     assert_eq!(server.get("/channel/last_message?channel_id=a%40b&channel_type=1").code, StatusCode::BAD_REQUEST);
 }
 

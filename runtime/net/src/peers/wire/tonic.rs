@@ -40,7 +40,7 @@ const METHOD: &str = "/wukong.peer.Peer/Link";
 const STREAMS_PER_CONNECTION: u32 = 1;
 /// Maximum HTTP/2 header list size in bytes. The headers that a node sends need only a few hundred bytes.
 const HEADER_BYTES_MAX: u32 = 4 * 1024;
-/// Queued messages are combined into one write until it reaches this many bytes.
+/// Queued messages are combined into one write until the write has at least this many bytes.
 const WRITE_BATCH_BYTES: usize = 32 * 1024;
 /// Initial capacity of the write buffer. Consecutive small writes use parts of the same allocation.
 const WRITE_BUFFER_BYTES: usize = 8 * 1024;
@@ -195,8 +195,8 @@ async fn accept_loop(
 /// An accepted socket. Its reads and writes fail once its [`InboundConn`] is closed.
 struct InboundSocket {
     stream: tls::MaybeTlsStream,
-    /// Whether at least one read has completed. The bytes of the first read are checked for an unexpected TLS
-    /// handshake.
+    /// Whether at least one read has completed. The bytes of the first read are checked for a TLS handshake, in order
+    /// to log that the peer uses TLS while this node does not.
     has_read: bool,
     conn: Arc<InboundConn>,
 }
@@ -335,7 +335,8 @@ impl hyper::body::Body for Outgoing {
 }
 
 impl Drop for Outgoing {
-    /// Aborts the send queue, because the transport drops the body when the stream has ended or failed.
+    /// Aborts the send queue. Tonic drops the body when the stream has ended or failed, so no queued message can be
+    /// sent any more.
     fn drop(&mut self) {
         self.out.abort();
     }

@@ -1,7 +1,7 @@
 //! Decodes a client's WebSocket frames.
 //!
-//! The reactor reads chunks of bytes from the socket. The decoder feeds them to a *context*: tungstenite's
-//! `WebSocketContext`, which implements the protocol without owning a socket.
+//! The reactor (a shard's event loop) reads chunks of bytes from the socket. The decoder feeds them to a *context*:
+//! tungstenite's `WebSocketContext`, which implements the protocol without owning a socket.
 
 use bytes::Bytes;
 use std::io::{self, Cursor, Read, Write};
@@ -73,8 +73,8 @@ impl Decoder {
 
     /// Decodes `bytes` and returns an event for each message or control frame that is now complete.
     ///
-    /// The caller must exhaust the iterator. The exception is [`Event::Close`] or [`Event::Violation`], after which the
-    /// caller must stop and discard the decoder.
+    /// The caller must exhaust the iterator, unless it yields [`Event::Close`] or [`Event::Violation`]. After either of
+    /// these events, the caller must stop and discard the decoder.
     pub fn decode<'a>(&'a mut self, bytes: &'a [u8]) -> impl Iterator<Item = Event> + 'a {
         self.position.advance(bytes);
         let mut chunk = ChunkIo { unread: bytes, output: Vec::new() };

@@ -19,8 +19,8 @@ impl Forwarded {
     pub fn from_request(request: &httparse::Request<'_, '_>) -> Self {
         let joined_header = |name: &str| {
             let lines = request.headers.iter().filter(|h| h.name.eq_ignore_ascii_case(name));
-            // Keep a value even if it is not valid UTF-8. The search in `client_addr` then stops at the invalid entry,
-            // but can still use the addresses to the right of it.
+            // Keep a value even if it is not valid UTF-8. `client_addr` searches from right to left, so it can still
+            // use the addresses to the right of the invalid entry.
             lines.map(|h| String::from_utf8_lossy(h.value).into_owned()).collect::<Vec<_>>().join(",")
         };
         let forwarded = joined_header("x-forwarded-for");
@@ -32,7 +32,8 @@ impl Forwarded {
     ///
     /// A client can forge the headers, so an entry is believed only if a trusted proxy added it. The search starts at
     /// `peer`, the remote address of the socket. While the current address is a trusted proxy, the search moves to the
-    /// next reported address, from right to left. It ends at the first untrusted address, or at the last valid one.
+    /// next reported address, from right to left. The result is the first untrusted address. If the search reaches an
+    /// invalid entry or runs out of entries first, the result is the last address that it visited.
     #[must_use]
     pub fn client_addr(&self, peer: SocketAddr, proxies: &TrustedProxies) -> SocketAddr {
         let mut client = peer;

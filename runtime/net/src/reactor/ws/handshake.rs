@@ -11,7 +11,7 @@ use wukong_proto::ForeignProtocol;
 use wukong_util::access::Origins;
 
 /// Maximum size of an upgrade request in bytes. This is more than an unauthenticated client may otherwise send, because
-/// browsers add all cookies of the site. Other servers also allow 8 KiB.
+/// browsers add all cookies of the site to the request. 8 KiB is also a common limit in other HTTP servers.
 const REQUEST_BYTES_MAX: usize = 8 * 1024;
 const HEADERS_MAX: usize = 64;
 
@@ -63,8 +63,8 @@ impl Handshake {
 
     /// Appends received bytes, and validates the request once it is complete.
     pub fn feed(&mut self, bytes: &[u8]) -> HandshakeProgress {
-        // The size limit applies only to the request, not to WebSocket frames that follow it. Those need no limit here,
-        // because they all come from the current read.
+        // The size limit applies only to the request, not to WebSocket frames that follow it. Those frames need no
+        // limit here: they can only come from `bytes`, which is a single socket read.
         let before = self.received.len();
         self.received.extend_from_slice(bytes);
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];

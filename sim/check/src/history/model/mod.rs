@@ -1,9 +1,11 @@
 //! A model of the server state that results from the API calls of a simulation run.
 //!
 //! For any time range, the model tells which users may have been on a channel's member, deny or allow list, which
-//! values a channel flag may have had, and which reason codes a SEND may have received. It also tracks *membership
-//! rows*. Such a row links a user to a channel and is stored in the user's slot. The server updates it through the
-//! outbox, so it can lag behind the channel's member list.
+//! values a channel flag may have had, and which reason codes a SEND may have received.
+//!
+//! The model also tracks *membership rows*. Such a row links a user to a channel and is stored in the user's slot. The
+//! server updates the row through the *outbox*, which holds the updates that one slot must still apply to other slots.
+//! The row can therefore lag behind the channel's member list.
 //!
 //! A call without a response may or may not have taken effect, and concurrent calls may have taken effect in either
 //! order. Each query therefore returns a set of possible values, and an oracle reports a violation only for a value
@@ -121,8 +123,9 @@ impl Model {
 
     /// Applies the possible side effects of `call` if it is a rejected replacement of a whole member or deny list.
     ///
-    /// The server stages a long list in several steps, and rejects the call if another replacement overtakes it. By
-    /// then, the server may already have changed the membership rows of the staged users.
+    /// The server first stages a long list: it writes the list in several steps, before the list takes effect. It
+    /// rejects the call if another replacement overtakes this one. By then, the server may already have changed the
+    /// membership rows of the users on the staged list.
     fn apply_staged(&mut self, h: &History, call: &Call) {
         let ApiRequest::ChangeList { channel, list, change: change @ ListChange::Set(uids) } = &call.request else {
             return;
@@ -293,8 +296,8 @@ impl Model {
                 }
                 (ListKind::Members, true, true) => rows::RowChange::joined(op, rows_updated_at, call, false),
                 // A replacement removes every previous member that it does not name. The member's row ends later, when
-                // the server cleans up the replaced list. A concurrent call that started later may have written that
-                // list.
+                // the server cleans up the replaced list. A concurrent call may have written the replaced list, even if
+                // that call started later. Membership is therefore checked for the whole duration of `op`.
                 (ListKind::Members, false, _) if matches!(change, ListChange::Set(_)) => {
                     let member = self.is_member(key, uid, op.started, op.ended);
                     let ended = rows_updated_at.max(op.ended.saturating_add(Self::slack(h, op)));
@@ -385,7 +388,7 @@ impl Model {
     /// Returns whether `uid` may have been issued a token at any time up to `to`, even if the token was revoked later.
     /// The result is certain only if a token was certainly issued before `from`.
     ///
-    /// The first value is for device flag `flag`, and the second is for all other device flags.
+    /// The first element of the returned pair is for device flag `flag`, and the second is for all other device flags.
     #[must_use]
     pub fn has_token(&self, uid: &Text, flag: u8, from: u64, to: u64) -> (Maybe, Maybe) {
         let (mut own, mut others) = (Maybe::NO, Maybe::NO);

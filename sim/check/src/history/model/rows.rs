@@ -52,7 +52,8 @@ pub struct RowState {
     pub read: SeqRange,
     /// Seq up to which messages are neither shown nor counted as unread.
     pub hidden_up_to: SeqRange,
-    /// The user gets the commands above this seq of the command channel. `u64::MAX` until the user first joins.
+    /// The user gets the commands (`sync_once` messages) whose seq in the command channel is above this value.
+    /// `u64::MAX` until the user first joins.
     pub commands: SeqRange,
 }
 
@@ -78,7 +79,7 @@ impl RowState {
 
     /// Returns the state after a call sets the read cursor to `read`.
     ///
-    /// If the row is active, the result is the state `moved`. If there is no row, one is created (semantics 6.3). An
+    /// `moved` is the resulting state if the row is active. If there is no row, one is created (semantics 6.3). An
     /// ended row stays ended.
     fn with_read_cursor(self, read: SeqRange, moved: Self) -> Self {
         // The call creates a row for a user who is not a member, so the command cursor is unknown until the user joins
@@ -149,7 +150,8 @@ fn last_seq(call: &Call, index: usize) -> SeqRange {
     })
 }
 
-/// Returns, for each stored seq of channel `target`, whether an audience hides that message from `uid`.
+/// Returns, for each stored seq of channel `target`, whether the message is hidden from `uid`. A message is hidden if
+/// its sender restricted it to an audience (a set of users) that does not include `uid`.
 ///
 /// A seq maps to `Maybe::ANY` if it was used for both a hidden and a visible message. A seq can be reused after a crash
 /// or a log truncation. The map is empty if no message of the channel has an audience.
@@ -188,8 +190,9 @@ impl RowChange {
 
     pub fn moved(op: Op, to: CursorMove, call: &Call, hidden: &BTreeMap<u64, Maybe>) -> Self {
         let unread = if let CursorMove::Unread(n) = to { n } else { 0 };
-        // Returns the cursor that leaves `unread` visible messages up to `last`. Hidden messages are not unread, so
-        // each one above the cursor moves the cursor back by one.
+        // Returns the read cursor at which exactly `unread` visible messages remain unread, if the channel's last seq
+        // is `last`. Hidden messages do not count as unread, so each hidden message above the cursor moves the cursor
+        // back by one.
         let skip_unread = |last: u64, counts_as_hidden: fn(Maybe) -> bool| {
             let hidden = hidden.range(..=last).rev().filter(|(_, is_hidden)| counts_as_hidden(**is_hidden));
             hidden.fold(last.saturating_sub(unread), |to, (seq, _)| to.saturating_sub(u64::from(*seq > to)))
