@@ -1,8 +1,8 @@
 //! Reserves TCP ports for a test, so that a server can restart on the same ports without another test taking them.
 //!
-//! A port is claimed by locking a file. Binding a socket would not be enough: the server uses `SO_REUSEPORT`, so two
-//! servers could share a port without an error. The ports are below the system's ephemeral range, so outgoing
-//! connections do not use them.
+//! A port is claimed by locking a file. Binding a socket would not work: the test would have to close that socket
+//! before the server starts, and the port would be free again whenever the server is down. The ports are below the
+//! system's ephemeral range, so outgoing connections do not use them.
 
 use std::fs::{self, File};
 use std::io;

@@ -42,7 +42,7 @@ use wukong_store::lists::{ChannelFlags, ChannelRecord, ListKind};
 /// An API request.
 ///
 /// A channel id has one of two forms. The *client form* is the id as a user writes it, for example the other user's uid
-/// for a person channel. The *stored form* is the same for all users, for example `alice@bob`. Unless a field says
+/// for a person channel. The *stored form* is the same for all users, for example `bob@alice`. Unless a field says
 /// otherwise, an id is in client form if the request also has a `login_uid`, `uid` or `from_uid`. All other ids are in
 /// stored form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -19,6 +19,8 @@ use wukong_base::mutants::RaftMutant;
 pub struct Timing {
     /// Minimum time without contact from a leader before a follower campaigns (`T_min` in the spec). A leader also
     /// considers its quorum lost after this time without contact.
+    ///
+    /// A follower may campaign earlier if it knows that the leader is gone, or during a leadership transfer.
     pub election_timeout: Duration,
     /// Time between two periodic heartbeats. An assigned leader sends heartbeats only while reads are pending.
     pub heartbeat_interval: Duration,
@@ -107,7 +109,7 @@ pub struct GroupConfig {
     /// Whether this replica is the preferred leader. The random part of its election timeout is halved, so it tends to
     /// campaign first.
     pub preferred: bool,
-    /// Random seed for election jitter and transfer tokens.
+    /// Random seed for election jitter and for the tokens that authorize leadership transfers.
     pub seed: u64,
     /// The deliberate bug to enable for a test, if any. Ignored unless the `mutants` feature is enabled.
     pub mutant: Option<RaftMutant>,

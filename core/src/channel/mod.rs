@@ -138,8 +138,8 @@ struct Channel {
     fault: Option<StoreFault>,
     /// Whether this replica is the leader of the channel.
     leading: bool,
-    /// Whether this replica became the channel's leader while another node led the slot. Reset after this shard starts
-    /// to manage the channel as the slot leader.
+    /// Whether this replica became the channel's leader while this shard did not manage the channel. Another node may
+    /// then lead the slot. Reset after this shard starts to manage the channel as the slot leader.
     non_colocated: bool,
     /// Whether the channel was activated because it was dirty. Such a channel is activated again if an I/O error stops
     /// it.
@@ -314,7 +314,7 @@ impl Channels {
         self.slab.get_mut(index as usize).filter(|c| c.activation == activation)
     }
 
-    /// Returns the channel at `index` if its replica is still `replica_instance`.
+    /// Returns the channel at `index` if its `Channel::replica_instance` still equals `replica_instance`.
     fn get_by_instance(&mut self, index: u32, replica_instance: u64) -> Option<&mut Channel> {
         self.slab.get_mut(index as usize).filter(|c| c.replica_instance == replica_instance)
     }
@@ -537,8 +537,8 @@ impl Channel {
 
     /// Returns whether the channel can admit SENDs.
     ///
-    /// A leader that was a follower must first have all entries from earlier leaders on disk, because the duplicate
-    /// check looks up their keys there.
+    /// If this replica was a follower before it became leader, the entries from earlier leaders must first be on its
+    /// disk, because the duplicate check reads the dedup keys of those entries from disk.
     fn is_serving(&self) -> bool {
         let caught_up = |g: &RaftGroup| !self.admission.was_follower() || g.durable().epoch == g.epoch();
         self.phase == Phase::Running && self.leading && self.group.as_deref().is_some_and(caught_up)

@@ -6,7 +6,8 @@
 //!
 //! Afterwards the connection *catches up*: the shard reads the missed messages from the channel logs, page by page, and
 //! delivers them. New messages of a channel are queued behind its missed ones, which preserves order. This way, a burst
-//! of messages does not disconnect a client that keeps reading, unless the number of missed messages reaches its limit.
+//! of messages does not disconnect a client that keeps reading, unless it exceeds a limit, such as the number of missed
+//! messages or of lagging connections.
 
 use super::{ConnState, Conns};
 use crate::ctx::Ctx;

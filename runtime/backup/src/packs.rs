@@ -34,8 +34,8 @@ type Gap = (u64, RangeInclusive<u64>);
 struct PreviousCoverage {
     /// The first and last seq of each [`MessageRun`] whose pack is reused.
     reused: Vec<(u64, u64)>,
-    /// The channel's highest seq in the previous packs that were considered for reuse, whether or not they are reused.
-    /// 0 if these packs have no message of the channel.
+    /// The channel's highest seq in the previous packs, or 0 if they have no message of the channel. Packs with changed
+    /// or deleted messages count too. Packs that are missing, unreadable or being merged do not count.
     last_seq: u64,
 }
 

@@ -8,7 +8,7 @@
 //! The runtime makes each call once and reports the result.
 //!
 //! A channel id in *client form* is the id as a user writes it, for example the other user's uid. The *stored form* is
-//! the same for all users, for example `alice@bob`.
+//! the same for all users, for example `bob@alice`.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;

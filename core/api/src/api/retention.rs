@@ -3,7 +3,7 @@
 //! Long operations are split into steps. Each step is one request with a bounded cost, and its response says how to
 //! continue. Any step may be retried, and an interrupted operation may be restarted.
 //!
-//! All channel ids are in *stored form*, which is the same for all users, for example `alice@bob` for a person channel.
+//! All channel ids are in *stored form*, which is the same for all users, for example `bob@alice` for a person channel.
 //! A channel's *generation* is a number that distinguishes it from an earlier, deleted channel with the same id.
 //!
 //! A *hook receiver* is a webhook, a plugin or the search index. A *hook task* records the messages that still have to

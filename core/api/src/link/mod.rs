@@ -10,7 +10,10 @@
 //! between shards (`ShardMsg`) need reliable delivery, so they use [`shard_msg`] instead.
 //!
 //! Each slot and each channel is a Raft group. The leader of a channel's slot (the *slot leader*) chooses the channel's
-//! leader. A channel id in *stored form* is the same for all users, for example `alice@bob`.
+//! leader.
+//!
+//! The *stored form* of a channel id is the id that the server uses internally. For example, Alice calls her chat with
+//! Bob `bob` and Bob calls it `alice`, but its stored form is `bob@alice` for both.
 
 pub mod anti_entropy;
 mod from_wire;
@@ -252,6 +255,6 @@ counters! {
     frames_not_up,
     /// Frames dropped because they belonged to an earlier link, were duplicates, or arrived out of order.
     frames_stale,
-    /// Frames that could not be decoded or contained an unknown kind. Such a frame resets the link.
+    /// Frames that could not be decoded or contained an unknown kind of message. Such a frame resets the link.
     frames_refused,
 }

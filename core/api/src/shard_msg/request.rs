@@ -5,7 +5,7 @@
 //!
 //! The *owner* is the shard that holds a client's connection. The *user authority* and the *channel authority* are the
 //! shards that lead the slot of a user or of a channel. A channel id in *stored form* is the same for all users, for
-//! example `alice@bob` for a person channel.
+//! example `bob@alice` for a person channel.
 //!
 //! A *seq* is a message's sequence number in its channel. The *viewer* is the user for whom a channel is read. A
 //! message's *audience*, if it has one, lists the users who may see it. The message is *hidden* from the other members.

@@ -5,7 +5,7 @@
 //!
 //! The *owner* is the shard that holds a client's connection. The *user authority* and the *channel authority* are the
 //! shards that lead the slot of a user or of a channel. A channel id in *stored form* is the same for all users, for
-//! example `alice@bob` for a person channel.
+//! example `bob@alice` for a person channel.
 
 use super::{ChannelRef, Forward, SlotPush};
 use crate::api::hooks::SendingDevice;

@@ -24,8 +24,10 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(180);
 pub const KICK_CLOSE_DELAY: Duration = Duration::from_secs(2);
 /// Delay before the connection of a banned user is closed. It is zero, so no further input of that user is accepted.
 pub const BAN_CLOSE_DELAY: Duration = Duration::ZERO;
-/// Delay before a connection is closed after a token update has kicked it (semantics 3.3.1). An update that sets the
-/// device level *master* kicks all connections of the user with that device type.
+/// Delay before a connection is closed after a token update has kicked it (semantics 3.3.1).
+///
+/// A token update names a user, a device type and a device level. If the level is *master*, the update kicks all of the
+/// user's connections that have this device type.
 pub const TOKEN_KICK_CLOSE_DELAY: Duration = Duration::from_secs(10);
 /// Time that a graceful shutdown has to finish in-flight commits.
 pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
@@ -57,16 +59,16 @@ pub const OUTBOUND_BYTES_MAX: usize = 4 * MIB;
 /// Stored messages for a lagging connection are recorded as *missed* instead of being written to the buffer. When the
 /// buffer has drained to half of this size, *catch-up* reads them from the log and delivers them.
 pub const OUTBOUND_LAGGING_BYTES: usize = 2 * MIB;
-/// Maximum total size in bytes of all output buffers of a node. Above it, the connection with the largest buffer is
-/// closed.
+/// Default maximum total size in bytes of all output buffers of a shard. Above it, the connection with the largest
+/// buffer is closed. The server replaces this default with the shard's share of `--max-output-buffer`.
 pub const OUTPUT_BUFFER_TOTAL_MAX: usize = 256 * MIB;
 /// Maximum number of lagging connections per shard. Further connections that start lagging are closed.
 pub const LAGGING_CONNS_MAX: usize = 1_000;
 /// Maximum number of missed messages (see [`OUTBOUND_LAGGING_BYTES`]) of a connection that has been lagging for
 /// [`LAGGING_TIMEOUT`]. Above it, the connection is closed, and the client has to fetch the messages from the history.
 pub const MISSED_MESSAGES_MAX: usize = 1_024;
-/// Multiplier of [`MISSED_MESSAGES_MAX`] for a connection that has been lagging for less than [`LAGGING_TIMEOUT`], so
-/// its client is assumed to be still reading. Each missed message takes 24 bytes.
+/// Factor by which [`MISSED_MESSAGES_MAX`] is multiplied until a connection has been lagging for [`LAGGING_TIMEOUT`].
+/// Until then, the server assumes that the client is still reading. Tracking one missed message takes 24 bytes.
 ///
 /// After a server crash, messages are redelivered in a burst. If a client kept up before the crash, the multiplied
 /// limit is larger than that burst, so the client is not disconnected.
@@ -207,11 +209,13 @@ pub const PARTITION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time over which the closing of connections is spread after a partition, so that their clients do not all log in to
 /// the other nodes at once.
 pub const PARTITION_CLOSE_JITTER: Duration = Duration::from_secs(2);
-/// Average interval between failed logins that one IP address is allowed at a node. If failures are more frequent, the
-/// responses are delayed.
+/// Rate limit for the failed logins of one IP address at a node: on average, one failure per this interval. If failures
+/// are more frequent, the responses are delayed.
 pub const FAILED_LOGIN_INTERVAL: Duration = Duration::from_secs(1);
-/// Burst allowance for failed logins, as a time. It lets nine failures follow the first one without waiting for
-/// [`FAILED_LOGIN_INTERVAL`]. The responses to further failures are delayed.
+/// Time window that determines how many failed logins in a burst get a response without delay.
+///
+/// Each shard allows an IP address `1 + window / (FAILED_LOGIN_INTERVAL * shards)` such failures, which is ten on a
+/// node with one shard. The responses to further failures are delayed.
 pub const FAILED_LOGIN_BURST_WINDOW: Duration = Duration::from_secs(9);
 /// Maximum delay of the response to a failed login. Clients time out after 5 s.
 pub const FAILED_LOGIN_DELAY_MAX: Duration = Duration::from_secs(4);

@@ -1,7 +1,7 @@
 //! The JSON form of stored messages (http-api 2.7), and of the pages and conversations that contain them. Webhooks and
 //! the HTTP API share these types.
 //!
-//! A *person channel* is the chat between two users. Its stored id contains both uids (`alice@bob`), but the JSON shows
+//! A *person channel* is the chat between two users. Its stored id contains both uids (`bob@alice`), but the JSON shows
 //! only one of them.
 
 pub mod stream;
@@ -49,7 +49,7 @@ pub struct Message<'a> {
 
 impl<'a> Message<'a> {
     /// Creates the JSON form of `record`, without [`StreamFields`]. `stored_id` is the channel id as stored, such as
-    /// `alice@bob` for a person channel.
+    /// `bob@alice` for a person channel.
     #[must_use]
     pub fn new(record: &'a Record, stored_id: &'a str, channel_type: u8) -> Self {
         let from_uid = if record.from_uid == SYSTEM_UID { "" } else { record.from_uid.as_str() };

@@ -1,5 +1,6 @@
-//! Reads the stored messages of each channel through `POST /channel/messagesync`. Checks that each accepted message is
-//! stored exactly once and that the seqs have no gaps.
+//! Reads the stored messages of each channel through `POST /channel/messagesync`. Checks that the seqs have no gaps,
+//! that each sender's messages are in order and not duplicated, and that the number of stored messages matches the
+//! number of accepted messages. Messages with an unknown outcome may add to the stored count.
 //!
 //! The `client_msg_no` of each message encodes two numbers: the index of the channel, and the message number. The load
 //! generator numbers the messages of each channel from 0, in the order in which it sends them.

@@ -1,5 +1,5 @@
-//! Checks the last part of INV-18: if a process stored a message or distributed it (pushed it to its recipients) and
-//! then shut down gracefully, the next process does not redeliver that message.
+//! Checks the shutdown rule of INV-18: if a process stored a message or distributed it (pushed it to its recipients)
+//! and then shut down gracefully, the next process does not redeliver that message.
 //!
 //! The DUP flag marks a redelivery, so the first RECV of such a message on a connection must not have that flag.
 //!
@@ -26,6 +26,7 @@ fn node_of(h: &History, conn: ConnIx) -> u8 {
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     // By message id: the node and incarnation that last stored or distributed the message.
     let mut last_handled_by: BTreeMap<i64, (u8, u32)> = BTreeMap::new();
+    // The connection and message id of each RECV that the current processes have written.
     let mut written: BTreeSet<(ConnIx, i64)> = BTreeSet::new();
     let mut incarnations: BTreeMap<u8, Incarnation> = BTreeMap::new();
     let (mut drained, mut checked) = (false, 0);

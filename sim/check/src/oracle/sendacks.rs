@@ -13,8 +13,8 @@ const ACK_TIMEOUT: u64 = 10 * SEC;
 /// Maximum number of pending SENDs, across all connections, at which `ACK_TIMEOUT` applies.
 ///
 /// The timeout starts when the server decodes a SEND. The oracle cannot observe that moment, and an overloaded shard
-/// decodes late. Up to this number of SENDs, only reduced rate limits or a connection's limit on pending bytes can
-/// delay decoding.
+/// decodes late. Up to this number of SENDs, only two things can delay decoding: per-user rate limits that the
+/// scenario sets below their defaults, and a connection's limit on pending bytes.
 const LIGHT_LOAD_PENDING_MAX: usize = 200;
 /// SENDACK timeout if backpressure may have delayed the decoding of the SEND.
 const OVERLOAD_ACK_TIMEOUT: u64 = 60 * SEC;
@@ -22,7 +22,8 @@ const OVERLOAD_ACK_TIMEOUT: u64 = 60 * SEC;
 /// Tracks the SENDs that wait for a SENDACK.
 #[derive(Default)]
 struct PendingAcks {
-    /// By connection and intent: the deadline of each SEND, and the number of SENDACKs so far.
+    /// The deadline of each SEND and the number of SENDACKs so far, keyed by connection and intent. An *intent* is one
+    /// message that a client wants to send. All resends of the message share that intent.
     deadlines: BTreeMap<(u32, u32), (Vec<u64>, usize)>,
     /// Number of pending SENDs per connection.
     unacked: BTreeMap<u32, usize>,
@@ -157,7 +158,7 @@ mod tests {
     fn sendacks_follow_log_order() {
         assert_events_pass(check, &[(1, send(0)), (1, send(1)), (2, ack(0, 1)), (2, ack(1, 2))], 2);
         assert_events_violate(check, &[(1, send(0)), (1, send(1)), (2, ack(1, 2)), (2, ack(0, 1))], 2, "INV-8");
-        // A resend is acknowledged from memory or disk, so its SENDACK may be out of order.
+        // The SENDACK of a resend has the seq of the original message, so it may be out of order.
         assert_events_pass(
             check,
             &[(1, send(0)), (1, send(1)), (2, send(0)), (2, ack(1, 2)), (2, ack(0, 1)), (2, ack(0, 1))],
