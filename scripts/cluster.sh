@@ -76,10 +76,13 @@ To chat, open these in two browser windows:
     http://$(addr 5172 1)/?uid=alice&to=bob
     http://$(addr 5172 2)/?uid=bob&to=alice
 
-Commands to try in other terminals:
+The console is at http://$(addr 5300 1)/. To chat from two other terminals, run:
 
     $server chat --uid alice --to bob --addr $(addr 5100 1) --http $(addr 5001 1)
     $server chat --uid bob --to alice --addr $(addr 5100 2) --http $(addr 5001 2)
+
+To test a failover, kill node 1003, look at the cluster, and restart the node:
+
     kill -9 ${pids[3]}
     $server cluster status --http $(addr 5001 1)
     $server run --config $dir/node3.yaml $*
