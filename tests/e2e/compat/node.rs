@@ -87,9 +87,12 @@ fn manager_token_is_required_except_for_probes_and_preflight() {
             "{response:?}"
         );
     }
+    // Keep all nodes alive, because `/readyz` correctly returns 503 during the elections that follow a kill.
+    w.server.victim.suspend_kills();
     for path in ["/health", "/healthz", "/readyz"] {
         assert_eq!(w.api.get(path).status, 200, "{path}");
     }
+    w.server.victim.kill();
     assert_eq!(w.api.request("OPTIONS", "/message/send", &[], "").status, 204);
     assert_eq!(w.api.request("GET", "/route", &[("token", "secret")], "").status, 200);
     // Upstream fails on these two routes when a manager token is set.
