@@ -7,7 +7,7 @@ SHELL := bash
 .PHONY: help setup compilers server run cluster dist-server dist image bench web book clean
 .PHONY: check fmt fmt-check clippy tidy doc gate deny
 .PHONY: test smoke test-slow test-external test-cluster test-properties nightly
-.PHONY: simulator sim sim-variants sim-runtime determinism exhaustive mutants fuzz fuzz-decoders chaos
+.PHONY: simulator sim sim-retention sim-variants sim-runtime determinism exhaustive mutants fuzz fuzz-decoders chaos
 
 SEEDS ?= 200
 FIRST_SEED ?= 1
@@ -128,7 +128,7 @@ test-slow: server ## run the ignored tests outside tests/external against the re
 	WUKONGIM_BIN="$(TARGET)/release/wukongim" RUST_TEST_THREADS=2 \
 		$(CARGO_TEST) --no-fail-fast --lib --test '[!e]*' --test e2e -- --ignored --skip chaos:: $(ARGS)
 
-test-external: ## run all tests against other software (needs Node, Python and Go)
+test-external: ## run all tests against other software (needs Node, Python, Go and micromamba)
 	@scripts/setup.sh external
 	@test -n "$${WUKONG_PLUGINS:-}" || \
 		echo "skipped: published_plugins::, because WUKONG_PLUGINS is not set (docs/guide/plugins.md)"
@@ -159,9 +159,11 @@ sim: simulator ## simulate one node, three nodes and Raft: make sim SEEDS=1000 F
 	$(SIM) sweep --nodes 3 $(SWEEP) $(SIM_ARGS)
 	$(SIM) raft sweep $(SWEEP) $(SIM_ARGS)
 
-sim-variants: simulator ## simulate retention, and clusters of two and four nodes: make sim-variants SEEDS=40
+sim-retention: simulator ## simulate streams, deletion, retention and hooks together: make sim-retention SEEDS=1000
 	$(SIM) sweep --retention $(SWEEP) $(SIM_ARGS)
 	$(SIM) sweep --retention --nodes 3 $(SWEEP) $(SIM_ARGS)
+
+sim-variants: sim-retention ## also simulate clusters of two and four nodes: make sim-variants SEEDS=40
 	$(SIM) sweep --nodes 2 $(SWEEP) $(SIM_ARGS)
 	$(SIM) sweep --nodes 4 $(SWEEP) $(SIM_ARGS)
 

@@ -58,6 +58,8 @@ external:
   #wssAddr: wss://im.example.com:443
   # URL at which the chat page calls the HTTP API. Default: the host of the chat page and the port of httpAddr.
   #apiUrl: https://im.example.com/api
+  # URL at which browsers open the console behind a proxy. The console accepts requests from this origin. Default: none.
+  #managerAddr: https://im.example.com:8443
 intranet:
   # TCP address that GET /route?intranet=1 returns. Default: not set.
   #tcpAddr: 10.0.0.1:5100
@@ -83,9 +85,11 @@ tls:
 # If true, a device can log in only with a token that was registered with POST /user/token. If false, any client can
 # log in as any user. Default: false.
 tokenAuthOn: false
-# Secret that HTTP API requests must send in the `token` header. It is also the login token of managerUID.
-# Prefer the environment variable WK_MANAGERTOKEN to this file. Default: not set.
+# Secret that HTTP API requests must send, as `Authorization: Bearer SECRET` or in the `token` header. It is also the
+# login token of managerUID. Prefer the environment variable WK_MANAGERTOKEN to this file. Default: not set.
 #managerToken: change-me
+# Secret that allows only /metrics, so that a monitoring system does not need managerToken. Default: not set.
+#metricsToken: change-me-too
 # The uid that can log in only with managerToken. Default: ____manager.
 #managerUID: ____manager
 
@@ -134,6 +138,9 @@ limits:
 # If true, users can send to each other without being on an allow list. If false, the sender must be on the recipient's
 # allow list. Default: true.
 whitelistOffOfPerson: true
+# If true, a request with a login_uid returns or deletes a channel's messages only if that user is a member. If false,
+# your backend must check this. Default: true.
+#membershipCheck: true
 # If true, POST /message/sync always returns an empty result. Default: false.
 #disableCMDMessageSync: false
 
@@ -287,11 +294,12 @@ manager:
   # Listen address of the console. Default: 127.0.0.1:5300, if that port is free.
   #addr: 127.0.0.1:5300
 auth:
-  # Console accounts: name:password:* for full access, or name:password:[*:r] for read-only access. Default: none.
+  # Console accounts: name:password:* for full access, or name:password:[*:r] for read-only access. Instead of *,
+  # a list can name the resources cluster, channels, users, messages, hooks and plugins. Default: none.
   #users: ["ann:change-me:*", "bob:change-me-too:[*:r]"]
 jwt:
-  # Secret that signs console sessions. If the consoles of several nodes share one address, use the same secret on all
-  # of them. Default: generated at the first start.
+  # Secret that signs console sessions. In a cluster, use the same value on all nodes.
+  # Default: derived from cluster.secret, or on a standalone node generated at the first start.
   #secret: change-me
   # Lifetime of a console session. Default: 12h.
   #expire: 12h

@@ -49,6 +49,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is disconnected from another node"
           description: One more node failure may make the service unavailable.
+      - alert: WuKongIMClockSkew
+        expr: abs(wukongim_clock_offset_seconds) > 2
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from those of other nodes"
+          description: Deletion by age is suspended on this node. Synchronize the clocks, for example with NTP.
+      - alert: WuKongIMClockJumped
+        expr: wukongim_clock_jump_seconds > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} has jumped ahead"
+          description: Deletion by age is suspended. Correct the date, or run `wukongim cluster confirm-clock`.
       - alert: WuKongIMSlow
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(wukongim_sendack_seconds_bucket[5m]))) > 1
         for: 5m

@@ -11,7 +11,7 @@ services:
       WK_EXTERNAL_IP: ${EXTERNAL_IP:?set EXTERNAL_IP to the address at which clients reach this host}
       # Require a token from every client. Your backend registers tokens with POST /user/token.
       WK_TOKENAUTHON: "true"
-      # The secret that your backend must send in the `token` header of HTTP API requests.
+      # The secret that your backend must send to the HTTP API, as `Authorization: Bearer SECRET`.
       WK_MANAGERTOKEN: ${MANAGER_TOKEN:?set MANAGER_TOKEN, for example to the output of openssl rand -hex 32}
     volumes:
       # Holds the data and the optional configuration file wk.yaml.

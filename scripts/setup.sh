@@ -4,11 +4,13 @@
 #     scripts/setup.sh            Debian packages and the RocksDB library: enough for `make run` and `make test`
 #     scripts/setup.sh compilers  only C and C++ compilers, make and flock: enough for the simulator and libFuzzer
 #     scripts/setup.sh smoke      the default, plus openssl, strace, ps, Chromium, a Chinese font and the npm packages
-#     scripts/setup.sh external   everything in smoke, plus the Python and Go SDKs, moto (an S3 mock) and promtool
+#     scripts/setup.sh external   everything in smoke, plus the Python and Go SDKs, MinIO, age, faketime,
+#                                 Prometheus, nginx and Caddy
 #     scripts/setup.sh image      the compilers, plus buildah, busybox and CA certificates for the container image
 #
 # The script installs Debian packages with apt-get, as root or through sudo. It never installs Rust, Node, Go or a newer
-# Python; it reports an error if one of them is needed and missing.
+# Python; it reports an error if one of them is needed and missing. MinIO and Caddy come from conda-forge if
+# micromamba is installed, and must otherwise be on the PATH.
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
@@ -89,7 +91,10 @@ if [ "$goal" = smoke ] || [ "$goal" = external ]; then
         || need fonts-wqy-microhei "the web pages show Chinese text"
 fi
 if [ "$goal" = external ]; then
+    compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || need libfaketime "tests shift a node's clock"
     python3 -c 'import ensurepip' 2>/dev/null || need python3-venv "virtual environment for the Python SDK"
+    have age || need age "tests decrypt a backup with the reference implementation"
+    have faketime || need faketime "tests run a backup with a wrong clock"
 fi
 if [ "$goal" = image ]; then
     have buildah || need buildah "builds the image, without a daemon"
@@ -127,8 +132,12 @@ case "$goal" in
 smoke) "$root/scripts/clients.sh" web js ;;
 external)
     "$root/scripts/clients.sh" web js python go
-    "$root/scripts/moto.sh" >/dev/null
+    "$root/scripts/minio.sh" >/dev/null
     "$root/scripts/promtool.sh" >/dev/null
+    "$root/scripts/debian.sh" prometheus usr/bin/prometheus >/dev/null
+    "$root/scripts/debian.sh" nginx usr/sbin/nginx >/dev/null
+    "$root/scripts/debian.sh" libnginx-mod-stream usr/lib/nginx/modules/ngx_stream_module.so >/dev/null
+    "$root/scripts/conda.sh" caddy caddy >/dev/null
     ;;
 esac
 

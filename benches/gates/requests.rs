@@ -43,7 +43,8 @@ impl ShardApi for StubShards {
 /// the request itself.
 fn post(path: &str, body: &str) -> (StatusCode, AllocStats) {
     let settings = Settings { bench: Some(BenchSettings { token: None }), ..Settings::default() };
-    let api = Api::new(Arc::new(StubShards), None, 1, Addresses::default(), Box::new(Vec::new)).with_settings(settings);
+    let api = Api::new(Arc::new(StubShards), Default::default(), 1, Addresses::default(), Box::new(Vec::new))
+        .with_settings(settings);
     let router = router(Arc::new(api));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime should build");
     let request = Request::post(path)

@@ -13,8 +13,9 @@ use wukong_proto::{EncodeError, ReasonCode};
 
 use crate::connection::{ConnectError, Connection};
 use crate::limits::{INBOX_MAX, UNACKED_SENDS_MAX};
-use crate::message::{Channel, Draft, Message, Receipt, StreamedText};
+use crate::message::{Channel, Draft, Message, Receipt};
 use crate::session::Login;
+use crate::stream::StreamedText;
 use crate::sys;
 use crate::worker::{Command, InboxItem, SendWaiter, Worker};
 
@@ -92,7 +93,7 @@ impl std::error::Error for EndReason {}
 pub enum Notification {
     /// A message was received.
     Message(Message),
-    /// A text that was streamed in parts, such as a bot's reply, has ended. Holds the complete text.
+    /// A text that was streamed in parts, such as a bot's reply, has ended.
     Streamed(StreamedText),
     /// The connection was lost. The string describes the reason. The client reconnects automatically.
     Disconnected(String),

@@ -53,7 +53,11 @@ mod message;
 #[cfg(feature = "net")]
 pub mod search;
 #[cfg(feature = "net")]
+mod stream;
+#[cfg(feature = "net")]
 pub mod sys;
+#[cfg(feature = "net")]
+pub mod tls;
 #[cfg(feature = "net")]
 pub mod wire;
 #[cfg(feature = "net")]
@@ -69,5 +73,6 @@ pub use {
     api::{Api, ApiError, ChannelFlags, Conversation, HistoryRange, OnlineDevice, Page, SendOptions, Token},
     client::{Client, EndReason, Inbox, Notification, SendError},
     connection::{ConnectError, Connection, RecvError},
-    message::{Channel, Draft, Message, Receipt, StreamedText, text_payload},
+    message::{Channel, Draft, Message, Receipt, text_payload},
+    stream::StreamedText,
 };

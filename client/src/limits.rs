@@ -25,6 +25,10 @@ pub const UNACKED_SENDS_MAX: usize = 256;
 pub const INBOX_MAX: usize = 4096;
 /// The number of recent message IDs that a client caches to detect duplicate deliveries.
 pub const DEDUP_IDS_MAX: usize = 4096;
+/// The maximum number of streamed messages whose text a client assembles at the same time.
+pub(crate) const STREAMS_MAX: usize = 256;
+/// The maximum size in bytes of the assembled text of one stream.
+pub(crate) const STREAM_BYTES_MAX: usize = 512 * 1024;
 
 /// The maximum number of bytes per socket read.
 pub(crate) const READ_BUFFER_BYTES: usize = 16 * 1024;

@@ -122,34 +122,6 @@ impl From<&Recv> for Message {
     }
 }
 
-/// The complete text of a stream that has ended. A stream is a text that is added to a message in parts, such as a
-/// bot's reply. Only clients that are connected when the stream ends receive this text.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StreamedText {
-    /// The sender's uid.
-    pub from: String,
-    /// The `client_msg_no` of the message that the stream belongs to.
-    pub client_msg_no: String,
-    /// The name of the *lane* that ended, usually `main`. A message can have several independent streams, which are
-    /// called lanes.
-    pub event_key: String,
-    /// The final text of the lane.
-    pub text: String,
-}
-
-impl StreamedText {
-    /// Parses the data of an EVENT frame. Returns `None` unless the event ends a lane and contains the lane's complete
-    /// text.
-    pub(crate) fn from_event(data: &[u8]) -> Option<StreamedText> {
-        let data: Value = serde_json::from_slice(data).ok()?;
-        data["stream_status"].as_str().filter(|status| matches!(*status, "closed" | "error" | "cancelled"))?;
-        let text = data["payload"]["snapshot"]["text"].as_str()?.to_owned();
-        let [from, client_msg_no, event_key] =
-            ["from_uid", "client_msg_no", "event_key"].map(|name| data[name].as_str().unwrap_or_default().to_owned());
-        Some(StreamedText { from, client_msg_no, event_key, text })
-    }
-}
-
 /// Returns the payload of a text message in the format of the WuKongIM SDKs: `{"type":1,"content":"hello"}`.
 #[must_use]
 pub fn text_payload(text: &str) -> Bytes {

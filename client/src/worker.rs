@@ -15,8 +15,9 @@ use wukong_proto::{EncodeError, Frame, ReasonCode, Recv, SendAck, Text};
 use crate::client::{EndReason, Notification, SendError, SharedState};
 use crate::connection::{ConnectError, Connection};
 use crate::limits::{BACKOFF_MAX, BACKOFF_MIN, DEDUP_IDS_MAX, PING_INTERVAL, PONG_TIMEOUT};
-use crate::message::{Draft, Receipt, StreamedText};
+use crate::message::{Draft, Receipt};
 use crate::session::{Event, Login, OutgoingMessage};
+use crate::stream::OpenStreams;
 use crate::sys::random;
 
 /// A caller that waits in `Client::send`. Holds the channel for the result, and the permit that counts the caller's
@@ -65,6 +66,7 @@ pub(crate) struct Worker {
     /// The `client_seq` of the most recent message.
     last_client_seq: u32,
     dedup: DedupCache,
+    streams: OpenStreams,
     /// The delay before the next reconnect attempt. It is reset to zero when a connection that lasted longer than
     /// `BACKOFF_MAX` ends.
     backoff: Duration,
@@ -87,6 +89,7 @@ impl Worker {
             unacked: BTreeMap::new(),
             last_client_seq: 0,
             dedup: DedupCache::default(),
+            streams: OpenStreams::default(),
             backoff: Duration::ZERO,
         }
     }
@@ -99,6 +102,7 @@ impl Worker {
                 self.backoff = Duration::ZERO;
             }
             if let CloseReason::Lost(reason) = close_reason {
+                self.streams.on_disconnect();
                 self.notify(Notification::Disconnected(reason), None);
                 match self.reconnect().await {
                     Ok(new_connection) => {
@@ -133,7 +137,7 @@ impl Worker {
                     pong_deadline = None;
                     match event {
                         Ok(Event::SendAck(ack)) => self.on_send_ack(ack),
-                        Ok(Event::Other(Frame::Event(event))) => self.on_event(&event.data),
+                        Ok(Event::Other(Frame::Event(event))) => self.on_event(&event.kind, &event.data),
                         Ok(Event::Recv(recv)) => self.on_recv(&recv, connection),
                         Ok(Event::Disconnect { reason, text }) => {
                             return CloseReason::Ended(EndReason::Kicked { reason, text: text.as_str().to_owned() });
@@ -240,13 +244,16 @@ impl Worker {
         let _ = waiter.result_tx.send(result);
     }
 
-    fn on_event(&mut self, data: &[u8]) {
-        if let Some(streamed) = StreamedText::from_event(data) {
+    fn on_event(&mut self, kind: &str, data: &[u8]) {
+        for streamed in self.streams.on_event(kind, data) {
             self.notify(Notification::Streamed(streamed), None);
         }
     }
 
     fn on_recv(&mut self, recv: &Recv, connection: &mut Connection) {
+        if recv.setting.stream() && !recv.flags.dup() {
+            self.streams.on_message(recv.message_id);
+        }
         match self.dedup.status(recv.message_id) {
             // Ignore the redelivery. The message is acknowledged once the application has processed it.
             DedupStatus::Pending => {}

@@ -71,6 +71,7 @@ extern crate alloc;
 pub mod anti_entropy;
 mod call;
 pub mod channel;
+mod clock_monitor;
 pub mod conn;
 mod ctx;
 pub mod flight;

@@ -7,6 +7,7 @@
 //! The *driver* is the code that owns the shard and performs its I/O: the production runtime or the simulator. A *turn*
 //! is one round of running the state machines that have work, up to a limit on the number of events.
 
+mod clock;
 mod dispatch;
 mod in_flight;
 mod leader_requests;
@@ -24,6 +25,7 @@ use crate::anti_entropy::{AntiEntropy, AntiEntropyEnv};
 use crate::call::{CallEnv, Calls};
 use crate::channel::contact_check::ContactChecks;
 use crate::channel::{Channels, dirty};
+use crate::clock_monitor::ClockMonitor;
 use crate::config::{BootInfo, ShardConfig, TimerKind};
 use crate::conn::Conns;
 use crate::ctx::{Ctx, LoadWaiter, OpResult, PersistWaiter, RunKey, Timer};
@@ -69,6 +71,8 @@ pub struct Shard {
     slots: Slots,
     /// The slot that stores the cluster's identity and shared settings, if this shard hosts it.
     cluster: Option<ClusterSlot>,
+    /// Decides on the node's time. Only shard 0 has one.
+    clock_monitor: Option<ClockMonitor>,
     calls: Calls,
     anti_entropy: AntiEntropy,
     outbox: Outbox,
@@ -127,6 +131,7 @@ impl Shard {
         channels.boot(&mut ctx);
         Ok(Self {
             cluster: ClusterSlot::boot(&mut ctx),
+            clock_monitor: ClockMonitor::boot(&mut ctx),
             feeds: Feeds::new(&ctx),
             cluster_pusher: ClusterPusher::new(ctx.config.slots),
             interceptors: Interceptors::default(),
@@ -163,7 +168,7 @@ impl Shard {
     /// Handles one input at time `now`. Never fails, and never panics on untrusted bytes. A shard that has halted after
     /// a fatal storage error ignores all inputs.
     pub fn handle(&mut self, now: Now, input: Input) {
-        self.ctx.now = now;
+        self.ctx.set_time(now);
         self.ctx.counters.inputs += 1;
         if self.ctx.halted {
             return;
@@ -383,6 +388,7 @@ impl Shard {
                 channels.on_persisted(ctx, slots, index, replica, token);
             }
             PersistWaiter::IdBlock => conns.on_id_block_reserved(ctx),
+            PersistWaiter::Clock => self.clock_monitor.iter_mut().for_each(|monitor| monitor.on_saved(ctx)),
             PersistWaiter::SyncOnly => {}
         }
     }
@@ -421,9 +427,15 @@ impl Shard {
             LoadWaiter::Prune => channels.on_prune_list_loaded(ctx, results),
             LoadWaiter::PruneRows(slot, generation) => channels.on_prune_rows_loaded(ctx, (slot, generation), results),
             LoadWaiter::Heads(load) => channels.on_heads_loaded(ctx, load, results),
-            LoadWaiter::Read(read_id) => channels.on_read_loaded(ctx, slots, read_id, results),
+            LoadWaiter::Read(read_id) => {
+                // An earlier load of this batch may have applied an event. The read must see the matching buffered
+                // text.
+                self.handle_slot_events();
+                self.channels.on_read_loaded(&mut self.ctx, &mut self.slots, read_id, results);
+            }
             LoadWaiter::Call(call) => self.with_calls(|calls, env| calls.on_rows(env, call, results)),
             LoadWaiter::ChannelSenders(index, activation) => channels.on_policy_loaded(ctx, index, activation, results),
+            LoadWaiter::ChannelErased(index, activation) => channels.on_erased_loaded(ctx, index, activation, results),
             LoadWaiter::ChannelMembers(index, number) => channels.on_members_loaded(ctx, index, number, results),
             LoadWaiter::Feed(feed, table) => self.feeds.on_rows(ctx, feed, table, results),
             LoadWaiter::ContactCheck(load_id) => self.contact_checks.on_loaded(ctx, load_id, results),
@@ -458,8 +470,9 @@ impl Shard {
                 self.anti_entropy.on_leadership_won(ctx, SlotId(id));
             }
             LoadWaiter::DirtyForLeader(leader, slot) => dirty::on_request_loaded(ctx, leader, slot, results),
+            LoadWaiter::Clock => self.on_clock_loaded(results),
             LoadWaiter::IdBlock => {
-                if let Err(fault) = conns.ids.on_blocks_loaded(ctx, results) {
+                if let Err(fault) = conns.ids.on_block_loaded(ctx, results) {
                     // The stored row records which message IDs may have been used. Without it, new IDs could duplicate
                     // earlier ones.
                     self.halt(fault);
@@ -553,6 +566,7 @@ impl Shard {
                     channels.on_assigned(ctx, slots, index, activation, outcome)
                 }
                 SlotWaiter::ChannelDeleted { channel, generation } => {
+                    self.feeds.on_deletions(&channel);
                     channels.on_delete_applied(ctx, slots, &channel, generation)
                 }
                 SlotWaiter::Membership { reply_to, uid } => {
@@ -615,11 +629,12 @@ impl Shard {
                     self.list_sweeper.add(ctx, slots, slot, generation, obsolete);
                 }
             }
-            AppliedChange::Deletions { channel, generation, client_msg_nos } => {
+            AppliedChange::Deletions { channel, generation, seqs } => {
                 self.feeds.on_deletions(&channel);
-                channels.remove_message_streams(ctx, &channel, client_msg_nos);
+                channels.remove_deleted_streams(ctx, &channel, generation, Some(&seqs));
                 channels.on_messages_deleted(ctx, &channel, (slot, generation));
             }
+            AppliedChange::Erasure(channel) => channels.on_messages_erased(&channel),
             AppliedChange::HookTasks(changed) => self.feeds.on_tasks_changed(ctx, slot, changed),
             // The list of system accounts has changed. Reload it, which also sends it to the other shards.
             AppliedChange::System if should_broadcast => self.system_accounts.read(ctx),
@@ -651,7 +666,7 @@ impl Shard {
                 Timer::Cluster => self.cluster.iter_mut().for_each(|cluster| cluster.on_timer(ctx)),
                 Timer::Leases => ctx.wake_lease_waiters(),
                 Timer::LeaseGrants => self.on_leases_expired(),
-                Timer::Streams => channels.on_stream_timer(ctx),
+                Timer::Streams => channels.on_stream_timer(ctx, slots),
                 Timer::AntiEntropy => self.anti_entropy.on_timer(&mut AntiEntropyEnv { ctx, slots, channels }),
                 Timer::Heads => channels.on_heads_timer(ctx, slots),
                 Timer::ObsoleteLogs => channels.on_obsolete_timer(ctx),
@@ -664,6 +679,7 @@ impl Shard {
                 Timer::Interceptors => self.interceptors.on_timer(ctx),
                 Timer::Dirty => channels.on_dirty_timer(ctx, slots),
                 Timer::PeerUp => channels.on_peer_up_timer(ctx, slots),
+                Timer::Clock => self.clock_monitor.iter_mut().for_each(|monitor| monitor.on_timer(ctx)),
                 Timer::Transfers => self.on_transfers_timer(),
                 Timer::Shutdown => self.on_shutdown_timer(),
             }

@@ -172,6 +172,7 @@ pub fn on_invalidate(ctx: &mut Ctx, reply_to: Address<u64>, invalidation: Invali
         // The acknowledgment is all that is needed. This invalidation is for data that only a slot's leader caches, and
         // a former leader has already stopped using its cache when this message arrives.
         Invalidation::FormerLeader => {}
+        Invalidation::Messages(ids) => ctx.deleted_ids.add(&ids),
         // Ignore a list from an earlier leader of slot 0.
         Invalidation::SystemUids(epoch, _) if epoch < ctx.system_uids_source.epoch => {}
         Invalidation::SystemUids(epoch, uids) => {

@@ -145,6 +145,7 @@ pub fn api_request(f: &mut FuzzInput<'_>) -> ApiRequest {
             seqs: f.vec_of(FuzzInput::number),
             ids: f.vec_of(|f| f.number() as i64),
             client_msg_nos: f.vec_of(FuzzInput::name),
+            from_uid: f.name(),
         },
         13 => ApiRequest::LastMessage { locator: channel_locator(f) },
         14 => ApiRequest::ConversationSync(conversation_sync(f)),
@@ -170,6 +171,7 @@ pub fn api_request(f: &mut FuzzInput<'_>) -> ApiRequest {
         },
         21 | 22 => ApiRequest::AppendEvent(Box::new(event(f))),
         23 => ApiRequest::EventSync(Box::new(EventSync {
+            login_uid: Default::default(),
             from_uid: f.name(),
             channel_id: f.name(),
             channel_type: channel_type(f),

@@ -91,15 +91,15 @@ impl SnapshotBuilder {
     ///
     /// - A text delta is appended to the current text. If there is no current text, the delta replaces the snapshot
     ///   with a new text snapshot.
-    /// - Any other payload replaces the snapshot and is treated as opaque, even if it has the form of a text snapshot.
-    ///   There is then no current text.
+    /// - Any other payload replaces the snapshot. If it is a text snapshot, its text becomes the current text.
     ///
     /// Returns `false` and leaves the snapshot unchanged if the result would exceed `bytes_max` bytes.
     pub fn add(&mut self, payload: &Bytes, bytes_max: usize) -> bool {
         let Some(text) = parse_delta(payload) else {
-            let fits = payload.len() <= bytes_max;
+            let replacement = SnapshotBuilder::from_snapshot(payload);
+            let fits = replacement.len() <= bytes_max;
             if fits {
-                *self = SnapshotBuilder { json: BytesMut::from(&payload[..]), is_text: false };
+                *self = replacement;
             }
             return fits;
         };
@@ -166,22 +166,6 @@ pub fn parse_end_payload(payload: &Bytes) -> EndPayload {
     }
 }
 
-/// Returns `payload` with an additional first field `"snapshot"`, whose value is the JSON in `snapshot`.
-///
-/// An empty or `null` payload is treated as `{}`. Any other payload that is not an object is returned unchanged.
-#[must_use]
-pub fn with_snapshot(payload: &Bytes, snapshot: &Bytes) -> Bytes {
-    let rest = payload.trim_ascii_start();
-    let fields = match rest.split_first() {
-        Some((b'{', fields)) => fields.trim_ascii_start(),
-        None => b"}",
-        Some(_) if rest.trim_ascii_end() == b"null" => b"}",
-        Some(_) => return payload.clone(),
-    };
-    let comma: &[u8] = if fields.first() == Some(&b'}') { b"" } else { b"," };
-    [b"{\"snapshot\":", &snapshot[..], comma, fields].concat().into()
-}
-
 /// The content of an EVENT frame's Data field, which recipients get as a JSON object (wire-protocol 8.8).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EventData {
@@ -202,7 +186,9 @@ pub struct EventData {
     pub msg_event_seq: u64,
     /// The status of the lane after this event, such as `open`.
     pub stream_status: &'static str,
-    /// The visibility that the backend specified for the event, such as `private`. Omitted from the JSON if empty.
+    /// Whether a part of the lane's content was lost in a crash of the server. Omitted from the JSON if `false`.
+    pub incomplete: bool,
+    /// The visibility that the backend specified for the event, such as `public`. Omitted from the JSON if empty.
     pub visibility: Text,
     /// The raw JSON of the event's payload. Omitted from the JSON if empty.
     pub payload: Bytes,
@@ -219,9 +205,13 @@ impl EventData {
             fields.number("channel_type", self.channel_type);
             fields.text("from_uid", &self.from_uid);
             fields.number("message_id", self.message_id);
+            fields.digits("message_idstr", self.message_id);
             fields.text("event_key", &self.event_key);
             fields.number("msg_event_seq", self.msg_event_seq);
             fields.text("stream_status", self.stream_status);
+            if self.incomplete {
+                fields.json("incomplete", "true");
+            }
             fields.text_if_any("visibility", &self.visibility);
             if let Some(payload) = core::str::from_utf8(&self.payload).ok().filter(|json| !json.is_empty()) {
                 fields.json("payload", payload);
@@ -283,13 +273,10 @@ mod tests {
     }
 
     #[test]
-    fn snapshot_is_inserted_before_other_fields() {
-        let with = |payload| with_snapshot(&json(payload), &json("1"));
-        assert_eq!(with(r#"{"a":2}"#), json(r#"{"snapshot":1,"a":2}"#));
-        for none in ["", "null", "{}", " { } "] {
-            assert!([&b"{\"snapshot\":1}"[..], b"{\"snapshot\":1} "].contains(&&with(none)[..]), "{none}");
-        }
-        assert_eq!(with("[1]"), json("[1]"));
+    fn text_delta_appends_to_text_snapshot_from_earlier_payload() {
+        let mut builder = SnapshotBuilder::default();
+        assert!(builder.add(&text_snapshot("a"), 100) && builder.add(&json(r#"{"kind":"text","delta":"b"}"#), 100));
+        assert_eq!(builder.snapshot(), text_snapshot("ab"));
     }
 
     #[test]

@@ -266,6 +266,7 @@ impl TraceHash {
             ApiResponse::Messages(page) => {
                 self.add_pair(63, u64::from(page.more));
                 page.messages.iter().for_each(|r| self.add_record(r));
+                page.placeholders.seqs.runs().iter().for_each(|run| self.add_pair(run.start, run.end));
             }
             ApiResponse::Conversations(list) => list.iter().for_each(|c: &Conversation| {
                 self.add_bytes(c.channel_id.as_bytes());

@@ -162,13 +162,16 @@ fn count_history(coverage: &mut Coverage, h: &wukong_check::history::History) {
             }
             Some(ApiResponse::Event(e)) => {
                 let delta = matches!(&call.request, ApiRequest::AppendEvent(r) if r.event_type == "stream.delta");
+                coverage.stream_lost += u64::from(e.incomplete);
                 coverage.deltas_accepted += u64::from(delta);
                 coverage.events_stored += u64::from(!delta);
                 coverage.message_finished += u64::from(e.event_key == wukong_core::tables::events::FINISH_LANE);
                 coverage.lane_closed += u64::from(e.status.is_terminal());
             }
             Some(ApiResponse::Events(lanes, _)) => coverage.events_read += u64::from(!lanes.is_empty()),
-            Some(ApiResponse::Refused(wukong_core::error::Refusal::StreamLost)) => coverage.stream_lost += 1,
+            Some(ApiResponse::Refused(wukong_core::error::Refusal::MessageNotFound)) => {
+                coverage.event_without_message += 1
+            }
             Some(ApiResponse::Refused(wukong_core::error::Refusal::StreamClosed)) => coverage.event_after_close += 1,
             Some(ApiResponse::SentBatch(failed)) => coverage.batch_partly_refused += u64::from(!failed.is_empty()),
             Some(ApiResponse::List { entries, .. }) => coverage.long_list_read += u64::from(entries.len() > 512),

@@ -213,8 +213,10 @@ coverage_counters! {
     message_finished,
     /// Accepted stream events whose response showed the lane as closed.
     lane_closed,
-    /// Stream events rejected because the accumulated stream text was lost, for example in a crash.
+    /// Accepted stream events whose response showed that text of the lane was lost, for example in a crash.
     stream_lost,
+    /// Stream events rejected because their message was not stored.
+    event_without_message,
     /// Stream events rejected because the stream was already closed.
     event_after_close,
     /// Reads of stream events that returned at least one lane.
@@ -352,6 +354,7 @@ const REQUIRED: &[&str] = &[
     "clock_back",
     "clock_hour_back",
     "clock_hour_ahead",
+    "wrong clock detected",
     "batches_grouped",
     "sync_stalled",
     "sync_failed",
@@ -423,6 +426,7 @@ const REQUIRED: &[&str] = &[
     "message_finished",
     "lane_closed",
     "stream_lost",
+    "event_without_message",
     "event_after_close",
     "events_read",
     "core.events_sent",

@@ -1,5 +1,5 @@
-//! Tests `wukongim backup`, `restore` and `verify` with real servers (docs/operations/backup.md). The tests for S3 are
-//! in `external/s3`.
+//! Tests `wukongim backup`, `restore` and `verify` with real servers (docs/operations/backup.md). The tests for corrupt
+//! files are in `backup_faults` and `backup_salvage`, and those for S3 are in `external/s3`.
 //!
 //! A *repository* stores backups. The *manifest* of a backup references one *catalog* per slot, and a catalog
 //! references the *packs* that contain the slot's messages. Catalogs and packs are stored as *objects*.
@@ -10,8 +10,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use wukong_tests::support::backup::{
-    BACKUP_TIMEOUT, ChildGuard, Repository, assert_contains, backup_command, check_data, files, options, post, send,
-    setup,
+    BACKUP_TIMEOUT, ChildGuard, Repository, assert_contains, backup_command, check_data, options, post, send, setup,
 };
 use wukong_tests::support::{Cluster, Server, wait_for};
 
@@ -156,7 +155,7 @@ fn deleted_messages_are_removed_from_backups() {
     let mut restored = repository.restore();
     let mut api = restored.api();
     assert_eq!(api.channel_messages("bob", "g0", 2, 1), [2, 4].map(|index| expected.groups[0][index].clone()));
-    assert_eq!([0, 1].map(|group| send(&api, group, "new", b"x").seq), [7, 2]);
+    assert_eq!([0, 1].map(|group| send(&api, group, "new", b"x").seq), [2_007, 2_002]);
     check_data(&mut restored);
 }
 
@@ -284,40 +283,6 @@ fn killed_restore_blocks_startup_and_resumes() {
     expected.check(&partial);
 }
 
-fn flip_bit(file: &Path) {
-    let mut content = fs::read(file).unwrap();
-    content[2] ^= 1;
-    fs::write(file, content).unwrap();
-}
-
-#[test]
-fn verify_detects_corruption_and_full_backup_repairs_it() {
-    let (repository, mut expected, server) = setup();
-    expected.send(&server.api(), 0, SECRET.as_bytes());
-    repository.back_up(&server);
-    for file in files(&repository.path("objects")).into_iter().chain([repository.manifest().0]) {
-        flip_bit(&file);
-        repository.assert_fails("verify", None, &format!("{} is corrupt", file.display()));
-        flip_bit(&file);
-    }
-    let (pack, dir) = (repository.objects_containing(SECRET).remove(0), repository.dir.path().join("data"));
-    fs::remove_file(&pack).unwrap();
-    repository.assert_fails("verify", None, "is missing");
-    repository.assert_fails("backup prune --keep 1", None, "nothing was pruned");
-    repository.back_up(&server);
-    flip_bit(&pack);
-    repository.assert_fails("restore", Some(&dir), "is corrupt");
-    repository.assert_fails("backup prune --keep 1", None, "the newest backup failed verification");
-    repository.run_ok(&(backup_command(&server) + " --full"), None);
-    repository.run_ok("restore --backup 2", Some(&dir));
-    repository.run_ok("verify --backup 2", Some(&dir));
-    files(&dir.join("db"))
-        .iter()
-        .filter(|file| file.extension() == Some("sst".as_ref()))
-        .for_each(|file| flip_bit(file));
-    repository.assert_fails("verify --backup 2", Some(&dir), "checksum mismatch");
-}
-
 #[test]
 fn new_server_does_not_prune_backups_of_old_server() {
     let ((repository, _, old_server), (.., new_server)) = (setup(), setup());
@@ -336,6 +301,8 @@ fn backup_requires_local_request_or_manager_token() {
             assert_eq!(response.status, 403);
             assert_contains(&response.body, "holds all tokens");
         }
+        let from_nginx = unprotected.api().send_raw(&format!("POST {path} HTTP/1.0\r\nContent-Length: 2\r\n\r\n{{}}"));
+        assert_eq!(from_nginx.status, 403);
     }
     let (mut repository, protected) = (Repository::local(), Server::start(options().env("WK_MANAGERTOKEN", SECRET)));
     repository.assert_fails(&backup_command(&protected), None, "manager token");

@@ -134,8 +134,7 @@ fn restart_workload_fills_store_once_and_reuses_it() {
     std::fs::remove_dir_all(&store).expect("the store must be kept");
 }
 
-/// The workload uses more groups than fit in one SQL statement of the search index. It also produces more matches than
-/// the limit at which a search stops counting its `total`.
+/// The workload produces more matches than the limit at which a search stops counting its `total`.
 #[test]
 fn search_workload_finds_exactly_written_messages() {
     let json = run_self_hosted("--workload search --channels 150 --messages 6000 --repeat 20");
@@ -154,4 +153,10 @@ fn running_server_is_discovered_through_its_api() {
         String::from_utf8_lossy(&without_api.stderr).contains("--http"),
         "creating groups must require the HTTP API"
     );
+}
+
+#[test]
+fn slow_readers_workload_rejects_single_receiver() {
+    let output = run_bench(&std::env::temp_dir(), "--workload slow-readers --receivers 1");
+    assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("at least 2"), "{output:?}");
 }

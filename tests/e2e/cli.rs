@@ -475,6 +475,18 @@ fn two_users_chat_in_terminals_across_server_crash() {
 }
 
 #[test]
+fn chat_fails_if_message_is_rejected() {
+    let server = Server::start(Options::default());
+    let (tcp, http) = (server.tcp(), server.http());
+    let mut command = wukongim(&["chat", "--uid", "a", "--group", "--to", "missing", "--addr", &tcp, "--http", &http]);
+    let dir = TempDir::new();
+    std::fs::write(dir.path().join("input"), "hello\n").unwrap();
+    let out = command.stdin(std::fs::File::open(dir.path().join("input")).unwrap()).output().unwrap();
+    assert_eq!(out.status.code(), Some(1));
+    assert_contains_all(&combined_output(&out), &["message rejected", "failed to send 1 message"]);
+}
+
+#[test]
 fn chat_without_server_reports_error() {
     let ports = Ports::claim();
     let addr = format!("127.0.0.1:{}", ports.tcp.number());

@@ -5,7 +5,11 @@
 //! directory. The tests spend most of their time waiting, so run them with more threads than CPUs (for example,
 //! `--test-threads 6`). Tests that take more than 10 s are marked `#[ignore = "slow: …"]` and run with `--ignored`.
 
+mod access;
 mod backup;
+mod backup_encryption;
+mod backup_faults;
+mod backup_salvage;
 mod bench;
 mod chaos;
 mod chat_page;
@@ -15,6 +19,8 @@ mod cluster;
 mod compat;
 mod console;
 mod corruption;
+mod erasure;
+mod gaps;
 mod hooks;
 mod http;
 mod import;
@@ -22,6 +28,7 @@ mod jsonrpc;
 mod large_responses;
 mod many_conversations;
 mod mass_reconnect;
+mod message_ids;
 mod monitor;
 mod noisy_neighbor;
 mod old_data;
@@ -35,6 +42,7 @@ mod resource_exhaustion;
 mod retention;
 mod search;
 mod security;
+mod streams;
 mod tls;
 mod unauthenticated;
 mod vectors;

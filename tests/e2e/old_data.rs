@@ -55,11 +55,21 @@ fn old_backup_restores_and_serves() {
         let repository = Repository { location, ..Repository::local() };
         let mut server = Server::new(fixture.options());
         repository.run_ok("verify", None);
-        repository.run_ok("restore", Some(&server.data_dir()));
+        repository.run_ok("restore --seq-skip 0", Some(&server.data_dir()));
         assert_contains(&repository.run_ok("verify", Some(&server.data_dir())), "matches it");
         server.launch();
         fixture.check(&server);
         check_data(&mut server);
+
+        let mut skipping = Server::new(fixture.options());
+        repository.run_ok("restore", Some(&skipping.data_dir()));
+        skipping.launch();
+        fixture.check_sends(&skipping.api(), 1_000);
+        // The old repository accepts a new backup, and a prune leaves both backups intact.
+        repository.run_ok(&(backup::backup_command(&skipping) + " --keep 9"), None);
+        repository.run_ok("verify --backup 1", None);
+        repository.run_ok("verify", None);
+        check_data(&mut skipping);
     }
 }
 
@@ -104,7 +114,7 @@ impl Fixture {
         self.check_reads(server);
         self.check_webhooks();
         self.check_logins(server);
-        self.check_sends(&server.api());
+        self.check_sends(&server.api(), 0);
     }
 
     fn check_reads(&self, server: &Server) {
@@ -144,8 +154,9 @@ impl Fixture {
         }
     }
 
-    /// Checks that each resent message gets its original ack, and that a new message gets the next seq.
-    fn check_sends(&self, api: &Api) {
+    /// Checks that each resent message gets its original ack, and that a new message gets the next seq after
+    /// `skipped` unused ones.
+    fn check_sends(&self, api: &Api, skipped: u64) {
         let id_and_seq = |ack: &Value| ["message_id", "message_seq"].map(|field| ack[field].as_u64().unwrap());
         let send = |body: &Value| id_and_seq(&post(api, "/message/send", body)["data"]);
         let sends = non_empty(&self.expected["sends"]);
@@ -155,7 +166,7 @@ impl Fixture {
         let last = sends.last().unwrap();
         let [last_id, last_seq] = id_and_seq(&last["ack"]);
         let [id, seq] = send(&with_fields(&last["body"], json!({"client_msg_no": "new"})));
-        assert_eq!(seq, last_seq + 1);
+        assert_eq!(seq, last_seq + skipped + 1);
         assert!(id > last_id, "the new message ID {id} is not above {last_id}");
     }
 }

@@ -1,9 +1,11 @@
 //! Checks a real server against its OpenAPI spec. Each example must succeed, each response must match its schema, and
-//! omitting a required field must return an error that names the field.
+//! omitting a required field must return an error that names the field. An integer above 2^53 must also be present as a
+//! string.
 
 use serde_json::{Value, json};
 use wukong_client::Login;
 use wukong_client::blocking::Connection;
+use wukong_tests::support::large_integers::assert_large_integers_have_strings;
 use wukong_tests::support::{Api, HttpResponse, Options, Server};
 
 /// Returns the path, method and operation object of each route.
@@ -117,7 +119,7 @@ fn server_matches_openapi_spec() {
         "payload": "aGVsbG8=", "client_msg_no": "n1", "is_stream": 1,
     });
     assert_eq!(api.post("/message/send", &message).status, 200);
-    let mut checked = 0;
+    let (mut checked, mut large_integers) = (0, 0);
     for (path, method, operation) in routes(&spec) {
         let response =
             if method == "get" { get_example(&api, path, operation) } else { post_example(&api, path, operation) };
@@ -131,10 +133,11 @@ fn server_matches_openapi_spec() {
         );
         if content_type == "application/json" {
             assert_matches_schema(path, &content["schema"], &response.json());
+            large_integers += assert_large_integers_have_strings(path, &response.json());
         }
         checked += 1;
     }
-    assert!(checked > 55, "{checked}");
+    assert!(checked > 55 && large_integers > 5, "{checked} {large_integers}");
 }
 
 #[test]
@@ -179,6 +182,9 @@ fn pagination_returns_complete_lists() {
 /// Returns boundary values and oversized values for the schema's type. Such values could overflow a storage key or a
 /// counter in the server.
 fn extreme_values(schema: &Value) -> Vec<Value> {
+    if let Some(alternatives) = schema["oneOf"].as_array() {
+        return alternatives.iter().flat_map(extreme_values).collect();
+    }
     match schema["type"].as_str() {
         Some("string") => vec![json!("x".repeat(70_000)), json!(format!("ann@{}", "x".repeat(70_000)))],
         Some("integer") => vec![json!(0), json!(-1), json!(u32::MAX), json!(i64::MAX), json!(u64::MAX)],

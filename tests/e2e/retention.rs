@@ -13,6 +13,7 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
+use wukong_tests::support::hooks::with_fields;
 use wukong_tests::support::ports::Port;
 use wukong_tests::support::{Api, Cluster, Options, Server, wait_for};
 
@@ -121,7 +122,9 @@ fn deleted_messages_are_not_returned_or_counted_as_unread() {
     assert_eq!(delete(json!({"to_seq": 3})), 3);
     assert_eq!(delete(json!({"from_seq": 5, "to_seq": 6})), 2);
     assert_eq!(
-        delete(json!({"message_seqs": [8, 99], "message_ids": [message_id], "client_msg_nos": ["n8", "n10"]})),
+        delete(json!({
+            "message_seqs": [8, 99], "message_ids": [message_id], "client_msg_nos": ["n8", "n10"], "from_uid": "ann",
+        })),
         3
     );
     for invalid in [
@@ -191,7 +194,7 @@ fn expired_message_does_not_affect_count_or_stream_text_of_others() {
         post_ok(&api, "/message/event", channel_body("g", fields));
     };
     let has_text = |msg_no: &str| {
-        post_ok(&api, "/message/eventsync", channel_body("g", json!({"client_msg_no": msg_no})))
+        post_ok(&api, "/message/eventsync", channel_body("g", json!({"client_msg_no": msg_no, "from_uid": "ann"})))
             .to_string()
             .contains("SECRET")
     };
@@ -206,11 +209,10 @@ fn expired_message_does_not_affect_count_or_stream_text_of_others() {
     wait_until("the expired message to be deleted", || run_pass(&api)["deleted"] != 0);
     assert_eq!((channel_seqs(&api, "g"), has_text("ended")), (vec![1, 2], true));
     (0..20).for_each(|n| _ = send(&api, "g", &format!("u{n}"), "", json!({"client_msg_no": "open"})));
-    assert_eq!(
-        post_ok(&api, "/message/delete", channel_body("g", json!({"client_msg_nos": ["ended", "open"]})))["messages"],
-        22
-    );
-    send_event("open", "stream.close");
+    let selector = json!({"client_msg_nos": ["ended", "open"], "from_uid": "ann"});
+    assert_eq!(post_ok(&api, "/message/delete", channel_body("g", selector))["messages"], 2);
+    let close = json!({"from_uid": "ann", "client_msg_no": "open", "event_id": "e", "event_type": "stream.close"});
+    assert_eq!(api.post("/message/event", &channel_body("g", close)).status, 400);
     assert!(!has_text("ended") && !has_text("open"));
 }
 
@@ -275,13 +277,14 @@ fn erased_user_leaves_no_message_text_on_disk() {
     send(&api, "eve", "bob", &secret, json!({"channel_type": 1}));
     wait_until("all messages to be indexed", || api.get("/search/status").json()["messages"] == 3);
     assert!(is_on_disk(&server, &secret));
-    let all = json!({"messages": 3, "list_entries": 2, "conversations": 1, "devices": 1});
-    let none = json!({"messages": 0, "list_entries": 0, "conversations": 0, "devices": 0});
+    let all = json!({"messages": 3, "list_entries": 2, "conversations": 1, "devices": 1, "streams": 0});
+    let none = json!({"messages": 0, "list_entries": 0, "conversations": 0, "devices": 0, "streams": 0});
+    let left = |stored, entries: u64| with_fields(stored, json!({"search_entries": entries, "unchecked_nodes": 0}));
     assert_eq!(
         post_ok(&api, "/user/erase", json!({"uid": "eve", "dry_run": true})),
-        json!({"erased": none, "left": all})
+        json!({"erased": none, "left": left(&all, 2)})
     );
-    assert_eq!(post_ok(&api, "/user/erase", json!({"uid": "eve"})), json!({"erased": all, "left": none}));
+    assert_eq!(post_ok(&api, "/user/erase", json!({"uid": "eve"})), json!({"erased": all, "left": left(&none, 0)}));
     assert_eq!(channel_seqs(&api, "g"), [2]);
     wait_until_pruned(&api);
     post_ok(&api, "/retention/compact", json!({}));
@@ -310,6 +313,7 @@ fn restarted_node_catches_up_across_deleted_ranges() {
     cluster.operator(2).lead_all_slots();
     let api = cluster.nodes[2].api();
     send_range(&api, "g", 10..=10);
+    post_ok(&api, "/channel", channel_body("erased", json!({"subscribers": ["ann", "bob"]})));
     send_range(&api, "erased", 4..=4);
     assert_eq!((channel_seqs(&api, "g"), channel_seqs(&api, "erased")), (vec![3, 6, 8, 10], vec![4]));
     wait_until_pruned(&api);

@@ -1,6 +1,8 @@
 //! Tests message search against a real server (docs/guide/search.md): matching, access control, and the completeness of
 //! the index.
 
+mod deletion;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
@@ -108,16 +110,20 @@ fn search_matches_all_languages_and_ignores_query_syntax() {
         ("ja", "東京でラーメンを食べた"),
         ("ko", "내일 서울에서 만나요"),
         ("ru", "Привет, мир 🎉"),
+        ("parts", "3月5日 ZX20417788 Vie\u{323}\u{302}t ｶﾗｵｹ 🇨🇳"),
     ];
     texts.iter().for_each(|(msg_no, text)| send_text(&api, msg_no, text, json!({})));
     send_text(&api, "plain", "", json!({"payload": STANDARD.encode("no JSON at the meeting")}));
     send_text(&api, "binary", "", json!({"payload": STANDARD.encode(b"meeting \xff\x00")}));
     send_text(&api, "command", "meeting", json!({"header": {"sync_once": 1}}));
-    wait_until_indexed(&api, 8);
+    wait_until_indexed(&api, 9);
     for (text, expected) in [
         ("MEETING", "plain en"),
         ("meet", "plain en"),
-        ("mee", ""),
+        ("eti", "plain en"),
+        ("zurich", "en"),
+        ("4177 việt カラオケ 🇨🇳 3月5日", "parts"),
+        ("5月3日", ""),
         ("ZÜRICH meeting", "en"),
         ("meeting paris", ""),
         ("京", "ja apart zh"),
@@ -132,7 +138,7 @@ fn search_matches_all_languages_and_ignores_query_syntax() {
         ("🎉", "ru"),
         ("meeting NOT near", "en"),
         ("meeting OR 北京", ""),
-        ("NEAR(\"meeting\0 ^is*", "en"),
+        ("NEAR( \"meeting\0 is*", "en"),
         ("\"*:-()", ""),
     ] {
         assert_eq!(find(&api, "bob", text).join(" "), expected, "{text}");
@@ -213,11 +219,8 @@ fn highlight_escapes_all_strings_of_selected_field_only() {
 }
 
 #[test]
-fn results_are_newest_first_regardless_of_message_ids() {
+fn results_are_newest_first() {
     let (_server, api) = start(Options::default().arg("--search").arg("--shards=4"));
-    // A message id contains a timestamp. Each shard takes its ids from a reserved block that covers a range of time.
-    // Wait until the current ranges have passed, so that the ids of different shards are not in the order of sending.
-    std::thread::sleep(Duration::from_millis(2_100));
     for n in 0..24 {
         let chat = json!({"from_uid": format!("u{}", n / 2), "channel_id": "dan", "channel_type": 1});
         send_text(&api, &n.to_string(), "hi", chat);
@@ -239,15 +242,11 @@ fn results_are_newest_first_regardless_of_message_ids() {
     };
     assert_eq!(find(&api, "dan", "hi"), Vec::from_iter((0..24).rev().map(|n| n.to_string())));
     assert_eq!(field_values("bob", "message_seq"), Vec::from_iter((1..=80).rev()));
-    assert!(
-        !field_values("dan", "message_id").iter().rev().is_sorted(),
-        "the test needs message ids that are not in time order"
-    );
 }
 
 #[test]
 fn user_finds_only_currently_readable_messages() {
-    let (mut server, api) = start(search_options());
+    let (server, api) = start(search_options());
     send_text(&api, "old", "secret", json!({}));
     send_text(&api, "chat", "secret", json!({"channel_id": "bob", "channel_type": 1}));
     wait_until_indexed(&api, 2);
@@ -280,9 +279,8 @@ fn user_finds_only_currently_readable_messages() {
     });
     assert_eq!(find(&api, "bob", "secret"), ["new", "chat"]);
     assert_eq!(find(&api, "ann", "secret"), ["new", "chat", "old"]);
-    // Expired messages are removed from the index periodically and at startup. Restart instead of waiting.
-    server.sigterm();
-    server.launch();
+    // A retention pass deletes expired messages, which also removes them from the index.
+    post_ok(&api, "/retention/run", &json!({}));
     wait_until_indexed(&api, 3);
 }
 
@@ -393,6 +391,7 @@ fn index_is_absent_when_disabled_and_catches_up_when_enabled() {
         if enabled {
             wait_until_indexed(&api, sent);
         }
+        assert_eq!(server.data_dir().join("search/index.db").exists(), enabled, "an unused index must be deleted");
     }
     assert_eq!(find(&api, "bob", "hello"), ["m3", "m2", "m1"]);
 }

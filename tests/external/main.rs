@@ -4,11 +4,16 @@
 //! one module, use `cargo test --test external -- --ignored browser::`. The filter `plugins::` also matches
 //! `published_plugins::`; add `--skip published_plugins` to exclude that module.
 
+mod age;
 mod browser;
+mod faketime;
 mod mount;
+mod node;
 mod openssl;
 mod plugins;
+mod programs;
 mod prometheus;
+mod proxies;
 mod published_plugins;
 mod s3;
 mod sdk;

@@ -99,10 +99,32 @@ impl Repository {
         server
     }
 
-    /// Returns the object files of a local repository that contain `text`.
+    /// Returns the object files of a local repository that contain `text`, without their copies. Asserts that no other
+    /// copy contains `text`.
     pub fn objects_containing(&self, text: &str) -> Vec<PathBuf> {
         let contains = |file: &PathBuf| String::from_utf8_lossy(&fs::read(file).unwrap()).contains(text);
-        files(&self.path("objects")).into_iter().filter(contains).collect()
+        let objects = Vec::from_iter(files(&self.path("objects")).into_iter().filter(contains));
+        for copy in files(&self.path("copies")).into_iter().filter(contains) {
+            assert!(objects.iter().any(|object| object.file_name() == copy.file_name()), "{copy:?} has no original");
+        }
+        objects
+    }
+
+    /// Returns the object names of the slot that holds the channel `channel_id` in the newest backup of a local,
+    /// unencrypted repository.
+    pub fn slot_objects(&self, channel_id: &str) -> SlotObjects {
+        let reference = &self.manifest().1["slots"][usize::from(slot_of(channel_id))];
+        let catalog = reference["name"].as_str().unwrap().to_owned();
+        let compressed = fs::read(self.path("objects").join(&catalog)).unwrap();
+        let mut content = vec![0; reference["unpacked"].as_u64().unwrap() as usize];
+        lz4_flex::block::decompress_into(&compressed, &mut content).unwrap();
+        // In a catalog, each name follows its length, 64. The tables come first, then the messages and runs of each
+        // pack. Only messages have no copy.
+        let names = content.windows(65).filter(|w| w[0] == 64 && w[1..].iter().all(u8::is_ascii_hexdigit));
+        let mut tables = Vec::from_iter(names.map(|w| String::from_utf8_lossy(&w[1..]).into_owned()));
+        let first_pack = tables.iter().position(|name| !self.path("copies").join(name).exists());
+        let packs = tables.split_off(first_pack.unwrap_or(tables.len()));
+        SlotObjects { catalog, tables, packs: packs.chunks(2).map(|pack| [pack[0].clone(), pack[1].clone()]).collect() }
     }
 
     /// Returns the path and the parsed content of the newest manifest.
@@ -111,6 +133,33 @@ impl Repository {
         let manifest = serde_json::from_str(fs::read_to_string(&file).unwrap().rsplit_once("crc ").unwrap().0);
         (file, manifest.unwrap())
     }
+}
+
+/// The names of one slot's objects in a backup.
+pub struct SlotObjects {
+    /// The object that lists the other objects.
+    pub catalog: String,
+    /// The objects that hold the slot's rows, in row order.
+    pub tables: Vec<String>,
+    /// The two objects of each pack: its messages, and the list of their channels and seqs.
+    pub packs: Vec<[String; 2]>,
+}
+
+/// Returns the CRC-32 of `bytes`.
+pub fn crc32(bytes: &[u8]) -> u32 {
+    crc32fast::hash(bytes)
+}
+
+/// Returns the slot of a uid or channel id.
+pub fn slot_of(id: &str) -> u16 {
+    (crc32(id.as_bytes()) % 64) as u16
+}
+
+/// Inverts one bit of `file`.
+pub fn flip_bit(file: &Path) {
+    let mut content = fs::read(file).unwrap();
+    content[2] ^= 1;
+    fs::write(file, content).unwrap();
 }
 
 /// Returns the arguments that back up `server`, without the repository.
@@ -247,7 +296,8 @@ impl ExpectedState {
         let newest = self.groups.iter().flatten().map(|message| message.id).max().unwrap();
         self.write_round(&api);
         for [before, new] in self.groups.iter().map(|group| group.last_chunk().unwrap()) {
-            assert_eq!((new.seq, new.id > newest), (before.seq + 1, true));
+            // Each restore since the previous message has skipped 1,000 seqs.
+            assert_eq!(((new.seq - before.seq) % 1_000, new.id > newest), (1, true));
         }
     }
 }

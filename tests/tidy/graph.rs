@@ -16,9 +16,9 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("gate", &["core"]),
     ("util", &["api"]),
     ("storage", &["util"]),
-    ("net", &["util"]),
-    ("hooks", &["net", "storage", "client"]),
-    ("backup", &["net", "storage", "client"]),
+    ("net", &["util", "client"]),
+    ("hooks", &["net", "storage"]),
+    ("backup", &["net", "storage"]),
     ("http", &["hooks", "backup"]),
     ("tools", &["api", "client"]),
     // The end-to-end tests are targets of the runtime package, so that cargo builds the server for them. The package

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The modules of `core/src`, lowest layer first. A module may import from its own layer and from lower ones.
 const CORE_LAYERS: &[&[&str]] = &[
     &["ctx", "reclaim", "system"],
-    &["conn", "hook", "pusher", "slot", "user"],
+    &["clock_monitor", "conn", "hook", "pusher", "slot", "user"],
     &["anti_entropy", "call", "channel", "flight", "shard"],
 ];
 

@@ -46,7 +46,9 @@ function serveFromDist(page, name) {
 export async function withBrowser(test) {
   // Chromium does not treat a page from an intercepted request as local, and would block its requests to localhost.
   const args = process.env.USE_DIST ? ["--disable-features=LocalNetworkAccessChecks"] : [];
-  const browser = await chromium.launch({ executablePath: findChromium(), args: ["--disable-gpu", ...args] });
+  // Unlike localhost, a name under .test is not a secure context, so the browser treats it like a remote host.
+  args.push("--disable-gpu", "--host-resolver-rules=MAP *.test 127.0.0.1");
+  const browser = await chromium.launch({ executablePath: findChromium(), args });
   const errors = [];
   async function open(url, options = {}) {
     const defaults = { viewport: { width: 1200, height: 760 }, locale: "en-GB", reducedMotion: "reduce" };

@@ -15,11 +15,10 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, Response, Uri};
-use hyper_rustls::{ConfigBuilderExt, HttpsConnector};
+use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
-use rustls::{ClientConfig, RootCertStore};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -27,6 +26,7 @@ use tokio::time::timeout;
 use wukong_proto::ReasonCode;
 
 use crate::limits::{RESPONSE_BYTES_MAX, RESPONSE_IDLE_TIMEOUT};
+use crate::tls;
 
 /// An error from a request to the HTTP API.
 #[derive(Debug)]
@@ -95,7 +95,7 @@ impl Api {
         let mut tcp = HttpConnector::new();
         tcp.set_nodelay(true);
         tcp.enforce_http(false);
-        let http = tls_config(&base_url)
+        let http = tls::client_config(base_url.starts_with("https://"))
             .map(|tls| Client::builder(TokioExecutor::new()).build(HttpsConnector::from((tcp, tls))));
         Api { http, base_url, manager_token: String::new() }
     }
@@ -153,10 +153,12 @@ impl Api {
         (*request.method_mut(), *request.uri_mut()) = (method, uri);
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         if !self.manager_token.is_empty() {
-            let token = HeaderValue::from_str(&self.manager_token);
-            let token = token
-                .map_err(|_| ApiError::Request("the manager token is not a valid HTTP header value".to_owned()))?;
-            request.headers_mut().insert("token", token);
+            // Upstream WuKongIM reads only the `token` header.
+            for (name, scheme) in [("authorization", "Bearer "), ("token", "")] {
+                let value = HeaderValue::from_str(&format!("{scheme}{}", self.manager_token))
+                    .map_err(|_| ApiError::Request("the manager token is not a valid HTTP header value".to_owned()))?;
+                request.headers_mut().insert(name, value);
+            }
         }
         let http = self.http.as_ref().map_err(|reason| ApiError::Request(reason.clone()))?;
         let response =
@@ -168,19 +170,6 @@ impl Api {
         let text = String::from_utf8_lossy(&body[..body.len().min(300)]).into_owned();
         Err(ApiError::Status(status.as_u16(), text))
     }
-}
-
-/// Builds the TLS configuration. The system's CA certificates are loaded only for an `https://` address.
-fn tls_config(addr: &str) -> Result<ClientConfig, String> {
-    #[allow(deprecated, reason = "ring has no post-quantum key exchange, but providers that do are slow to build")]
-    let builder = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
-    let builder = builder.with_safe_default_protocol_versions().map_err(|e| e.to_string())?;
-    let builder = if addr.starts_with("https://") {
-        builder.with_native_roots().map_err(|e| format!("{e}: install ca-certificates, or set SSL_CERT_FILE"))?
-    } else {
-        builder.with_root_certificates(RootCertStore::empty())
-    };
-    Ok(builder.with_no_client_auth())
 }
 
 async fn with_timeout<F: Future>(future: F) -> Result<F::Output, ApiError> {
@@ -207,20 +196,6 @@ fn parse_json<T: DeserializeOwned>(response: &[u8]) -> Result<T, ApiError> {
     serde_json::from_slice(response).map_err(|_| ApiError::Malformed("body is not the JSON that this route returns"))
 }
 
-/// Returns the message of the innermost cause, which is the most specific one, with a hint for common TLS errors.
-fn describe_error(error: &dyn std::error::Error) -> String {
-    let mut innermost = error;
-    while let Some(source) = innermost.source() {
-        innermost = source;
-    }
-    let cause = innermost.to_string();
-    let hints = [
-        ("UnknownIssuer", " (to trust a private CA, set SSL_CERT_FILE to its certificate)"),
-        (
-            "CaUsedAsEndEntity",
-            " (the server uses a CA certificate as its own; see docs/operations/tls.md to create a server certificate)",
-        ),
-    ];
-    let hint = hints.iter().find(|(name, _)| cause.contains(name)).map_or("", |(_, hint)| hint);
-    cause + hint
+fn describe_error(error: &(dyn std::error::Error + 'static)) -> String {
+    tls::describe_error(error, tls::SYSTEM_SETTING)
 }

@@ -57,7 +57,9 @@ async fn error_responses_map_to_distinct_errors() {
     let requests = requests.lock().unwrap();
     assert_eq!(requests.len(), 5, "all requests must use the same connection");
     assert!(
-        requests[0].starts_with("POST /channel/delete HTTP/1.1\r\n") && requests[0].contains("\r\ntoken: boss\r\n")
+        requests[0].starts_with("POST /channel/delete HTTP/1.1\r\n")
+            && requests[0].contains("\r\ntoken: boss\r\n")
+            && requests[0].contains("\r\nauthorization: Bearer boss\r\n")
     );
     assert!(requests[0].ends_with(r#"{"channel_id":"team","channel_type":2}"#), "{}", requests[0]);
 }

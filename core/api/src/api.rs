@@ -14,14 +14,16 @@
 //! - A *command* is a message for the client application, not for the user. It has the `sync_once` flag.
 //! - An *event* updates a message that was already sent, for example to stream a bot's reply. The events of a message
 //!   are grouped into independent streams called *lanes*.
-//! - A message's *stream session* is a stored row with its sender and id, so that events can omit both.
+//! - A *stream session* is a row that names the sender of a message in a person channel, so that events can omit it.
 
 mod forward;
 pub mod hooks;
+mod placeholders;
 pub mod retention;
 mod validate;
 
 pub use forward::RetryPolicy;
+pub use placeholders::Placeholders;
 pub use validate::check_batch;
 
 use alloc::boxed::Box;
@@ -167,8 +169,10 @@ pub enum ApiRequest {
         seqs: Vec<u64>,
         /// The message ids to look up.
         ids: Vec<i64>,
-        /// The `client_msg_no` values to look up. Each can match several messages.
+        /// The `client_msg_no` values to look up. Each can match one message per sender.
         client_msg_nos: Vec<Text>,
+        /// Only messages of this sender are returned. Empty means any sender.
+        from_uid: Text,
     },
     /// Reads a channel's newest message and last seq (`GET /channel/last_message` and `/channel/max_message_seq`,
     /// http-api 4.10 and 4.9).
@@ -265,6 +269,11 @@ pub enum ApiRequest {
     },
     /// Manages retention rules, deletes messages or erases a user.
     Retention(Box<RetentionRequest>),
+    /// Checks that a user has access to a channel. Returns [`ApiResponse::Done`], or [`Refusal::Invalid`] if not.
+    CheckAccess {
+        /// The channel and the user.
+        locator: ChannelLocator,
+    },
 }
 
 /// A message that a backend sends through the API (http-api 4.1).
@@ -312,10 +321,10 @@ pub struct EventRequest {
     pub channel_id: Text,
     /// The channel type.
     pub channel_type: u8,
-    /// The sender of the message. If empty, the sender is taken from the message's stream session. If there is no
-    /// session either, the sender is the system uid.
+    /// The sender of the message. Together with `client_msg_no`, it identifies the message. If it is empty and
+    /// `message_id` is 0, the channel must have only one message with that `client_msg_no`.
     pub from_uid: Text,
-    /// The id of the message. If 0, it is taken from the message's stream session.
+    /// The id of the message, or 0. It identifies the message if `from_uid` is empty.
     pub message_id: i64,
     /// The `client_msg_no` of the message.
     pub client_msg_no: Text,
@@ -325,8 +334,8 @@ pub struct EventRequest {
     pub event_type: Text,
     /// The key of the lane that the event belongs to. Empty means `main`.
     pub event_key: Text,
-    /// The visibility of the event. `private` and `restricted` hide the lane unless a reader sets
-    /// [`EventSync::include_private`].
+    /// The visibility of the event. `private` and `restricted` permanently hide the lane, except from a reader that
+    /// sets [`EventSync::include_private`].
     pub visibility: Text,
     /// The time of the event, in Unix milliseconds. 0 means now.
     pub occurred_at: i64,
@@ -337,7 +346,11 @@ pub struct EventRequest {
 /// A query for the event lanes of a message (http-api 5.3).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventSync {
-    /// The user from whose point of view `channel_id` is written. May be empty if `channel_id` is in stored form.
+    /// The user on whose behalf the lanes are read, or empty for the backend. If set, `channel_id` is written from this
+    /// user's point of view, and private lanes are never returned.
+    pub login_uid: Text,
+    /// The user from whose point of view `channel_id` is written. May be empty if `channel_id` is in stored form. If
+    /// several messages have the `client_msg_no`, this user's message is selected.
     pub from_uid: Text,
     /// The channel id, in client form, or in stored form if `from_uid` is empty.
     pub channel_id: Text,
@@ -351,13 +364,27 @@ pub struct EventSync {
     pub after_seq: u64,
     /// The maximum number of lanes. 0 means 200, and values above 2000 mean 2000.
     pub limit: u32,
-    /// Whether to include lanes whose last event is private or restricted.
+    /// Whether to include private and restricted lanes.
     pub include_private: bool,
-    /// The id of the message with which the lanes will be shown, or 0 to return the lanes without a check.
-    ///
-    /// Lanes are looked up by `client_msg_no`, which several messages can share. The check keeps the lanes of a message
-    /// with an audience private: they are omitted if this id names a different message.
+    /// The id of the message, or 0 to identify the message by `client_msg_no`.
     pub for_message_id: i64,
+}
+
+impl EventRequest {
+    /// Returns `true` if the stored id of the channel depends on the sender, which the request omits.
+    #[must_use]
+    pub fn needs_session(&self) -> bool {
+        let is_pair = wukong_base::ids::kind::is_two_party(self.channel_type);
+        is_pair && self.from_uid.is_empty() && !self.channel_id.contains('@')
+    }
+}
+
+impl EventSync {
+    /// Returns the user from whose point of view `channel_id` is written.
+    #[must_use]
+    pub fn reader(&self) -> &Text {
+        if self.login_uid.is_empty() { &self.from_uid } else { &self.login_uid }
+    }
 }
 
 /// Identifies a channel from the point of view of the user who reads it.
@@ -391,6 +418,10 @@ pub enum CursorMove {
     Unread(u64),
     /// Hides all current messages of the conversation from the user.
     Delete,
+    /// Marks exactly the messages up to this seq as read. The cursor may move back.
+    ReadTo(u64),
+    /// Hides the messages up to this seq from the user.
+    DeleteTo(u64),
 }
 
 /// A query for a range of a channel's messages (http-api 4.8, semantics 6.6).
@@ -423,7 +454,7 @@ pub struct ConversationSync {
     /// `last_seqs`, that seq is used instead of the read cursor.
     pub version: i64,
     /// The seq of the last message that the client has received in each channel, as (channel id in client form, channel
-    /// type, seq).
+    /// type, seq). A seq beyond the end of its channel is ignored.
     pub last_seqs: Vec<(Text, u8, u64)>,
     /// The maximum number of recent messages per conversation. If less than 1, the result is empty.
     pub msg_count: i64,
@@ -522,6 +553,8 @@ pub struct EventResponse {
     pub seq: u64,
     /// The status of the lane after the event.
     pub status: LaneStatus,
+    /// Whether a part of the lane's content was lost in a crash. A snapshot with the whole content repairs the lane.
+    pub incomplete: bool,
 }
 
 /// One connection of a user in an [`ApiRequest::OnlineStatus`] query.
@@ -574,6 +607,8 @@ pub struct MessagePage {
     pub channel_type: u8,
     /// The messages, in ascending seq order. [`ApiRequest::FindMessages`] returns them in request order instead.
     pub messages: Vec<Record>,
+    /// The seqs that have no message for the reader. Only an [`ApiRequest::MessageSync`] with both bounds has any.
+    pub placeholders: Placeholders,
     /// The events of the messages. Only [`ApiRequest::MessageSync`] fills this field.
     pub events: Events,
 }
@@ -611,6 +646,7 @@ impl ApiRequest {
             | Self::MessageSync(_)
             | Self::FindMessages { .. }
             | Self::LastMessage { .. }
+            | Self::CheckAccess { .. }
             | Self::ConversationSync(_)
             | Self::SyncByChannels { .. }
             | Self::ConversationChannels { .. }
@@ -682,11 +718,10 @@ impl ApiRequest {
     /// or channel id hashes to.
     fn slot(&self, slots: u16) -> SlotId {
         let key_slot = |key: &str| slot_of(key, slots);
-        let channel_slot =
-            |uid: &str, id: &Text, kind: u8| match wukong_base::ids::channel::stored_key_for_read(uid, id, kind) {
-                Ok(key) => key_slot(&key.id),
-                Err(_) => key_slot(uid),
-            };
+        let channel_slot = |uid: &str, id: &Text, kind: u8| match wukong_base::ids::access::resolve(uid, id, kind) {
+            Ok(key) => key_slot(&key.id),
+            Err(_) => key_slot(uid),
+        };
         match self {
             Self::SetToken { uid, .. }
             | Self::QuitDevices { uid, .. }
@@ -714,13 +749,13 @@ impl ApiRequest {
             | Self::ChangeList { channel, .. }
             | Self::ReadList { channel, .. }
             | Self::ReadChannel { channel } => key_slot(&channel.id),
-            Self::FindMessages { locator, .. } | Self::LastMessage { locator } => {
+            Self::FindMessages { locator, .. } | Self::LastMessage { locator } | Self::CheckAccess { locator } => {
                 channel_slot(&locator.login_uid, &locator.channel_id, locator.channel_type)
             }
             // The message's stream session is stored in the slot that the client form of the channel id hashes to, so
             // the id is not converted here.
             Self::AppendEvent(e) => key_slot(&e.channel_id),
-            Self::EventSync(q) => channel_slot(&q.from_uid, &q.channel_id, q.channel_type),
+            Self::EventSync(q) => channel_slot(q.reader(), &q.channel_id, q.channel_type),
             Self::MessageSync(q) => channel_slot(&q.login_uid, &q.channel_id, q.channel_type),
             Self::TransferSlot { slot, .. } => *slot,
             Self::Retention(request) => request.slot(slots),

@@ -1,8 +1,10 @@
 //! The configuration of a shard: the operator's settings, and the runtime's information about the data directory.
 
 mod hooks;
+mod seq_skip;
 
 pub use hooks::{ChannelTypes, FeedConfig, HookConfig, Interceptor};
+pub use seq_skip::SeqSkip;
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -39,6 +41,9 @@ pub struct ShardConfig {
     pub manager_uid: Text,
     /// Whether person channels enforce the recipient's allow list (upstream's `whitelistOffOfPerson: false`).
     pub person_whitelist: bool,
+    /// Whether a read or deletion that names a channel and a user requires the user to be on the member list. If
+    /// `false`, the backend is responsible for this check (decisions D21).
+    pub membership_check: bool,
     /// The connection limits per IP address on this shard.
     pub address_limits: AddressLimits,
     /// The rate limits per user.
@@ -64,6 +69,8 @@ pub struct ShardConfig {
     /// The cluster state that this node expects to find in the cluster slot (see [`Self::cluster_slot`]). It holds the
     /// cluster's identity and shared settings. `None` means that there is no cluster slot.
     pub state: Option<ClusterState>,
+    /// The seqs that new channels skip because the data was restored from a backup.
+    pub seq_skip: SeqSkip,
     /// The maximum number of [`Work`](crate::shard_msg::Work) messages in flight to one shard. A work message carries a
     /// login or a chat message to its next processing stage. The value must be at least `limits::CONNS_PER_UID`, and
     /// does not affect results.
@@ -132,6 +139,7 @@ impl Default for ShardConfig {
             manager_token: None,
             manager_uid: Text::from(channel::MANAGER_UID),
             person_whitelist: false,
+            membership_check: true,
             address_limits: AddressLimits::default(),
             user_limits: UserLimits::default(),
             output_buffer_max: limits::OUTPUT_BUFFER_TOTAL_MAX,
@@ -142,6 +150,7 @@ impl Default for ShardConfig {
             replicas: Vec::new(),
             cluster: 0,
             state: None,
+            seq_skip: SeqSkip::default(),
             shard_msg_credit: limits::SHARD_MSG_CREDIT,
             fragment_bytes_max: limits::SHARD_LINK_FRAGMENT_BYTES,
             shard_msg_encode_every: 0,

@@ -11,6 +11,7 @@
 extern crate alloc;
 
 pub mod api;
+pub mod clock;
 pub mod config;
 pub mod input;
 pub mod link;

@@ -1,5 +1,6 @@
 //! Events that a shard reports for logs and metrics. Dropping an observation does not change the server's behavior.
 
+use crate::clock::{ClockState, ClockStatus};
 use crate::link::shard_msg::ShardLinkFault;
 use wukong_base::error::{CloseReason, LoginError, StoreFault};
 use wukong_base::ids::{ConnId, Feed, Receiver, ShardAddr, SlotId};
@@ -126,6 +127,13 @@ pub enum Observation {
         cause: DeadLetterCause,
         /// The number of events in the dead letter.
         items: u64,
+    },
+    /// The node's trust in its clock has changed. Only shard 0 reports this.
+    ClockChanged {
+        /// The previous state.
+        from: ClockState,
+        /// The new status.
+        status: ClockStatus,
     },
     /// A slot's replica on this shard stopped because of an unrecoverable error, such as a corrupt row.
     SlotStopped {

@@ -1,6 +1,7 @@
 //! The traits through which the runtime drives a shard: [`StateMachine`], which `wukong_core::Shard` implements, and
 //! [`Store`], which executes the shard's storage effects.
 
+use crate::clock::ClockStatus;
 use crate::histograms::Histograms;
 use crate::ids::{ConnId, OpId};
 use crate::input::{Completion, Input};
@@ -90,6 +91,8 @@ pub struct MetricsSnapshot {
     pub links: Vec<(&'static str, u64)>,
     /// The shard's histograms.
     pub histograms: Histograms,
+    /// The status of the node's clock.
+    pub clock: ClockStatus,
 }
 
 /// Executes the storage effects (writes and reads) of a shard.

@@ -70,13 +70,14 @@ pub enum Refusal {
     /// The lane has already ended: it is closed, failed or canceled. A lane is one stream of updates to a message,
     /// identified by an event key.
     StreamClosed,
-    /// The text accumulated from the lane's delta events was lost in a restart, or was dropped because the lane was
-    /// idle. The caller must send a snapshot event with the full text.
-    StreamLost,
+    /// The message that an event refers to is not in its channel's log. It may be stored later.
+    MessageNotFound,
     /// The message or the shard has reached its limit for the data of lanes.
     StreamFull,
     /// A policy rejected the call. Holds the reason code to return (http-api 2.6).
     Reason(ReasonCode),
+    /// The message that an event refers to was deleted or has expired.
+    MessageGone,
 }
 
 impl Refusal {
@@ -112,6 +113,8 @@ pub enum LoginError {
     NoClientKey,
     /// No shared secret can be derived from the client's public key.
     InvalidClientKey,
+    /// The manager token was not checked, because too many logins as the manager failed at the client's address.
+    TooManyGuesses,
 }
 
 impl LoginError {
@@ -121,6 +124,7 @@ impl LoginError {
         match self {
             Self::Banned => ReasonCode::BAN,
             Self::NoClientKey => ReasonCode::CLIENT_KEY_IS_EMPTY,
+            Self::TooManyGuesses => ReasonCode::RATE_LIMIT,
             _ => ReasonCode::AUTH_FAIL,
         }
     }
@@ -134,6 +138,7 @@ impl LoginError {
             Self::Banned => "banned",
             Self::InvalidFields => "invalid_fields",
             Self::NoClientKey | Self::InvalidClientKey => "invalid_client_key",
+            Self::TooManyGuesses => "too_many_guesses",
         }
     }
 
@@ -157,6 +162,7 @@ impl fmt::Display for LoginError {
             Self::InvalidFields => f.write_str("invalid uid, token or device id"),
             Self::NoClientKey => f.write_str("no client key"),
             Self::InvalidClientKey => f.write_str("invalid client key"),
+            Self::TooManyGuesses => f.write_str("too many wrong manager tokens came from this address"),
         }
     }
 }

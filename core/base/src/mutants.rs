@@ -73,6 +73,8 @@ pub enum Mutant {
     AudienceIndexFirstPageOnly,
     /// A lookup returns a message although the viewer is not in its audience.
     FindReturnsHidden,
+    /// A read on behalf of a user who is not a member returns the channel's messages.
+    NonMemberReads,
     /// Setting the unread count includes messages that are hidden from the user.
     SetUnreadCountsHidden,
     /// Log truncation leaves the truncated entries in the audience index.
@@ -250,8 +252,24 @@ pub enum Mutant {
     DeltaAddedTwice,
     /// Deltas are accepted after their lane has ended.
     DeltaAcceptedAfterLaneEnd,
-    /// A lane whose buffered text was lost is stored with empty content when it ends.
+    /// A lane whose buffered text was lost is stored with empty content and without the incomplete mark when it ends.
     LostLaneStoredAsEmpty,
+    /// Text that was accumulated from deltas clears the incomplete mark of its lane.
+    BufferedTextClearsIncomplete,
+    /// A read shows an open lane whose buffered text was lost without the incomplete mark.
+    LostTextReadAsComplete,
+    /// A graceful shutdown does not save the buffered text of open lanes.
+    StreamsNotSavedOnShutdown,
+    /// A transfer of a slot's leadership does not save the buffered text of open lanes.
+    StreamsNotSavedOnTransfer,
+    /// The buffered text of an idle message is dropped instead of saved.
+    IdleStreamNotSaved,
+    /// The events of a private lane are pushed to the recipients.
+    PrivateEventPushed,
+    /// Message syncs return private lanes.
+    PrivateLaneSynced,
+    /// An event goes to any message in memory that has its `client_msg_no`, regardless of the sender.
+    EventIgnoresSender,
     /// The first delta of a lane is acknowledged before the lane is known to be open.
     DeltaAckedBeforeLaneCheck,
     /// Only the first page of a user's rows is read.
@@ -414,6 +432,8 @@ pub enum Mutant {
     ChannelRetentionRuleIgnored,
     /// Message age uses only the wall clock, so a forward clock jump makes messages look old.
     AgeUsesWallClockOnly,
+    /// A starting node trusts its system clock without comparing it with its stored time or with other nodes.
+    OwnClockTrusted,
     /// A message that has not expired yet when retention examines it is never examined again.
     ExpiryNotRechecked,
     /// The events of a deleted message are not deleted.
@@ -436,7 +456,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// The mutants that are detected by three-node simulation runs that delete messages.
-    pub const RETENTION: [Self; 17] = [
+    pub const RETENTION: [Self; 18] = [
         Self::ActiveChannelShowsDeleted,
         Self::QuiescedReadShowsDeleted,
         Self::FindReturnsDeleted,
@@ -445,6 +465,7 @@ impl Mutant {
         Self::DeletedCountAsRetained,
         Self::ChannelRetentionRuleIgnored,
         Self::AgeUsesWallClockOnly,
+        Self::OwnClockTrusted,
         Self::ExpiryNotRechecked,
         Self::EventsOutliveMessage,
         Self::PruneSkipsDelay,
@@ -458,7 +479,8 @@ impl Mutant {
 
     /// The mutants that are detected only by simulation runs with several nodes. Mutants with a dedicated test in
     /// `core/tests/` are not listed.
-    pub const CLUSTER: [Self; 25] = [
+    pub const CLUSTER: [Self; 26] = [
+        Self::StreamsNotSavedOnTransfer,
         Self::TruncateKeepsDedupRows,
         Self::TruncateKeepsAudience,
         Self::FollowerIndexMissing,
@@ -487,7 +509,14 @@ impl Mutant {
     ];
 
     /// The mutants that are detected by single-node simulation runs.
-    pub const SINGLE_NODE: [Self; 117] = [
+    pub const SINGLE_NODE: [Self; 125] = [
+        Self::BufferedTextClearsIncomplete,
+        Self::LostTextReadAsComplete,
+        Self::StreamsNotSavedOnShutdown,
+        Self::IdleStreamNotSaved,
+        Self::PrivateEventPushed,
+        Self::PrivateLaneSynced,
+        Self::EventIgnoresSender,
         Self::AckOnPersistStart,
         Self::WaitersCompletedByPreviousBatch,
         Self::DedupTailNotRebuilt,
@@ -503,6 +532,7 @@ impl Mutant {
         Self::EventsIgnoreAudience,
         Self::AudienceIndexFirstPageOnly,
         Self::FindReturnsHidden,
+        Self::NonMemberReads,
         Self::SetUnreadCountsHidden,
         Self::RecvackIgnored,
         Self::DistributedOnSend,

@@ -40,7 +40,7 @@ pub struct Assignment {
     /// and of older ones is stale.
     pub deleted: bool,
     /// An upper bound for the last seq in the logs of deleted generations. It is stored and sent to other nodes, but no
-    /// decision depends on it: a new generation always starts at seq 1 (cluster-and-raft S80).
+    /// decision depends on it: a new generation starts at the same seq as the first (cluster-and-raft S80).
     pub last_seq: u64,
     /// Whether this generation has a `Deletions` row, which lists deleted messages. The flag is not sent to other
     /// nodes; each node reads it from its own replica of the slot.

@@ -16,6 +16,12 @@ impl RaftGroup {
         self.epoch
     }
 
+    /// Returns `true` while this replica is downloading or restoring a snapshot.
+    #[must_use]
+    pub const fn is_installing_snapshot(&self) -> bool {
+        self.install.is_some()
+    }
+
     /// Returns this replica's current role.
     #[must_use]
     pub const fn role(&self) -> Role {

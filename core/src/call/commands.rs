@@ -7,15 +7,17 @@
 //! the user's [`UnackedCommands`] row. When the user acknowledges the sync, the cursors advance to the seqs in that
 //! row.
 
+use super::conversations::grants_access;
 use super::user_scan::{ParallelReads, next_page_key, user_page_query};
 use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, into_pages, into_rows};
 use crate::api::{ApiResponse, Events};
 use crate::error::{Refusal, StoreFault};
+use crate::ids::access::Access;
 use crate::ids::{ChannelKey, channel, channel_type, kind};
 use crate::limits;
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
-use crate::shard_msg::{ReadKind, ReadResponse};
+use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
 use crate::store::events::MessageEvents;
 use crate::store::keys::{self, table};
 use crate::store::lists::{CommandCursor, UnackedCommands};
@@ -133,9 +135,8 @@ impl CommandSyncCall {
         let mut candidates: BTreeMap<ChannelKey, u64> = BTreeMap::new();
         for (key, row) in memberships.into_iter().filter(is_in_page) {
             let channel = keys::parse_membership(&key, &self.uid).ok_or(CORRUPT)?;
-            // `live` means that the user is currently a member. It is unrelated to `channel_type::LIVE` (a live stream
-            // chat).
-            if Membership::decode(&row).map_err(|_| CORRUPT)?.live && channel.kind != channel_type::LIVE {
+            let membership = Membership::decode(&row).map_err(|_| CORRUPT)?;
+            if grants_access(&self.uid, &channel, &membership) && channel.kind != channel_type::LIVE {
                 candidates.insert(channel.clone(), acked_seqs.get(&channel).copied().unwrap_or(0));
             }
         }
@@ -156,7 +157,9 @@ impl CommandSyncCall {
             let command_channel = ChannelKey { id: channel::command_id(&channel.id), kind: channel.kind };
             let (limit, bytes) = (self.oldest.limit as u64, limits::COMMAND_READ_BYTES);
             let kind = ReadKind::Window { start: acked_seq + 1, end: 0, limit, pull_up: true, bytes };
-            env.read_with_events(call, index as u32, command_channel, &self.uid, kind);
+            let job = env.read_job(call, index as u32, command_channel, &self.uid, kind);
+            // `channels` contains only channels to which the user's rows grant access.
+            env.send_read(ReadJob { access: Access::Granted, events: true, ..job });
         }
         if !self.reads.is_done(self.channels.len()) {
             return Ok(NextAction::Wait(CallState::CommandSync(self)));

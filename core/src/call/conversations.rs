@@ -11,14 +11,15 @@
 //! read returns the channel's newest message even if that message exceeds the share.
 
 use super::user_scan::{ParallelReads, next_page_key, user_page_query};
-use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, into_pages, into_rows, invalid_channel};
+use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, into_pages, into_rows, resolve_channel};
 use crate::api::{ApiResponse, Conversation, ConversationSync};
 use crate::ctx::Ctx;
 use crate::error::Refusal;
+use crate::ids::access::{self, Access};
 use crate::ids::{ChannelKey, channel, channel_type, kind};
 use crate::limits;
 use crate::mutants::Mutant;
-use crate::shard_msg::{ReadKind, ReadResponse};
+use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
 use crate::store::keys::{self, table};
 use crate::store::rows::{Membership, RowFormat};
 use crate::store::{Family, Query, QueryResult, Record};
@@ -172,7 +173,7 @@ pub(super) fn sync_by_channels(
     let msg_count = msg_count.min(limits::CONVERSATION_MESSAGES_MAX);
     let mut rows = Vec::new();
     for (client_channel_id, kind) in channels {
-        let channel = channel::stored_key_for_read(&uid, client_channel_id, *kind).map_err(|_| invalid_channel())?;
+        let channel = resolve_channel(&uid, client_channel_id, *kind)?;
         rows.push(ConversationRow::new(channel, client_channel_id.clone(), Membership::default()));
     }
     if rows.is_empty() {
@@ -221,7 +222,7 @@ impl ConversationSyncCall {
         for (key, row) in entries {
             let channel = keys::parse_membership(&key, &self.query.uid).ok_or(CORRUPT)?;
             let membership = Membership::decode(&row).map_err(|_| CORRUPT)?;
-            if !membership.live || !kind::rules(channel.kind).in_conversations {
+            if !grants_access(&self.query.uid, &channel, &membership) || !kind::rules(channel.kind).in_conversations {
                 continue;
             }
             let row = match self.query_kind {
@@ -308,26 +309,37 @@ impl ConversationSyncCall {
     fn start_reads(&mut self, env: &mut CallEnv<'_>, call: u64) {
         let first_index = if let Phase::Ranking(first_index) = self.phase { first_index } else { 0 };
         while let Some(index) = self.reads.start_next(&env.ctx.config.page_sizes, self.rows.len() - first_index) {
-            let row = &self.rows[first_index + index];
-            let is_by_channels = self.query_kind == QueryKind::ByChannels;
-            let from =
-                if is_by_channels { visibility_floor(&row.membership) + 1 } else { lower_bound(&self.query, row) };
-            let from = env.ctx.mutate(Mutant::DeletedConversationShowsHistory, from, 0);
-            let count = self.query.msg_count as u64;
-            let (part, channel) = ((first_index + index) as u32, row.channel.clone());
-            if self.phase != Phase::Reading {
-                env.read(call, part, channel, &self.query.uid, ReadKind::Latest { from, count });
-                continue;
-            }
-            let read_to = row.membership.read_seq.max(visibility_floor(&row.membership));
-            // Split the remaining budget evenly among the channels whose reads have not started. If messages do not
-            // fit, the client can fetch them later with the message sync API.
-            let remaining_bytes = limits::CONVERSATION_BYTES_MAX.saturating_sub(self.bytes + self.reserved_bytes);
-            let bytes = remaining_bytes / (self.rows.len() - index);
-            (self.reserved_bytes, self.rows[index].byte_budget) = (self.reserved_bytes + bytes, bytes);
-            let kind = ReadKind::Newest { from, count, read_to, bytes: bytes as u32 };
-            env.read_with_events(call, part, channel, &self.query.uid, kind);
+            self.start_read(env, call, first_index + index);
         }
+    }
+
+    /// Starts the read of the channel of `rows[index]` that the current phase needs.
+    fn start_read(&mut self, env: &mut CallEnv<'_>, call: u64, index: usize) {
+        let row = &self.rows[index];
+        let is_by_channels = self.query_kind == QueryKind::ByChannels;
+        let from = if is_by_channels { visibility_floor(&row.membership) + 1 } else { lower_bound(&self.query, row) };
+        let from = env.ctx.mutate(Mutant::DeletedConversationShowsHistory, from, 0);
+        let count = self.query.msg_count as u64;
+        let (part, channel) = (index as u32, row.channel.clone());
+        if self.phase != Phase::Reading {
+            self.read(env, call, part, channel, ReadKind::Latest { from, count });
+            return;
+        }
+        let read_to = row.membership.read_seq.max(visibility_floor(&row.membership));
+        // Split the remaining budget evenly among the channels whose reads have not started. If messages do not
+        // fit, the client can fetch them later with the message sync API.
+        let remaining_bytes = limits::CONVERSATION_BYTES_MAX.saturating_sub(self.bytes + self.reserved_bytes);
+        let bytes = remaining_bytes / (self.rows.len() - index);
+        (self.reserved_bytes, self.rows[index].byte_budget) = (self.reserved_bytes + bytes, bytes);
+        let kind = ReadKind::Newest { from, count, read_to, bytes: bytes as u32 };
+        self.read(env, call, part, channel, kind);
+    }
+
+    fn read(&self, env: &mut CallEnv<'_>, call: u64, part: u32, channel: ChannelKey, kind: ReadKind) {
+        let job = env.read_job(call, part, channel, &self.query.uid, kind);
+        // Unless the request names the channels, they come from membership rows that grant access.
+        let access = if self.query_kind == QueryKind::ByChannels { job.access } else { Access::Granted };
+        env.send_read(ReadJob { access, events: self.phase == Phase::Reading, ..job });
     }
 
     /// Stores the messages that were read for `rows[index]`.
@@ -385,6 +397,15 @@ impl ConversationSyncCall {
         response: Box<ReadResponse>,
     ) -> StepResult {
         response.result.clone()?;
+        // A client that is ahead of the channel's end got its seq from data that no longer exists, for example from
+        // before a restore. That seq says nothing about the current messages, so read the channel again without it.
+        let is_ahead = |row: &&mut ConversationRow| response.last > 0 && row.client_seq > Some(response.last);
+        if let Some(row) = self.rows.get_mut(part as usize).filter(is_ahead) {
+            row.client_seq = None;
+            self.reserved_bytes -= core::mem::take(&mut row.byte_budget);
+            self.start_read(env, call, part as usize);
+            return Ok(NextAction::Wait(CallState::ConversationSync(self)));
+        }
         self.reads.on_response(response.bytes());
         if self.phase == Phase::Reading {
             self.store_response(part as usize, response)?;
@@ -454,6 +475,11 @@ fn lower_bound(query: &ConversationSync, row: &ConversationRow) -> u64 {
         _ => 0,
     };
     from.max(visibility_floor(&row.membership) + 1)
+}
+
+/// Returns whether the membership row of `uid` gives the user access to `channel` (decisions D21).
+pub(super) fn grants_access(uid: &str, channel: &ChannelKey, membership: &Membership) -> bool {
+    membership.live && access::has_conversation(uid, channel, membership.version)
 }
 
 /// Returns the seq up to which messages are invisible to the member and do not count as unread (semantics 6.3.2).

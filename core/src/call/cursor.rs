@@ -4,12 +4,13 @@
 //! Each call moves a *cursor*, which is a seq (message sequence number) stored per user and channel. The first two
 //! calls move the read cursor. Deleting a conversation moves the seq up to which messages are hidden from the user.
 
-use super::{CallEnv, CallState, NextAction, StepResult, invalid_channel};
-use crate::api::CursorMove;
+use super::{CallEnv, CallState, NextAction, StepResult, invalid_channel, resolve_channel};
+use crate::api::{ApiResponse, CursorMove};
 use crate::error::Refusal;
+use crate::ids::access::Access;
 use crate::ids::{ChannelKey, channel};
 use crate::mutants::Mutant;
-use crate::shard_msg::{ReadKind, ReadResponse};
+use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
 use crate::tables::Command;
 use crate::tables::user::UserCommand;
 use wukong_proto::Text;
@@ -32,14 +33,15 @@ pub(super) fn move_cursor(
     to: CursorMove,
 ) -> StepResult {
     channel::check_uid(&uid).map_err(Refusal::invalid)?;
-    let channel = channel::stored_key_for_read(&uid, channel_id, channel_type).map_err(|_| invalid_channel())?;
+    let channel = resolve_channel(&uid, channel_id, channel_type)?;
     // A command channel holds a channel's `sync_once` messages, and is not a conversation.
     if channel.id.ends_with(channel::CMD_SUFFIX) {
         return Err(invalid_channel());
     }
     let kind = if let CursorMove::Unread(count) = to { ReadKind::Unread { count } } else { ReadKind::END };
     let kind = env.ctx.mutate(Mutant::SetUnreadCountsHidden, kind, ReadKind::END);
-    env.read(call, 0, channel.clone(), &uid, kind);
+    let access = Access::of(&uid, &channel).for_conversation();
+    env.send_read(ReadJob { access, ..env.read_job(call, 0, channel.clone(), &uid, kind) });
     Ok(NextAction::Wait(CallState::MoveCursor(MoveCursorCall { uid, channel, to })))
 }
 
@@ -50,6 +52,10 @@ impl MoveCursorCall {
             return Self { to: CursorMove::Unread(1), ..self }.on_read(env, call, response);
         }
         response.result.clone()?;
+        // Applications mark any open chat as read, even one that the user has just left, so this is not an error.
+        if response.is_outsider {
+            return Ok(NextAction::Respond(ApiResponse::Done));
+        }
         let (last_seq, now_ms) = (response.last, env.ctx.now.wall.0);
         let Self { uid, channel, to } = self;
         let slot = env.slot_of(&uid);
@@ -64,6 +70,10 @@ impl MoveCursorCall {
                 now_ms,
             },
             CursorMove::Delete => UserCommand::Hide { uid, channel, to: last_seq, now_ms },
+            CursorMove::ReadTo(seq) => {
+                UserCommand::SetReadSeq { uid, channel, to: seq.min(last_seq), allow_rewind: true, now_ms }
+            }
+            CursorMove::DeleteTo(seq) => UserCommand::Hide { uid, channel, to: seq.min(last_seq), now_ms },
         };
         env.propose(call, slot, Command::User(command))?;
         Ok(NextAction::Wait(CallState::AwaitResult))

@@ -8,37 +8,31 @@
 //! separate API call: its response contains the progress, which the caller sends back to run the next step.
 //!
 //! A typical step loads the channel's metadata, reads one page of its log, and proposes the deletion of the selected
-//! messages. Only the leader evaluates message ages, so the result depends on a single clock. The other replicas
+//! messages. Only the leader evaluates message ages, and only while it trusts its clock. The other replicas
 //! receive explicit seqs.
 
-use super::retention::{page_query, respond};
-use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, check_outcome};
-use crate::api::retention::{Deletion, DeletionStage, RetentionResponse, Selection};
+use super::hook_rows::{self, HookRows};
+use super::retention::respond;
+use super::{CORRUPT, CallEnv, CallState, NOT_A_MEMBER, NextAction, StepResult, check_outcome};
+use crate::api::retention::{Deletion, DeletionStage, HookRowPosition, RetentionResponse, Selection};
 use crate::ctx::Ctx;
 use crate::error::Refusal;
-use crate::ids::{SlotId, channel};
+use crate::ids::{SlotId, access, channel};
 use crate::limits;
 use crate::map::BTreeSet;
 use crate::mutants::Mutant;
 use crate::shard_msg::{Invalidation, ReadKind, ReadResponse};
-use crate::store::hooks::{DeadLetter, HookTask, TaskSubject};
-use crate::store::keys::{self, table};
-use crate::store::retention::{Deletions, RetentionRule};
+use crate::slot::SlotWaiter;
+use crate::store::keys;
+use crate::store::retention::{Deletions, RetentionRule, SeqSet};
 use crate::store::rows::{Assignment, ChannelHead, Counter, DedupRow, RowFormat};
 use crate::store::{Family, Page, Query, QueryResult, Record};
+use crate::system::broadcast_invalidation;
 use crate::tables::retention::RetentionCommand;
 use crate::tables::{Command, Outcome};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use bytes::Bytes;
 use wukong_proto::Text;
-
-/// The tables to scan, in order, for messages that have not been delivered to a hook receiver (such as a webhook) yet.
-/// A *hook task* is a row that lists such messages. A *dead letter* is a task that the server has stopped retrying.
-///
-/// A hook task can become a dead letter during the scan, and a dead letter can become a task again. The dead letters
-/// are scanned twice, so that a row that moves in either direction is still found.
-const HOOK_TASK_TABLES: [u8; 3] = [table::DEAD_LETTER, table::HOOK_TASK, table::DEAD_LETTER];
 
 const TOO_MANY_DELETED_RANGES: Refusal = Refusal::invalid(
     "this channel has reached the limit of 100,000 deleted ranges: delete its oldest messages as one range, then retry",
@@ -54,8 +48,12 @@ pub(super) struct DeleteMessagesCall {
     head: Option<ChannelHead>,
     /// The deletions that were committed before this step.
     existing: Deletions,
-    /// Whether any message of the channel has stored events (later updates to the message, such as streamed text).
-    has_events: bool,
+    /// The ids of the selected messages that push queues or queues of RECV retries may still hold.
+    queued_ids: Vec<i64>,
+    /// The stage that follows once this step's command is applied and its invalidation is acknowledged.
+    next_stage: DeletionStage,
+    /// Whether the channel has [legacy event rows](keys::legacy_events), which the command must name explicitly.
+    has_legacy_events: bool,
     /// The messages to delete, and the `client_msg_no` of each one that may have events. `Some` only while the dedup
     /// rows (the deduplication index) for these `client_msg_no` values are being loaded. The dedup rows show whether
     /// other messages have the same `client_msg_no`.
@@ -70,7 +68,9 @@ pub(super) fn start(env: &mut CallEnv<'_>, call: u64, slot: SlotId, deletion: De
         slot,
         head: None,
         existing: Deletions::empty(&channel),
-        has_events: false,
+        queued_ids: Vec::new(),
+        next_stage: if stage == DeletionStage::Fence { DeletionStage::Done } else { DeletionStage::Scan },
+        has_legacy_events: false,
         selected: None,
     });
     if stage == DeletionStage::Fence
@@ -82,7 +82,7 @@ pub(super) fn start(env: &mut CallEnv<'_>, call: u64, slot: SlotId, deletion: De
         return state.finish_step(DeletionStage::Done);
     }
     let base_channel = channel::base_key(&channel);
-    let (from, to) = keys::events_range(slot, &base_channel);
+    let (from, to) = keys::legacy_events_range(slot, &base_channel);
     let queries = [
         Query::Get { family: Family::Meta, key: keys::assignment(slot, &channel) },
         Query::Get { family: Family::Raft, key: keys::head(slot, &channel) },
@@ -101,14 +101,13 @@ fn into_page(result: Option<QueryResult>) -> Result<Page, Refusal> {
     result.ok_or(CORRUPT)?.into_page().map_err(Refusal::Store)
 }
 
-/// Returns `true` if the message is older than `age_ms`. Returns `false` if `age_ms` is 0, which means no age limit.
-///
-/// The message must be old enough by both the wall clock and the steady clock ([`Ctx::steady_ms`]), which does not
-/// follow jumps of the wall clock. A forward jump therefore does not delete messages.
+/// Returns `true` if the message may be deleted for being older than `age_ms`. Returns `false` if `age_ms` is 0, which
+/// means no age limit.
 fn is_older_than(ctx: &Ctx, record: &Record, age_ms: u64) -> bool {
-    let is_older_steady = record.steady_ms().saturating_add(age_ms) < ctx.steady_ms();
-    let is_older_steady = ctx.mutate(Mutant::AgeUsesWallClockOnly, is_older_steady, true);
-    age_ms > 0 && is_older_steady && record.timestamp_ms.saturating_add(age_ms) < ctx.now.wall.0
+    if ctx.has_mutant(Mutant::AgeUsesWallClockOnly) {
+        return age_ms > 0 && record.timestamp_ms.saturating_add(age_ms) < ctx.now.wall.0;
+    }
+    age_ms > 0 && ctx.age_clock().is_older_than(record, age_ms)
 }
 
 impl DeleteMessagesCall {
@@ -117,7 +116,7 @@ impl DeleteMessagesCall {
     }
 
     /// Ends this step and responds with the updated [`Deletion`]. The next step will run `stage`.
-    pub fn finish_step(mut self, stage: DeletionStage) -> StepResult {
+    fn finish_step(mut self, stage: DeletionStage) -> StepResult {
         self.deletion.progress.stage = stage;
         respond(RetentionResponse::Delete(self.deletion))
     }
@@ -135,7 +134,9 @@ impl DeleteMessagesCall {
     }
 
     fn read(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, kind: ReadKind) -> StepResult {
-        env.read(call, 0, self.deletion.channel.clone(), &Text::EMPTY, kind);
+        // A scan must see all messages in order to advance. `should_delete` skips those that are hidden from the user.
+        let viewer = if matches!(kind, ReadKind::Log { .. }) { Text::EMPTY } else { self.deletion.login_uid.clone() };
+        env.read(call, 0, self.deletion.channel.clone(), &viewer, kind);
         self.wait()
     }
 
@@ -181,7 +182,7 @@ impl DeleteMessagesCall {
         } else {
             RetentionRule::default()
         };
-        self.has_events = !into_page(results.next())?.0.is_empty();
+        self.has_legacy_events = !into_page(results.next())?.0.is_empty();
         let keeps_all = self.is_by_rule() && rule == RetentionRule::default() && head.expiring_to == 0;
         let progress = &mut self.deletion.progress;
         if progress.stage == DeletionStage::Start {
@@ -205,11 +206,7 @@ impl DeleteMessagesCall {
             (DeletionStage::Start, Selection::Sender(uid)) => {
                 Some(Query::Get { family: Family::Index, key: keys::sender(self.slot, head.channel_no, uid) })
             }
-            (DeletionStage::HookTasks { table, after }, _) => {
-                let table = *HOOK_TASK_TABLES.get(*table)?;
-                let last_key = Bytes::from([&keys::singleton(self.slot, table), &after[..]].concat());
-                Some(page_query(env, keys::after(&last_key), keys::table_end(self.slot, table)))
-            }
+            (DeletionStage::HookTasks(position), _) => Some(hook_rows::query(env, self.slot, position)),
             _ => None,
         }
     }
@@ -266,10 +263,15 @@ impl DeleteMessagesCall {
                 pull_up: false,
                 bytes: limits::SCAN_PAGE_BYTES,
             },
-            (DeletionStage::HookTasks { table, .. }, _) => {
-                return self.on_hook_tasks(env.ctx, table, into_page(stage_result)?);
+            (DeletionStage::HookTasks(position), _) => {
+                let rows = HookRows::decode(&position, &into_page(stage_result)?)?;
+                rows.record_in(env.ctx, &self.deletion.channel, &self.existing.seqs, progress);
+                progress.hook_tasks_checked = rows.next.is_none();
+                return self.finish_step(rows.next.map_or(DeletionStage::Scan, DeletionStage::HookTasks));
             }
-            (_, Selection::Explicit { seqs, ids, client_msg_nos }) => ReadKind::Find { seqs, ids, client_msg_nos },
+            (_, Selection::Explicit { seqs, ids, client_msg_nos, from_uid }) => {
+                ReadKind::Find { seqs, ids, client_msg_nos, from_uid }
+            }
             _ => {
                 if progress.retained {
                     // The rule keeps all remaining messages, except expired ones. Deleting expired messages is
@@ -281,8 +283,7 @@ impl DeleteMessagesCall {
                 }
                 progress.from = self.existing.seqs.first_outside(progress.from.max(1));
                 if progress.from > progress.to {
-                    let final_stage = self.final_stage();
-                    return self.finish_step(final_stage);
+                    return self.finish_scan(env, call);
                 }
                 ReadKind::Log {
                     generation: progress.generation,
@@ -294,47 +295,31 @@ impl DeleteMessagesCall {
         self.read(env, call, kind)
     }
 
-    /// Handles a page of hook tasks or dead letters. If one of them refers to an undelivered message of this channel,
-    /// ends the deletion range before that message.
-    ///
-    /// No task is missed. The range ends at or below the channel's `distributed` watermark, which advances only after
-    /// the hook tasks for the messages up to it are committed. The watermark was read before this page, so those tasks
-    /// already existed when the page was read.
-    fn on_hook_tasks(mut self, ctx: &Ctx, table_index: usize, (rows, more): Page) -> StepResult {
-        let (deletion, is_dead_letter) = (&mut self.deletion, HOOK_TASK_TABLES[table_index] == table::DEAD_LETTER);
-        for (_, row) in &rows {
-            let task = if is_dead_letter {
-                DeadLetter::decode(row).map(|dead_letter| dead_letter.task)
-            } else {
-                HookTask::decode(row)
-            };
-            let task = task.map_err(|_| CORRUPT)?;
-            // A task whose feed (receiver and event kind) is no longer configured does not block the deletion.
-            let is_pending = is_dead_letter || ctx.config.hooks.feeds.iter().any(|config| config.feed == task.feed);
-            let is_same_channel =
-                matches!(&task.subject, TaskSubject::Log { channel, .. } if *channel == deletion.channel);
-            let first_seq = self.existing.seqs.first_outside(task.delivered_to.saturating_add(1));
-            if is_pending && is_same_channel && first_seq <= task.pending_to.min(deletion.progress.to) {
-                (deletion.progress.to, deletion.blocked_by_hooks) = (first_seq - 1, true);
-            }
-        }
-        match rows.last().filter(|_| more) {
-            Some((key, _)) => {
-                self.finish_step(DeletionStage::HookTasks { table: table_index, after: keys::hook::task_name(key) })
-            }
-            None if table_index + 1 < HOOK_TASK_TABLES.len() => {
-                self.finish_step(DeletionStage::HookTasks { table: table_index + 1, after: Bytes::new() })
-            }
-            None => {
-                deletion.progress.hook_tasks_checked = true;
-                self.finish_step(DeletionStage::Scan)
-            }
-        }
+    /// Ends the `Scan` stage. An erasure of all messages first marks the whole log as erased, including the messages
+    /// that were deleted earlier.
+    fn finish_scan(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let (final_stage, Deletion { erase, dry_run, selection, progress, .. }) = (self.final_stage(), &self.deletion);
+        let (Selection::Range { from, .. }, true) = (selection, *erase && !*dry_run) else {
+            return self.finish_step(final_stage);
+        };
+        let seqs = core::iter::once(*from..progress.to.saturating_add(1)).collect();
+        env.propose(call, self.slot, self.mark_erased(seqs))?;
+        self.next_stage = final_stage;
+        self.wait()
+    }
+
+    /// Returns the command that marks `seqs` as erased.
+    fn mark_erased(&self, seqs: SeqSet) -> Command {
+        let (channel, generation) = (self.deletion.channel.clone(), self.deletion.progress.generation);
+        Command::Retention(RetentionCommand::MarkErased { channel, generation, seqs })
     }
 
     /// Handles the result of the current stage's channel read.
     pub fn on_read(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, response: &ReadResponse) -> StepResult {
         response.result.clone()?;
+        if response.is_outsider {
+            return Err(NOT_A_MEMBER);
+        }
         let progress = &mut self.deletion.progress;
         match progress.stage {
             DeletionStage::Start => {
@@ -372,8 +357,17 @@ impl DeleteMessagesCall {
         let selected: Vec<&Record> = response.records.iter().filter(should_delete).take(limits::DELETE_PAGE).collect();
         if self.is_by_rule() && !selected.is_empty() && !progress_before.hook_tasks_checked {
             self.deletion.progress = progress_before;
-            return self.finish_step(DeletionStage::HookTasks { table: 0, after: Bytes::new() });
+            return self.finish_step(DeletionStage::HookTasks(HookRowPosition::default()));
         }
+        let distributed = self.head.as_ref().map_or(0, |head| head.distributed);
+        let pushed_since_ms = env.ctx.steady_ms().saturating_sub(limits::PUSH_AGE_MAX.as_millis() as u64);
+        // An old stream message can still have queued events.
+        let may_be_queued = |record: &&&Record| {
+            record.seq > distributed || record.steady_ms() > pushed_since_ms || record.setting.stream()
+        };
+        self.queued_ids = selected.iter().filter(may_be_queued).map(|record| record.message_id).collect();
+        let undelivered = selected.iter().filter(|record| progress_before.dead_lettered.contains(record.seq)).count();
+        self.deletion.undelivered = self.deletion.undelivered.saturating_add(undelivered as u64);
         let (final_stage, deletion) = (self.final_stage(), &mut self.deletion);
         deletions.seqs = selected.iter().map(|record| record.seq).collect();
         deletion.count =
@@ -391,10 +385,9 @@ impl DeleteMessagesCall {
         {
             return self.finish_step(DeletionStage::Scan);
         }
-        let with_events = selected.iter().filter(|record| self.has_events || record.setting.stream());
+        let with_events = selected.iter().filter(|_| self.has_legacy_events);
         let client_msg_nos =
             Vec::from_iter(with_events.map(|record| record.client_msg_no.detached()).collect::<BTreeSet<_>>());
-        let client_msg_nos = env.ctx.mutate(Mutant::EventsOutliveMessage, client_msg_nos, Vec::new());
         if client_msg_nos.is_empty() {
             return self.propose(env, call, deletions, client_msg_nos);
         }
@@ -416,7 +409,7 @@ impl DeleteMessagesCall {
         self.wait()
     }
 
-    /// Returns `true` if the events stored under a `client_msg_no` must be deleted. `dedup_rows` lists the messages
+    /// Returns `true` if the legacy event row of a `client_msg_no` must be deleted. `dedup_rows` lists the messages
     /// with that `client_msg_no`.
     ///
     /// The events belong to the first of these messages that still exists. They are deleted if that message is being
@@ -440,6 +433,13 @@ impl DeleteMessagesCall {
         deletions: Deletions,
         client_msg_nos: Vec<Text>,
     ) -> StepResult {
+        // Mark the messages as erased first. If only the deletion were committed, a retry could not find them to mark
+        // them.
+        if self.deletion.erase
+            && !env.slots.propose(env.ctx, self.slot, self.mark_erased(deletions.seqs.clone()), SlotWaiter::NoWaiter)
+        {
+            return Err(Refusal::Busy);
+        }
         let command =
             RetentionCommand::Delete { generation: self.deletion.progress.generation, deletions, client_msg_nos };
         env.propose(call, self.slot, Command::Retention(command))?;
@@ -451,6 +451,9 @@ impl DeleteMessagesCall {
     /// In a deletion by rule, also advances `non_expiring_to`, the seq up to which later scans need not look for
     /// expired messages. `non_expiring_to` stops before the first message that is kept and has an expiry time.
     fn should_delete(&mut self, ctx: &Ctx, record: &Record, non_expiring_to: &mut u64) -> bool {
+        if !access::is_backend(&self.deletion.login_uid) && !record.is_visible_to(&self.deletion.login_uid) {
+            return false;
+        }
         let progress = &mut self.deletion.progress;
         match &self.deletion.selection {
             Selection::Range { .. } | Selection::Explicit { .. } => true,
@@ -458,11 +461,19 @@ impl DeleteMessagesCall {
             Selection::Rule(_) => {
                 let exceeds_rule = !progress.retained
                     && (record.seq <= progress.cutoff_seq || is_older_than(ctx, record, progress.rule.age_ms));
-                let is_selected = exceeds_rule || is_older_than(ctx, record, u64::from(record.expire) * 1000);
+                let is_pending = progress.pending_seq.is_some_and(|seq| record.seq >= seq);
+                // Hook receivers do not get expired messages, so a hook task does not keep such a message.
+                let is_expired = is_older_than(ctx, record, u64::from(record.expire) * 1000);
+                let is_selected = is_expired || (exceeds_rule && !is_pending);
+                self.deletion.blocked_by_hooks |= exceeds_rule && !is_selected;
                 let will_expire = !is_selected && record.expire > 0;
                 let will_expire = ctx.mutate(Mutant::ExpiryNotRechecked, will_expire, false);
+                // A message that a wrong clock has dated in the future must not keep the messages after it.
+                let (clock, has_age_limit) = (ctx.age_clock(), progress.rule.age_ms > 0);
+                let keeps_later = !(is_selected || (has_age_limit && clock.is_in_future(record)));
+                self.deletion.blocked_by_clock |= !clock.may_delete() && (will_expire || has_age_limit);
                 (progress.retained, progress.retained_expiring) =
-                    (progress.retained || !is_selected, progress.retained_expiring || will_expire);
+                    (progress.retained || keeps_later, progress.retained_expiring || will_expire);
                 if !progress.retained_expiring {
                     *non_expiring_to = record.seq;
                 }
@@ -471,11 +482,26 @@ impl DeleteMessagesCall {
         }
     }
 
-    pub fn on_applied(self, outcome: &Outcome) -> StepResult {
+    /// Handles the outcome of this step's command, and tells all shards to stop pushing the deleted messages.
+    pub fn on_applied(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
         if matches!(outcome, Outcome::Refused(_)) {
             return Err(TOO_MANY_DELETED_RANGES);
         }
         check_outcome(outcome)?;
-        self.finish_step(DeletionStage::Scan)
+        if !self.queued_ids.is_empty() {
+            let invalidation = Invalidation::Messages(core::mem::take(&mut self.queued_ids));
+            if self.is_by_rule() {
+                broadcast_invalidation(env.ctx, 0, &invalidation);
+            } else if env.grants.start_invalidation(env.ctx, env.slots, call, self.slot, &invalidation) {
+                return self.wait();
+            }
+        }
+        self.on_invalidated()
+    }
+
+    /// Ends this step after all shards have acknowledged its invalidation, if it sent one.
+    pub fn on_invalidated(self) -> StepResult {
+        let stage = self.next_stage.clone();
+        self.finish_step(stage)
     }
 }

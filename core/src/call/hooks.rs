@@ -9,14 +9,14 @@ use crate::api::ApiResponse;
 use crate::api::hooks::{HookReport, HookRequest};
 use crate::config::FeedConfig;
 use crate::error::Refusal;
-use crate::hook::task_items;
+use crate::hook::task_read::{is_final, task_items, task_read};
 use crate::ids::{ChannelKey, DeadLetterId, Feed, FeedKind, SlotId};
 use crate::limits;
 use crate::shard_msg::{ReadKind, ReadResponse};
 use crate::store::hooks::{DeadLetter, HookTask, TaskSubject};
 use crate::store::keys::{self, table};
-use crate::store::rows::RowFormat;
-use crate::store::{Family, Query, QueryResult, Record};
+use crate::store::rows::{Assignment, RowFormat};
+use crate::store::{Family, Query, QueryResult};
 use crate::tables::hooks::{HookChange, HookCommand};
 use crate::tables::{Command, Outcome};
 use alloc::boxed::Box;
@@ -40,8 +40,10 @@ pub(super) enum HookAdminStage {
     RetryDeadLetter(DeadLetterId),
     /// Reading the messages that a dead letter refers to.
     ReadMessages(DeadLetter),
-    /// Reading the last seq of a channel whose log is to be replayed to the feed.
-    ReadLogEnd(Feed, ChannelKey),
+    /// Loading the assignment of a channel whose log is to be replayed to the feed, to get the channel's generation.
+    ReadGeneration(Feed, ChannelKey),
+    /// Reading the last seq of the log to replay. The last field is the generation of the log.
+    ReadLogEnd(Feed, ChannelKey, u64),
     /// Waiting for the proposed command to be applied.
     AwaitApplied,
 }
@@ -104,9 +106,10 @@ pub(super) fn start(env: &mut CallEnv<'_>, call: u64, request: HookRequest) -> S
                 // The receiver does not subscribe to this channel, so there is nothing to replay.
                 return Ok(NextAction::Respond(ApiResponse::Done));
             }
-            let feed = config.feed;
-            env.read(call, 0, channel.clone(), &Text::EMPTY, ReadKind::END);
-            wait(HookAdminStage::ReadLogEnd(feed, channel))
+            let (feed, slot) = (config.feed, env.slot_of(&channel.id));
+            check_leader(env, slot)?;
+            env.load(call, [Query::Get { family: Family::Meta, key: keys::assignment(slot, &channel) }]);
+            wait(HookAdminStage::ReadGeneration(feed, channel))
         }
     }
 }
@@ -135,16 +138,24 @@ pub(super) fn on_applied(outcome: &Outcome) -> StepResult {
     }
 }
 
-fn show_dead_letter(env: &CallEnv<'_>, dead_letter: DeadLetter, records: Vec<Record>) -> StepResult {
+fn show_dead_letter(env: &CallEnv<'_>, dead_letter: DeadLetter, response: ReadResponse) -> StepResult {
     let feed = dead_letter.task.feed;
     let default_config = FeedConfig::new(feed.to, feed.kind);
     let config = env.ctx.config.hooks.feeds.iter().find(|config| config.feed == feed).unwrap_or(&default_config);
-    let items = task_items(env.ctx, config, &dead_letter.task, records).into_iter().map(|(_, item)| item).collect();
+    let items = task_items(env.ctx, config, &dead_letter.task, response).into_iter().map(|(_, item)| item).collect();
     respond(HookReport::DeadLetter(dead_letter, items))
 }
 
 impl HookAdminStage {
     pub fn on_rows(&self, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
+        if let Self::ReadGeneration(feed, channel) = self {
+            let assignment = into_rows(results)?.pop().flatten().as_ref().map(Assignment::decode).transpose();
+            let Some(assignment) = assignment.map_err(|_| CORRUPT)?.filter(|assignment| !assignment.deleted) else {
+                return Ok(NextAction::Respond(ApiResponse::Done));
+            };
+            env.read(call, 0, channel.clone(), &Text::EMPTY, ReadKind::END);
+            return wait(Self::ReadLogEnd(*feed, channel.clone(), assignment.generation));
+        }
         if matches!(self, Self::ShowDeadLetter | Self::RetryDeadLetter(_)) {
             let dead_letter = DeadLetter::decode(&into_rows(results)?.pop().flatten().ok_or(NO_SUCH_DEAD_LETTER)?)
                 .map_err(|_| CORRUPT)?;
@@ -163,18 +174,15 @@ impl HookAdminStage {
                 // Only `ShowDeadLetter` remains, and it is handled below.
                 _ => {}
             }
-            let HookTask { delivered_to, pending_to, subject: TaskSubject::Log { channel, generation, .. }, .. } =
-                &dead_letter.task
-            else {
-                return show_dead_letter(env, dead_letter, Vec::new());
+            let task = &dead_letter.task;
+            let Some((channel, kind)) = task_read(task, task.delivered_to + 1, task.pending_to) else {
+                return show_dead_letter(env, dead_letter, ReadResponse::empty(Ok(())));
             };
-            env.read(
-                call,
-                0,
-                channel.clone(),
-                &Text::EMPTY,
-                ReadKind::Log { generation: *generation, from: delivered_to + 1, to: *pending_to },
-            );
+            if matches!(kind, ReadKind::Message(_)) {
+                env.read_with_events(call, 0, channel, &Text::EMPTY, kind);
+            } else {
+                env.read(call, 0, channel, &Text::EMPTY, kind);
+            }
             return wait(Self::ReadMessages(dead_letter));
         }
         let (rows, _) = QueryResult::page(results).map_err(Refusal::Store)?;
@@ -188,15 +196,14 @@ impl HookAdminStage {
     }
 
     pub fn on_read(self, env: &mut CallEnv<'_>, call: u64, response: ReadResponse) -> StepResult {
-        match (self, response.result) {
+        match (self, response.result.clone()) {
             // Show the dead letter even if its messages are corrupt.
-            (Self::ReadMessages(dead_letter), Ok(()) | Err(CORRUPT)) => {
-                show_dead_letter(env, dead_letter, response.records)
+            (Self::ReadMessages(dead_letter), result) if is_final(&response) || result == Err(CORRUPT) => {
+                show_dead_letter(env, dead_letter, response)
             }
-            (Self::ReadLogEnd(feed, channel), Ok(())) if response.last > 0 => {
+            (Self::ReadLogEnd(feed, channel, generation), Ok(())) if response.last > 0 => {
                 let slot = env.slot_of(&channel.id);
-                // Generation 0 selects the channel's current log.
-                let subject = TaskSubject::Log { channel, generation: 0, offline: Vec::new() };
+                let subject = TaskSubject::Log { channel, generation, offline: Vec::new() };
                 propose(
                     env,
                     call,

@@ -9,7 +9,7 @@ use super::{CallEnv, CallState, NextAction, StepResult, invalid_channel};
 use crate::api::{ApiResponse, SendRequest};
 use crate::ctx::Ctx;
 use crate::error::Refusal;
-use crate::ids::{ChannelKey, ID_EPOCH_MS, channel};
+use crate::ids::{ChannelKey, ID_EPOCH_MS, channel, kind};
 use crate::limits;
 use crate::shard_msg::SendEvent;
 use crate::store::Record;
@@ -40,7 +40,7 @@ pub(super) fn start(
     if messages.windows(2).any(|pair| pair[0].seq.checked_add(1) != Some(pair[1].seq)) {
         return Err(Refusal::invalid("message_seq values must be consecutive and ascending"));
     }
-    if let Some((seq, reason)) = messages.iter().find_map(|r| Some((r.seq, validation_error(env.ctx, r)?))) {
+    if let Some((seq, reason)) = messages.iter().find_map(|r| Some((r.seq, validation_error(env.ctx, &channel, r)?))) {
         return Err(Refusal::Invalid(Text::from(format!("message {seq}: {reason}"))));
     }
     let events = messages.into_iter().map(|record| to_send_event(env, call, &channel, record));
@@ -51,7 +51,7 @@ pub(super) fn start(
 }
 
 /// Returns the reason why `record` cannot be imported, or `None` if it is valid.
-fn validation_error(ctx: &Ctx, record: &Record) -> Option<&'static str> {
+fn validation_error(ctx: &Ctx, channel: &ChannelKey, record: &Record) -> Option<&'static str> {
     // Reject times in the future. Message ids contain their creation time, so this server could later allocate the same
     // id. A message from the future would also keep its conversation at the top of the conversation list.
     let latest_ms = ctx.now.wall.0.max(ID_EPOCH_MS) + limits::IMPORT_CLOCK_SKEW_MAX_MS;
@@ -60,6 +60,11 @@ fn validation_error(ctx: &Ctx, record: &Record) -> Option<&'static str> {
     }
     if record.flags.no_persist() {
         return Some("a message with no_persist cannot be imported");
+    }
+    let audience = record.audience();
+    let audience_max = if kind::supports_audience(channel.kind) { limits::AUDIENCE_MAX } else { 0 };
+    if audience.len() > audience_max || audience.iter().any(|uid| channel::check_uid(uid).is_err()) {
+        return Some("subscribers must contain at most 1000 valid uids, and none for channel_type 1 or 11");
     }
     let is_within_limits = record.payload.len() <= limits::PAYLOAD_MAX
         && record.from_uid.len() <= limits::UID_MAX
@@ -74,17 +79,28 @@ fn validation_error(ctx: &Ctx, record: &Record) -> Option<&'static str> {
 /// The channel preserves the order of SENDs only per sender, so all imported messages use the system uid as their
 /// sender. The real sender is carried in [`ImportSource`].
 fn to_send_event(env: &mut CallEnv<'_>, call: u64, channel: &ChannelKey, record: Record) -> Result<SendEvent, Refusal> {
+    let subscribers = record.audience().to_vec();
     let Record { seq, timestamp_ms, flags, setting, expire, client_msg_no, topic, payload, .. } = record;
     let (channel_id, channel_type) = (channel.id.clone(), channel.kind);
-    let send =
-        SendRequest { channel_id, channel_type, flags, setting, expire, topic, payload, ..SendRequest::default() };
+    let send = SendRequest {
+        channel_id,
+        channel_type,
+        subscribers,
+        flags,
+        setting,
+        expire,
+        topic,
+        payload,
+        ..SendRequest::default()
+    };
     let event = build_event(env, call, Some(channel.clone()), &send)?;
     let message_id = if record.message_id == 0 { event.message_id } else { record.message_id };
     let from_uid = if record.from_uid.is_empty() { event.from_uid.clone() } else { record.from_uid };
     let original = Some(Box::new(ImportSource { seq, message_id, timestamp_ms, from_uid }));
     Ok(SendEvent {
         client_msg_no,
-        extras: Extras { imported: true, original, ..Extras::default() }.into_non_empty(),
+        extras: Extras { imported: true, original, ..event.extras.as_deref().cloned().unwrap_or_default() }
+            .into_non_empty(),
         ..event
     })
 }

@@ -1,10 +1,10 @@
 //! API calls that read a channel's messages: a range of seqs (sequence numbers), individual messages, or the last
 //! message (http-api 4.5 to 4.10).
 
-use super::{CallEnv, CallState, NextAction, StepResult, invalid_channel};
-use crate::api::{ApiResponse, ChannelLocator, MessagePage, MessageSync};
+use super::{CallEnv, CallState, NOT_A_MEMBER, NextAction, StepResult, placeholders, resolve_channel};
+use crate::api::{ApiResponse, ChannelLocator, MessagePage, MessageSync, Placeholders};
 use crate::error::Refusal;
-use crate::ids::{ChannelKey, channel};
+use crate::ids::ChannelKey;
 use crate::limits;
 use crate::mutants::Mutant;
 use crate::shard_msg::{ReadKind, ReadResponse};
@@ -13,12 +13,14 @@ use wukong_proto::Text;
 /// The kind of read, which determines the `start`, `end` and `more` fields of the response.
 #[derive(Clone, Debug)]
 enum ResponseKind {
-    /// A range of seqs.
-    Window(MessageSync),
+    /// A range of seqs, and the number of messages that the current read may examine.
+    Window(MessageSync, u64),
     /// A lookup by seq, message id or `client_msg_no`.
     Find,
     /// The last message.
     Last,
+    /// A check of the user's access, which returns no messages.
+    Access,
 }
 
 /// The state of a call that waits for the channel authority (the shard that leads the channel's slot) to read messages.
@@ -29,49 +31,71 @@ pub(super) struct ReadMessagesCall {
 }
 
 pub(super) fn start_sync(env: &mut CallEnv<'_>, call: u64, query: MessageSync) -> StepResult {
-    // `check_uid` rejects the reserved system uid. That uid is allowed here, so that an application backend can read
-    // the messages that the system sent to a user.
-    if *query.login_uid != *channel::SYSTEM_UID {
-        channel::check_uid(&query.login_uid).map_err(Refusal::invalid)?;
+    if query.login_uid.is_empty() {
+        return Err(Refusal::invalid("login_uid is required"));
     }
-    let channel = channel::stored_key_for_read(&query.login_uid, &query.channel_id, query.channel_type)
-        .map_err(|_| invalid_channel())?;
-    let limit = match query.limit {
-        n if n <= 0 => limits::SYNC_MESSAGES_DEFAULT,
-        n => n.min(limits::SYNC_MESSAGES_MAX),
-    } as u64;
-    let kind = ReadKind::Window {
-        start: query.start,
-        end: query.end,
-        limit,
-        pull_up: query.pull_up,
-        bytes: limits::SYNC_BYTES_MAX,
-    };
+    let channel = resolve_channel(&query.login_uid, &query.channel_id, query.channel_type)?;
+    let window = message_limit(&query);
+    read_window(env, call, channel, query, window)
+}
+
+fn message_limit(query: &MessageSync) -> u64 {
+    (if query.limit <= 0 { limits::SYNC_MESSAGES_DEFAULT } else { query.limit.min(limits::SYNC_MESSAGES_MAX) }) as u64
+}
+
+/// Reads at most `window` messages of the range that `query` specifies. Expired messages count toward `window`.
+fn read_window(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey, query: MessageSync, window: u64) -> StepResult {
+    let MessageSync { start, end, pull_up, .. } = query;
+    let kind = ReadKind::Window { start, end, limit: window, pull_up, bytes: limits::SYNC_BYTES_MAX };
     env.read_with_events(call, 0, channel.clone(), &query.login_uid, kind);
-    Ok(NextAction::Wait(CallState::ReadMessages(ReadMessagesCall {
-        channel,
-        response_kind: ResponseKind::Window(query),
-    })))
+    let response_kind = ResponseKind::Window(query, window);
+    Ok(NextAction::Wait(CallState::ReadMessages(ReadMessagesCall { channel, response_kind })))
+}
+
+/// Returns the window for another read if expired messages have used up the `window` of a sync with both bounds.
+///
+/// The Android SDK always starts its gap repair at a message that it already has. If only expired messages followed in
+/// the page, it would never get to the messages behind them.
+fn wider_window(query: &MessageSync, window: u64, response: &ReadResponse) -> Option<u64> {
+    let is_short = response.full && (response.records.len() as u64) < message_limit(query);
+    let is_at_size_limit = response.bytes() > limits::SYNC_BYTES_MAX as usize / 2;
+    let wider = (window * 8).min(limits::SYNC_MESSAGES_MAX as u64);
+    (query.start != 0 && query.end != 0 && is_short && !is_at_size_limit && wider > window).then_some(wider)
+}
+
+/// Removes the messages that a wider window has read beyond the limit of `query`.
+fn truncate_to_limit(query: &MessageSync, response: &mut ReadResponse) {
+    let (count, limit) = (response.records.len(), message_limit(query) as usize);
+    if count <= limit {
+        return;
+    }
+    for record in response.records.drain(if query.pull_up { limit..count } else { 0..count - limit }) {
+        response.events.remove(&record.message_id);
+    }
+    (response.full, response.scanned) = (true, (response.records[0].seq, response.records[limit - 1].seq));
 }
 
 pub(super) fn find(env: &mut CallEnv<'_>, call: u64, locator: &ChannelLocator, kind: ReadKind) -> StepResult {
-    if let ReadKind::Find { seqs, ids, client_msg_nos } = &kind
+    if let ReadKind::Find { seqs, ids, client_msg_nos, .. } = &kind
         && seqs.len() + ids.len() + client_msg_nos.len() > limits::FIND_MESSAGES_MAX
     {
         return Err(Refusal::invalid("too many messages: specify at most 1000 per call"));
     }
-    let channel = channel::stored_key_for_read(&locator.login_uid, &locator.channel_id, locator.channel_type)
-        .map_err(|_| invalid_channel())?;
+    let channel = resolve_channel(&locator.login_uid, &locator.channel_id, locator.channel_type)?;
     let viewer = locator.login_uid.clone();
     let viewer = env.ctx.mutate(Mutant::FindReturnsHidden, viewer, Text::EMPTY);
     start_read(env, call, channel, &viewer, ResponseKind::Find, kind)
 }
 
 pub(super) fn read_last(env: &mut CallEnv<'_>, call: u64, locator: &ChannelLocator) -> StepResult {
-    let channel = channel::stored_key_for_read(&locator.login_uid, &locator.channel_id, locator.channel_type)
-        .map_err(|_| invalid_channel())?;
+    let channel = resolve_channel(&locator.login_uid, &locator.channel_id, locator.channel_type)?;
     let kind = ReadKind::Newest { from: 0, count: 1, read_to: u64::MAX, bytes: 0 };
     start_read(env, call, channel, &locator.login_uid, ResponseKind::Last, kind)
+}
+
+pub(super) fn check_access(env: &mut CallEnv<'_>, call: u64, locator: &ChannelLocator) -> StepResult {
+    let channel = resolve_channel(&locator.login_uid, &locator.channel_id, locator.channel_type)?;
+    start_read(env, call, channel, &locator.login_uid, ResponseKind::Access, ReadKind::END)
 }
 
 fn start_read(
@@ -87,12 +111,25 @@ fn start_read(
 }
 
 impl ReadMessagesCall {
-    pub fn on_read(self, response: ReadResponse) -> StepResult {
+    pub fn on_read(self, env: &mut CallEnv<'_>, call: u64, mut response: ReadResponse) -> StepResult {
         response.result.clone()?;
+        if let ResponseKind::Window(query, window) = &self.response_kind {
+            if let Some(wider) = wider_window(query, *window, &response) {
+                return read_window(env, call, self.channel, query.clone(), wider);
+            }
+            truncate_to_limit(query, &mut response);
+        }
         let (start, end, more) = match &self.response_kind {
-            ResponseKind::Window(query) => (query.start, query.end, has_more(query, &response)),
+            ResponseKind::Window(query, _) => (query.start, query.end, has_more(query, &response)),
             ResponseKind::Find => (0, 0, response.full),
+            ResponseKind::Last if response.is_outsider => (0, response.records.last().map_or(0, |r| r.seq), false),
             ResponseKind::Last => (0, response.last, false),
+            ResponseKind::Access if response.is_outsider => return Err(NOT_A_MEMBER),
+            ResponseKind::Access => return Ok(NextAction::Respond(ApiResponse::Done)),
+        };
+        let placeholders = match &self.response_kind {
+            ResponseKind::Window(query, _) => placeholders::select(query, &self.channel, &response),
+            _ => Placeholders::default(),
         };
         let (channel_id, channel_type) = (self.channel.id, self.channel.kind);
         let page = MessagePage {
@@ -103,6 +140,7 @@ impl ReadMessagesCall {
             channel_id,
             channel_type,
             messages: response.records,
+            placeholders,
             events: response.events,
         };
         Ok(NextAction::Respond(ApiResponse::Messages(page)))

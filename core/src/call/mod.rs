@@ -11,11 +11,14 @@ mod conversations;
 mod cursor;
 mod deletion;
 mod devices;
+mod event_rows;
 mod events;
+mod hook_rows;
 mod hooks;
 mod import;
 mod lists;
 mod messages;
+mod placeholders;
 mod readable;
 mod retention;
 mod send;
@@ -23,14 +26,13 @@ mod user_scan;
 
 pub use send::Ack;
 
-use crate::api::retention::DeletionStage;
-use crate::api::{ApiRequest, ApiResponse, EventRequest, EventResponse, EventSync, SendRequest, SendResult};
+use crate::api::{ApiRequest, ApiResponse, EventRequest, EventResponse, SendRequest, SendResult};
 use crate::conn::id_allocator::MessageIdAllocator;
 use crate::ctx::{Ctx, LoadWaiter, Timer};
 use crate::error::{Refusal, StoreFault};
 use crate::hook::Feeds;
 use crate::hook::intercept::Interceptors;
-use crate::ids::channel::SYSTEM_UID;
+use crate::ids::access::{self, Access};
 use crate::ids::{Address, CallId, ChannelKey, NodeId, SlotId};
 use crate::limits;
 use crate::map::BTreeMap;
@@ -65,8 +67,8 @@ enum CallState {
     /// Waiting for the call's last operation, such as a slot command, a kick or an event append. The result of that
     /// operation becomes the response.
     AwaitResult,
-    /// Waiting for the channel authority to delete a channel. The value is the channel's slot.
-    DeleteChannel(SlotId),
+    /// Waiting for the channel authority to delete this channel.
+    DeleteChannel(ChannelKey),
     /// Loading a page of a member list, deny list or allow list.
     ReadList(lists::ReadListCall),
     /// Loading a channel record.
@@ -100,11 +102,12 @@ enum CallState {
     CommandAck(Text),
     /// Loading the channels that a user may search.
     ReadableChannels(readable::ReadableChannelsCall),
-    /// Loading the `StreamSession` of the message to which an event is appended. The flag is `true` if, when this call
-    /// started, another call was still sending that message to an *audience* (a restricted set of recipients).
-    AppendEvent(Box<EventRequest>, bool),
-    /// Loading the event lanes of a message.
-    EventSync(Box<EventSync>),
+    /// Loading the `StreamSession` of the message to which an event is appended.
+    AppendEvent(Box<EventRequest>),
+    /// Reading the event lanes of a message.
+    EventSync(events::EventSyncCall),
+    /// Counting or removing event rows or stream sessions.
+    EventRows(Box<event_rows::EventRowsCall>),
     /// Committing the `StreamSession` of a message that is already stored.
     RegisterStream(SendResult),
     /// Executing an operator request for hooks.
@@ -145,9 +148,6 @@ pub struct Calls {
     /// The deadline and number of each call, earliest first. Entries of finished calls are removed when the timer
     /// fires.
     deadlines: VecDeque<(Instant, u64)>,
-    /// The recent calls that send a message to an audience. Events for such a message are rejected until its audience
-    /// is stored.
-    audience_sends: events::AudienceSends,
     /// The number of each user's newest command sync call. It prevents an older call from changing the user's
     /// `UnackedCommands` row.
     newest_syncs: commands::NewestSyncs,
@@ -158,8 +158,8 @@ pub struct Calls {
 
 impl Default for Calls {
     fn default() -> Self {
-        let (pending, deadlines, audience_sends, newest_syncs) = Default::default();
-        Self { pending, deadlines, audience_sends, newest_syncs, timer_at: Instant::NEVER, next_call: 1 }
+        let (pending, deadlines, newest_syncs) = Default::default();
+        Self { pending, deadlines, newest_syncs, timer_at: Instant::NEVER, next_call: 1 }
     }
 }
 
@@ -185,6 +185,16 @@ fn respond(ctx: &mut Ctx, reply_to: Address<CallId>, response: ApiResponse) {
 
 fn invalid_channel() -> Refusal {
     Refusal::invalid("invalid channel_id or channel_type")
+}
+
+/// The refusal of a deletion on behalf of a user who has no access to the channel.
+const NOT_A_MEMBER: Refusal = Refusal::invalid(
+    "login_uid is not a member of this channel; omit login_uid to make the request as the backend itself",
+);
+
+/// Returns the stored key of the channel in a request that is made on behalf of `uid` (see [`access::resolve`]).
+fn resolve_channel(uid: &str, channel_id: &str, channel_type: u8) -> Result<ChannelKey, Refusal> {
+    access::resolve(uid, channel_id, channel_type).map_err(Refusal::invalid)
 }
 
 /// Returns the rows of a load of `Get` queries, or a store error if any query failed.
@@ -224,34 +234,32 @@ impl CallEnv<'_> {
     }
 
     /// Requests a read of `channel` from its authority. The response contains only messages that the user `viewer` may
-    /// see. If `viewer` is empty or the system uid, no message is hidden.
+    /// see (decisions D21). If `viewer` is empty or the system uid, no message is hidden.
     ///
     /// The response is passed to [`Calls::on_read`] together with `part`, which distinguishes the reads of one call.
     fn read(&mut self, call: u64, part: u32, channel: ChannelKey, viewer: &Text, kind: ReadKind) {
-        self.request_read(call, part, channel, viewer, kind, false);
+        self.send_read(self.read_job(call, part, channel, viewer, kind));
     }
 
     /// Reads a channel like [`Self::read`], and includes the event summaries of the messages.
     fn read_with_events(&mut self, call: u64, part: u32, channel: ChannelKey, viewer: &Text, kind: ReadKind) {
-        self.request_read(call, part, channel, viewer, kind, true);
+        self.send_read(ReadJob { events: true, ..self.read_job(call, part, channel, viewer, kind) });
     }
 
-    fn request_read(
-        &mut self,
-        call: u64,
-        part: u32,
-        channel: ChannelKey,
-        viewer: &Text,
-        kind: ReadKind,
-        with_events: bool,
-    ) {
-        let viewer = if *viewer == SYSTEM_UID { Text::EMPTY } else { viewer.clone() };
-        let (leader, reply_to) =
-            (self.ctx.leader_for_key(&channel.id), self.ctx.local_address(Reader::Call { call, part }));
-        self.ctx.send_to_leader(
-            leader,
-            ShardRequest::Read(Box::new(ReadJob { reply_to, channel, kind, events: with_events, viewer })),
-        );
+    /// Builds the request that [`Self::read`] sends.
+    fn read_job(&self, call: u64, part: u32, channel: ChannelKey, viewer: &Text, kind: ReadKind) -> ReadJob {
+        let access = match Access::of(viewer, &channel) {
+            access if access.needs_member_list() && !self.ctx.config.membership_check => Access::Granted,
+            access => access,
+        };
+        let viewer = if access::is_backend(viewer) { Text::EMPTY } else { viewer.clone() };
+        let reply_to = self.ctx.local_address(Reader::Call { call, part });
+        ReadJob { reply_to, channel, kind, events: false, viewer, access }
+    }
+
+    fn send_read(&mut self, job: ReadJob) {
+        let leader = self.ctx.leader_for_key(&job.channel.id);
+        self.ctx.send_to_leader(leader, ShardRequest::Read(Box::new(job)));
     }
 
     /// Invalidates cached data on all shards, and ends the call once no stale copy can be used.
@@ -298,7 +306,7 @@ impl Calls {
         }
         let call = self.next_call;
         self.next_call += 1;
-        let step = self.dispatch(env, call, request);
+        let step = Self::dispatch(env, call, request);
         match step {
             Ok(NextAction::Wait(state)) => {
                 self.pending.insert(call, PendingCall { reply_to, state });
@@ -314,7 +322,7 @@ impl Calls {
     }
 
     /// Runs the first step of a call.
-    fn dispatch(&mut self, env: &mut CallEnv<'_>, call: u64, request: ApiRequest) -> StepResult {
+    fn dispatch(env: &mut CallEnv<'_>, call: u64, request: ApiRequest) -> StepResult {
         request.check_lookup_keys()?;
         match request {
             ApiRequest::SetToken { uid, token, device_flag, device_level } => {
@@ -332,19 +340,17 @@ impl Calls {
                 lists::read_list(env, call, lists::ReadListCall::new(channel, list, after, limit))
             }
             ApiRequest::ReadChannel { channel } => lists::read_channel(env, call, &channel),
-            ApiRequest::Send(send) => {
-                let message = events::AudienceSends::message_key(&send);
-                send::send(env, call, *send).inspect(|_| self.audience_sends.add(message, call))
-            }
+            ApiRequest::Send(send) => send::send(env, call, *send),
             ApiRequest::SendBatch { from_uid, subscribers, flags, payload } => {
                 send::send_batch(env, call, &from_uid, &subscribers, flags, &payload)
             }
             ApiRequest::Import { channel, messages } => import::start(env, call, &channel, messages),
             ApiRequest::MessageSync(query) => messages::start_sync(env, call, query),
-            ApiRequest::FindMessages { locator, seqs, ids, client_msg_nos } => {
-                messages::find(env, call, &locator, ReadKind::Find { seqs, ids, client_msg_nos })
+            ApiRequest::FindMessages { locator, seqs, ids, client_msg_nos, from_uid } => {
+                messages::find(env, call, &locator, ReadKind::Find { seqs, ids, client_msg_nos, from_uid })
             }
             ApiRequest::LastMessage { locator } => messages::read_last(env, call, &locator),
+            ApiRequest::CheckAccess { locator } => messages::check_access(env, call, &locator),
             ApiRequest::ConversationSync(query) => conversations::start_sync(env, call, query),
             ApiRequest::SyncByChannels { uid, channels, msg_count } => {
                 conversations::sync_by_channels(env, call, uid, &channels, msg_count)
@@ -359,11 +365,7 @@ impl Calls {
             }
             ApiRequest::CommandSync { uid, limit } => commands::start_sync(env, call, uid, limit),
             ApiRequest::CommandAck { uid } => commands::start_ack(env, call, uid),
-            ApiRequest::AppendEvent(event) => {
-                let is_send_pending =
-                    self.audience_sends.calls_for(&event).any(|send_call| self.pending.contains_key(&send_call));
-                events::append(env, call, event, is_send_pending)
-            }
+            ApiRequest::AppendEvent(event) => events::append(env, call, event),
             ApiRequest::EventSync(query) => events::start_sync(env, call, query),
             ApiRequest::TransferSlot { slot, to } => validate_noop_transfer(env, slot, to),
             ApiRequest::Retention(request) => retention::start(env, call, *request),
@@ -377,7 +379,6 @@ impl Calls {
     /// Ends overdue calls with [`Refusal::Timeout`], which means that their outcome is unknown.
     pub fn on_timer(&mut self, ctx: &mut Ctx) {
         self.timer_at = Instant::NEVER;
-        self.audience_sends.retain(|call| self.pending.contains_key(&call));
         self.newest_syncs.prune(self.pending.keys().next().copied());
         while let Some((deadline, call)) = self.deadlines.front().copied() {
             if ctx.has_mutant(Mutant::CallTimerNotRearmed) && deadline > ctx.now.mono {
@@ -426,7 +427,8 @@ impl Calls {
                 check_outcome(outcome).map(|()| NextAction::Respond(ApiResponse::Sent(sent)))
             }
             CallState::Retention(stage) => stage.on_applied(outcome),
-            CallState::DeleteMessages(deletion) => deletion.on_applied(outcome),
+            CallState::DeleteMessages(deletion) => deletion.on_applied(env, call, outcome),
+            CallState::EventRows(scan) => scan.on_applied(env, call, outcome),
             CallState::HookAdmin(_) => hooks::on_applied(outcome),
             CallState::ChangeList(list) => list.on_applied(env, call, outcome),
             CallState::ChangeSystemUids => check_outcome(outcome).map(|()| {
@@ -451,10 +453,8 @@ impl Calls {
             CallState::CommandSync(sync) => sync.on_rows(env, &mut calls.newest_syncs, call, results),
             CallState::ReadableChannels(readable) => readable.on_rows(env, call, results),
             CallState::CommandAck(uid) => commands::on_unacked_loaded(env, &calls.newest_syncs, call, uid, results),
-            CallState::AppendEvent(event, is_send_pending) => {
-                events::on_session(env, call, *event, is_send_pending, results)
-            }
-            CallState::EventSync(query) => events::on_lanes(&query, results),
+            CallState::AppendEvent(event) => events::on_session(env, call, *event, results),
+            CallState::EventRows(scan) => scan.on_rows(env, call, results),
             // The call is not waiting for a load, so ignore the results. The handlers below also ignore results that
             // the call is not waiting for.
             other => Ok(NextAction::Wait(other)),
@@ -464,10 +464,11 @@ impl Calls {
     /// Resumes a call with the response to one of its channel reads.
     pub fn on_read(&mut self, env: &mut CallEnv<'_>, call: u64, part: u32, response: Box<ReadResponse>) {
         self.resume(env, call, |calls, env, state| match state {
-            CallState::ReadMessages(read) => read.on_read(*response),
+            CallState::ReadMessages(read) => read.on_read(env, call, *response),
             CallState::ConversationSync(sync) => sync.on_read(env, call, part, response),
             CallState::HookAdmin(stage) => stage.on_read(env, call, *response),
             CallState::DeleteMessages(deletion) => deletion.on_read(env, call, &response),
+            CallState::EventSync(sync) => sync.on_read(env, call, *response),
             CallState::MoveCursor(cursor) => cursor.on_read(env, call, &response),
             CallState::ChangeList(list) => list.on_read(env, call, part, &response),
             CallState::CommandSync(sync) => sync.on_read(env, &mut calls.newest_syncs, call, part, *response),
@@ -488,7 +489,7 @@ impl Calls {
     /// Resumes a call once no shard can use the data that the call invalidated.
     pub fn on_invalidated(&mut self, env: &mut CallEnv<'_>, call: u64) {
         self.resume(env, call, |_, _, state| match state {
-            CallState::DeleteMessages(deletion) => deletion.finish_step(DeletionStage::Done),
+            CallState::DeleteMessages(deletion) => deletion.on_invalidated(),
             CallState::Invalidate => Ok(NextAction::Respond(ApiResponse::Done)),
             other => Ok(NextAction::Wait(other)),
         });
@@ -537,9 +538,7 @@ impl Calls {
     /// Resumes a channel deletion with the channel authority's response.
     pub fn on_deleted(&mut self, env: &mut CallEnv<'_>, call: u64, result: Result<(), Refusal>) {
         self.resume(env, call, |_, env, state| match state {
-            // Wait until no former leader of the slot can use its cached data. Until then, such a leader could treat a
-            // resent message as a duplicate of an entry in the deleted log, and acknowledge it.
-            CallState::DeleteChannel(slot) => result.map(|()| env.invalidate(call, slot, &Invalidation::FormerLeader)),
+            CallState::DeleteChannel(channel) => result.map(|()| event_rows::purge_deleted_channel(env, call, channel)),
             other => Ok(NextAction::Wait(other)),
         });
     }
@@ -569,6 +568,7 @@ fn delete_channel(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey) -> Step
         return Err(invalid_channel());
     }
     let leader = env.ctx.leader_for_key(&channel.id);
-    env.ctx.send_to_leader(leader, ShardRequest::Delete { reply_to: env.ctx.local_address(call), channel });
-    Ok(NextAction::Wait(CallState::DeleteChannel(leader.slot)))
+    let reply_to = env.ctx.local_address(call);
+    env.ctx.send_to_leader(leader, ShardRequest::Delete { reply_to, channel: channel.clone() });
+    Ok(NextAction::Wait(CallState::DeleteChannel(channel)))
 }

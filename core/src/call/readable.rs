@@ -3,7 +3,7 @@
 //!
 //! The list is built from the user's [`Membership`] rows. A user has at most one such row per channel.
 
-use super::conversations::visibility_floor;
+use super::conversations::{grants_access, visibility_floor};
 use super::user_scan::{next_page_key, user_page_query};
 use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, into_pages, into_rows};
 use crate::api::ApiResponse;
@@ -72,17 +72,8 @@ impl ReadableChannelsCall {
     /// Adds the channel to the result if the membership row allows the user to search it.
     fn add(&mut self, key: ChannelKey, row: &Bytes) -> Result<(), Refusal> {
         let membership = Membership::decode(row).map_err(|_| CORRUPT)?;
-        let is_in_pair = |uid: &str| kind::pair(&key).is_some_and(|(a, b)| a == uid || b == uid);
-        // A membership row alone does not prove membership, because moving a read cursor creates a row even for a
-        // non-member (semantics 6.3). A row gets a non-zero version only from a change of the channel's member list,
-        // deny list or allow list. The two users of a two-party channel, and the visitor of a channel, need not be on
-        // any list.
-        let is_participant = membership.version > 0 || is_in_pair(&self.uid) || kind::visitor(&key) == Some(&*self.uid);
-        if membership.live
-            && is_participant
-            && kind::rules(key.kind).in_conversations
-            && !is_in_pair(channel::SYSTEM_UID)
-        {
+        let is_system_chat = kind::pair(&key).is_some_and(|(a, b)| [a, b].contains(&channel::SYSTEM_UID));
+        if grants_access(&self.uid, &key, &membership) && kind::rules(key.kind).in_conversations && !is_system_chat {
             self.channels.push((key, visibility_floor(&membership)));
         }
         Ok(())

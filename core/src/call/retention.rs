@@ -1,19 +1,25 @@
 //! API calls that manage retention rules, report deletions, and find or erase a user's data
 //! (docs/operations/retention.md). Message deletion is implemented in `deletion.rs`.
 
+use super::hook_rows::{self, HookRows};
 use super::{
     CORRUPT, CallEnv, CallState, NextAction, StepResult, check_outcome, deletion, into_pages, into_rows,
     invalid_channel,
 };
 use crate::api::ApiResponse;
-use crate::api::retention::{RetentionRequest as Request, RetentionResponse as Response, Selection};
+use crate::api::retention::{
+    HookRowPosition, LogState, RetentionRequest as Request, RetentionResponse as Response, Selection,
+};
+use crate::clock::ClockMsg;
 use crate::error::Refusal;
-use crate::ids::{ChannelKey, SlotId, channel, kind};
+use crate::ids::{ChannelKey, ShardId, SlotId, channel, kind};
 use crate::limits;
 use crate::store::keys::{self, table};
 use crate::store::lists::{ChannelRecord, ListKind};
-use crate::store::rows::RowFormat;
+use crate::store::retention::Deletions;
+use crate::store::rows::{Assignment, RowFormat};
 use crate::store::{Family, Page, Query, QueryResult};
+use crate::tables::hooks::HookCommand;
 use crate::tables::retention::RetentionCommand;
 use crate::tables::{Command, Outcome};
 use alloc::boxed::Box;
@@ -26,8 +32,11 @@ use wukong_proto::Text;
 pub(super) enum RetentionStage {
     /// Loading the retention rules of one channel id, for all channel types.
     ReadRules,
-    /// Loading a page of the slot's `Deletions` rows, which list the deleted messages of each channel.
-    ReadDeletions,
+    /// Loading the assignments of channels of this slot, which hold their generations.
+    ReadGenerations(SlotId),
+    /// Loading the `Deletions` rows, which list the deleted messages. The value has the generation of each channel, and
+    /// `true` if the channel has such a row.
+    ReadDeletions(Vec<(u64, bool)>),
     /// Loading a page of the slot's channel records, to find the non-empty member lists, deny lists and allow lists.
     /// The next stage looks up this uid in those lists.
     ReadRecords(SlotId, Text),
@@ -36,6 +45,8 @@ pub(super) enum RetentionStage {
     ReadListEntries(Vec<(ChannelKey, ListKind)>, Option<ChannelKey>),
     /// Loading the device rows and one page of the membership rows of the user who is being erased.
     ReadUserRows { uid: Text, dry_run: bool, is_first_page: bool },
+    /// Loading the page of the slot's hook tasks or dead letters after this position.
+    ReadHookRows(SlotId, HookRowPosition),
     /// Waiting for the proposed command to be applied. The value is the response to send afterward.
     AwaitApplied(Box<Response>),
 }
@@ -68,19 +79,37 @@ fn check_request(request: &Request) -> Result<(), Refusal> {
         Request::Lists { uid, after, .. } | Request::EraseUser { uid, after, .. } => {
             check_uid(uid).and(after.iter().try_for_each(|after| check_id(&after.id)))
         }
-        Request::LocalStatus { .. } | Request::Deletions { .. } => Ok(()),
-        Request::Delete(deletion) => check_id(&deletion.channel.id).and(match &deletion.selection {
-            Selection::Sender(uid) => check_uid(uid),
-            Selection::Explicit { seqs, ids, client_msg_nos }
-                if seqs.len() + ids.len() + client_msg_nos.len() > limits::FIND_MESSAGES_MAX
-                    || client_msg_nos.iter().any(|client_msg_no| client_msg_no.len() > limits::CLIENT_MSG_NO_MAX) =>
-            {
-                Err(Refusal::invalid(
-                    "specify at most 1000 messages per call; each client_msg_no must be at most 255 bytes",
-                ))
-            }
-            _ => Ok(()),
-        }),
+        Request::LocalStatus { .. } | Request::Clock { .. } => Ok(()),
+        Request::LogStates { channels, .. } if !(1..=limits::LOG_STATES_MAX).contains(&channels.len()) => {
+            Err(Refusal::invalid("specify 1 to 256 channels per call"))
+        }
+        Request::LogStates { channels, .. } => channels.iter().try_for_each(|channel| check_id(&channel.id)),
+        Request::EventRows(scan) => scan.channel.iter().try_for_each(|channel| check_id(&channel.id)),
+        Request::RemoveStreamText { .. } | Request::AppliedIndex { .. } | Request::TruncateLog { .. } => Ok(()),
+        Request::Delete(deletion) => {
+            check_id(&deletion.channel.id).and(check_id(&deletion.login_uid)).and(match &deletion.selection {
+                Selection::Sender(uid) => check_uid(uid),
+                Selection::Explicit { from_uid, .. } if from_uid.len() > limits::UID_MAX => check_uid(from_uid),
+                Selection::Explicit { client_msg_nos, from_uid, .. }
+                    if !client_msg_nos.is_empty() && from_uid.is_empty() =>
+                {
+                    Err(Refusal::invalid(
+                        "client_msg_nos requires from_uid, because different senders may use the same client_msg_no",
+                    ))
+                }
+                Selection::Explicit { seqs, ids, client_msg_nos, .. }
+                    if seqs.len() + ids.len() + client_msg_nos.len() > limits::FIND_MESSAGES_MAX
+                        || client_msg_nos
+                            .iter()
+                            .any(|client_msg_no| client_msg_no.len() > limits::CLIENT_MSG_NO_MAX) =>
+                {
+                    Err(Refusal::invalid(
+                        "specify at most 1000 messages per call; each client_msg_no must be at most 255 bytes",
+                    ))
+                }
+                _ => Ok(()),
+            })
+        }
     }
 }
 
@@ -92,7 +121,22 @@ pub(super) fn start(env: &mut CallEnv<'_>, call: u64, request: Request) -> StepR
         Request::LocalStatus { .. } => {
             return respond(Response::LocalStatus { is_leader, unpruned: env.unpruned_logs as u64 });
         }
+        Request::TruncateLog { up_to, .. } => {
+            return respond(Response::TruncateLog { is_done: env.slots.truncate_log(env.ctx, slot, up_to) });
+        }
+        Request::Clock { confirm } => {
+            if confirm {
+                env.ctx.send_clock_msg(env.ctx.me().with_shard(ShardId(0)), ClockMsg::Confirm);
+            }
+            return respond(Response::Clock(env.ctx.clock.status));
+        }
         _ if !is_leader => return Err(Refusal::Busy),
+        Request::AppliedIndex { .. } => return respond(Response::AppliedIndex(env.slots.applied_index(slot))),
+        Request::RemoveStreamText { after, .. } => {
+            let position = after.unwrap_or_default();
+            (hook_rows::query(env, slot, &position), RetentionStage::ReadHookRows(slot, position))
+        }
+        Request::EventRows(scan) => return Ok(super::event_rows::start(env, call, scan)),
         Request::Delete(deletion) => return deletion::start(env, call, slot, deletion),
         Request::SetRule { scope, rule } => {
             env.propose(call, slot, Command::Retention(RetentionCommand::SetRule { scope, rule }))?;
@@ -102,10 +146,13 @@ pub(super) fn start(env: &mut CallEnv<'_>, call: u64, request: Request) -> StepR
             let key = |kind| keys::retention_rule(slot, &ChannelKey { id: id.clone(), kind });
             (single_page_query((key(0), keys::after(&key(u8::MAX)))), RetentionStage::ReadRules)
         }
-        Request::Deletions { from, .. } => (
-            page_query(env, keys::deletions(slot, from), keys::table_end(slot, table::DELETIONS)),
-            RetentionStage::ReadDeletions,
-        ),
+        Request::LogStates { channels, .. } => {
+            env.load(
+                call,
+                channels.iter().map(|c| Query::Get { family: Family::Meta, key: keys::assignment(slot, c) }),
+            );
+            return wait(RetentionStage::ReadGenerations(slot));
+        }
         Request::Lists { uid, after, .. } => {
             let from = after.map_or(keys::singleton(slot, table::RECORD), |key| keys::after(&keys::record(slot, &key)));
             (page_query(env, from, keys::table_end(slot, table::RECORD)), RetentionStage::ReadRecords(slot, uid))
@@ -136,11 +183,8 @@ impl RetentionStage {
     pub fn on_rows(self, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
         match self {
             Self::ReadRules => respond(Response::Rules(decode_page(results, |key| key.last().copied())?.0)),
-            Self::ReadDeletions => {
-                let (rows, more) = decode_page(results, keys::parse_numbered)?;
-                let next = rows.last().filter(|_| more).map(|(generation, _)| generation + 1);
-                respond(Response::Deletions { page: rows.into_iter().map(|(_, row)| row).collect(), next })
-            }
+            Self::ReadGenerations(slot) => load_deletions(env, call, slot, &into_rows(results)?),
+            Self::ReadDeletions(logs) => respond_with_log_states(logs, into_rows(results)?),
             Self::ReadRecords(slot, uid) => {
                 let (records, more) = decode_page::<_, ChannelRecord>(results, keys::parse_channel)?;
                 let next = records.last().filter(|_| more).map(|(channel, _)| channel.clone());
@@ -166,6 +210,15 @@ impl RetentionStage {
             Self::ReadUserRows { uid, dry_run, is_first_page } => {
                 erase_user(env, call, uid, (dry_run, is_first_page), &into_pages(results)?)
             }
+            Self::ReadHookRows(slot, position) => {
+                let rows = HookRows::decode(&position, &QueryResult::page(results).map_err(Refusal::Store)?)?;
+                let (changes, response) = (rows.text_removals(), Response::RemoveStreamText { next: rows.next });
+                if changes.is_empty() {
+                    return respond(response);
+                }
+                env.propose(call, slot, Command::Hooks(HookCommand { now_ms: env.ctx.steady_ms(), changes }))?;
+                wait(Self::AwaitApplied(Box::new(response)))
+            }
             Self::AwaitApplied(_) => wait(self),
         }
     }
@@ -174,6 +227,39 @@ impl RetentionStage {
         check_outcome(outcome)?;
         if let Self::AwaitApplied(response) = self { respond(*response) } else { wait(self) }
     }
+}
+
+/// Loads the `Deletions` rows of the first channels of a `LogStates` request. `assignments` has one row per channel.
+fn load_deletions(env: &mut CallEnv<'_>, call: u64, slot: SlotId, assignments: &[Option<Bytes>]) -> StepResult {
+    let (mut logs, mut queries) = (Vec::new(), Vec::new());
+    for row in assignments {
+        let assignment = row.as_ref().map(Assignment::decode).transpose().map_err(|_| CORRUPT)?;
+        let (generation, has_deletions) =
+            assignment.filter(|a| !a.deleted).map_or((0, false), |a| (a.generation, a.has_deletions));
+        logs.push((generation, has_deletions));
+        if has_deletions {
+            queries.push(Query::Get { family: Family::Meta, key: keys::deletions(slot, generation) });
+        }
+        if queries.len() == limits::LOG_STATES_WITH_DELETIONS_MAX {
+            break;
+        }
+    }
+    if queries.is_empty() {
+        return respond_with_log_states(logs, Vec::new());
+    }
+    env.load(call, queries);
+    wait(RetentionStage::ReadDeletions(logs))
+}
+
+/// Responds to a `LogStates` request. `rows` has the `Deletions` row of each element of `logs` whose flag is `true`.
+fn respond_with_log_states(logs: Vec<(u64, bool)>, rows: Vec<Option<Bytes>>) -> StepResult {
+    let (mut rows, mut states) = (rows.into_iter(), Vec::new());
+    for (generation, has_deletions) in logs {
+        let row = if has_deletions { rows.next().flatten() } else { None };
+        let deletions = row.as_ref().map(Deletions::decode).transpose().map_err(|_| CORRUPT)?;
+        states.push(LogState { generation, deleted: deletions.map(|row| row.seqs).unwrap_or_default() });
+    }
+    respond(Response::LogStates(states))
 }
 
 /// Proposes the removal of one page of the user's membership rows. For the first page, the proposal also removes the

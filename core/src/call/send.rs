@@ -2,9 +2,8 @@
 //!
 //! These messages take the same path as a client's SEND, but the ack goes to the call instead of a connection.
 //!
-//! A message can later be updated by *events*, such as the pieces of a streamed reply. If a message has the stream
-//! setting or an *audience* (a restricted set of recipients), the call also stores a *session* for it
-//! ([`StreamSession`]). The events of the message take their sender and audience from the session.
+//! A message can later be updated by *events*, such as the pieces of a streamed reply. For a stream message in a person
+//! or agent channel, the call also stores a *session* ([`StreamSession`]), so that its events can omit the sender.
 
 use super::lists::ChangeListCall;
 use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, events, into_rows};
@@ -12,7 +11,7 @@ use crate::api::{ApiResponse, SendRequest, SendResult, check_batch};
 use crate::channel::distribute;
 use crate::conn::chain::{StageResult, run_chain};
 use crate::error::Refusal;
-use crate::ids::{ChannelKey, ConnId, channel, channel_type};
+use crate::ids::{ChannelKey, ConnId, channel, channel_type, kind};
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
 use crate::shard_msg::SendEvent;
@@ -43,7 +42,7 @@ pub struct Ack {
 pub(super) struct SendCall {
     client_msg_no: Text,
     /// The session to store after the ack, and its channel. The channel id is the one from the request, not the id
-    /// under which the channel is stored. `None` if the message is not a stream and has no audience.
+    /// under which the channel is stored. `None` if the message needs no session.
     stream: Option<(ChannelKey, StreamSession)>,
 }
 
@@ -145,21 +144,15 @@ fn send_to_channel(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey, send: 
 }
 
 /// Forwards the message to the channel authority. The call waits for the ack if the request has `wait` or `check` set,
-/// or if a session must be stored. Otherwise it responds immediately with success and seq 0.
+/// or if the message is a stream or has an audience. Otherwise it responds immediately with success and seq 0.
 fn submit(env: &mut CallEnv<'_>, event: SendEvent, send: &SendRequest) -> StepResult {
     let (message_id, client_msg_no) = (event.message_id, event.client_msg_no.clone());
     route(env, event)?;
     let client_channel = ChannelKey { id: send.channel_id.clone(), kind: send.channel_type };
-    let session = || StreamSession {
-        from_uid: sender_uid(send),
-        message_id,
-        audience: audience(send),
-        ..StreamSession::default()
-    };
-    // A message with an audience needs a session even if it is not a stream. Events can be appended to any message, and
-    // without a session they would reach all members of the channel.
-    let stream = (send.setting.stream() || !send.subscribers.is_empty()).then(|| (client_channel, session()));
-    if send.wait || send.check || stream.is_some() {
+    let session = || StreamSession { from_uid: sender_uid(send), message_id, ..StreamSession::default() };
+    let needs_session = send.setting.stream() && kind::is_two_party(send.channel_type) && !send.flags.no_persist();
+    let stream = needs_session.then(|| (client_channel, session()));
+    if send.wait || send.check || send.setting.stream() || !send.subscribers.is_empty() {
         return Ok(NextAction::Wait(CallState::Send(SendCall { client_msg_no, stream })));
     }
     Ok(NextAction::Respond(ApiResponse::Sent(SendResult {

@@ -274,9 +274,11 @@ impl Channels {
         let group_config = self.group_config(ctx);
         let channel = &mut self.slab[index as usize];
         let channel_no = ChannelNo(slots.allocate_channel_no(ctx, channel.slot));
-        channel.head.start_log(channel_no, generation);
+        // All replicas compute the same start, so the skipped seqs are never replicated.
+        let start = ctx.config.seq_skip.log_start(channel.slot, generation);
+        channel.head.start_log(channel_no, generation, start);
         channel.admission.on_new_log();
-        channel.create_group(ctx, group_config, Log::default(), 0);
+        channel.create_group(ctx, group_config, Log::recover(Position::default(), Vec::new(), start), start);
         if had_old_log {
             // Write the new head row now, so that nothing on disk refers to the older generation.
             channel.write_head(ctx);

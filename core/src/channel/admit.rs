@@ -65,6 +65,10 @@ impl Channels {
                 self.admit_imported(ctx, index, event);
                 continue;
             }
+            if !channel.ensure_erased_loaded(ctx, index) {
+                channel.admission.requeue(event);
+                break;
+            }
             if channel.admission.has_deferred(&event.from_uid) {
                 channel.admission.defer(ctx, event);
                 continue;
@@ -157,7 +161,8 @@ impl Channels {
         let Some(key) = admitted.key else {
             return DedupDecision::Append(admitted);
         };
-        match self.dedup.get(key) {
+        let state = self.dedup.get(key);
+        match state {
             Some(KeyState::Pending { payload_hash }) if payload_hash == admitted.payload_hash => {
                 ctx.counters.dedup_hits += 1;
                 self.slab[index as usize].admission.attach_duplicate(key, admitted.event);
@@ -167,6 +172,8 @@ impl Channels {
                 ack_unstored(ctx, &admitted.event, ReasonCode::IDEMPOTENCY_CONFLICT);
                 return DedupDecision::Handled;
             }
+            // The key may have been used again under another leader, so only the dedup row can decide.
+            Some(KeyState::Committed(stored)) if self.slab[index as usize].is_erased(stored.seq) => {}
             Some(KeyState::Committed(stored)) => {
                 self.ack_duplicate(ctx, index, admitted.event, admitted.payload_hash, stored);
                 return DedupDecision::Handled;
@@ -174,7 +181,7 @@ impl Channels {
             None => {}
         }
         let channel = &self.slab[index as usize];
-        let known_new = channel.admission.is_known_new(ctx, &self.dedup, key);
+        let known_new = state.is_none() && channel.admission.is_known_new(ctx, &self.dedup, key);
         self.dedup.insert_pending(key, admitted.payload_hash);
         if known_new {
             return DedupDecision::Append(admitted);
@@ -231,7 +238,8 @@ impl Channels {
     /// Resumes a parked SEND whose lookup has finished.
     fn resume_parked(&mut self, ctx: &mut Ctx, index: u32, parked: ParkedSend) {
         let ParkedSend { admitted, lookup } = parked;
-        match (lookup, admitted.key) {
+        let is_erased = matches!(lookup, DedupLookup::InLog(stored) if self.slab[index as usize].is_erased(stored.seq));
+        match (if is_erased { DedupLookup::New } else { lookup }, admitted.key) {
             (DedupLookup::New, _) if admitted.event.deadline > ctx.now.mono => {
                 self.intercept_and_accept(ctx, index, admitted)
             }

@@ -169,7 +169,8 @@ impl Channels {
         let command = match assignment {
             None => {
                 let voters = ctx.config.voters(slot, ctx.store);
-                let command = AssignCommand::Create { voters, leader: local, incarnation: ctx.incarnation };
+                let (incarnation, skipped) = (ctx.incarnation, ctx.config.seq_skip.count);
+                let command = AssignCommand::Create { voters, leader: local, incarnation, skipped };
                 Command::Assign { channel: key, command }
             }
             // This replica is the only voter, so no fence round is needed.

@@ -242,7 +242,7 @@ impl Channel {
         let [in_memory, in_log] = pending.next_missed(ctx);
         if let Some((load_id, seqs)) = in_log.and_then(|position| pending.start_load(ctx, position, hw)) {
             let page = self.log_query(seqs.start, seqs.end - 1, ctx.config.page_sizes.push, limits::APPEND_BYTES_MAX);
-            ctx.load(LoadWaiter::ChannelMissedPushes(index, load_id), [page]);
+            ctx.load(LoadWaiter::ChannelMissedPushes(index, load_id), self.push_queries(page));
         }
         in_memory
     }

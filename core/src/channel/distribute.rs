@@ -22,11 +22,13 @@ use crate::ids::{ChannelKey, ShardAddr, channel, channel_type};
 use crate::limits;
 use crate::mutants::Mutant;
 use crate::shard_msg::{ChannelRef, Deliveries, Delivery, OfflineRecipients, Push, SendEvent, Work, WorkClass};
-use crate::store::{QueryResult, Record, keys};
+use crate::store::retention::Deletions;
+use crate::store::{Family, Query, QueryResult, Record, keys};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use bytes::Bytes;
 use wukong_proto::{ReasonCode, Text};
 
 /// The placeholder channel of pushes that belong to no channel. It matches no real channel, because activation numbers
@@ -306,10 +308,19 @@ impl Channels {
     }
 }
 
-/// Decodes a loaded page of a log. Returns `None` if the read failed or a row is corrupt.
+/// Decodes the results of [`Channel::push_queries`]. A deleted message becomes a tombstone, which lets the push advance
+/// `distributed` but is not written to any client. Seqs that a restore skipped or omitted have no row, so the result
+/// can have gaps. Returns `None` if the read failed or a row is corrupt.
 pub(super) fn decode_records(results: Option<Vec<QueryResult>>) -> Option<Vec<Record>> {
-    let (rows, _) = QueryResult::page(results).ok()?;
-    rows.iter().map(|(key, row)| Record::decode(keys::parse_log_seq(key)?, row).ok()).collect()
+    let mut results = results?.into_iter();
+    let (rows, _) = results.next()?.into_page().ok()?;
+    let deletions = results.next().map(|row| QueryResult::decode_row::<Deletions>(Some(row))).transpose().ok()?;
+    let deleted = deletions.flatten().map(|row| row.seqs).unwrap_or_default();
+    let decode = |(key, row): &(Bytes, Bytes)| {
+        let record = Record::decode(keys::parse_log_seq(key)?, row).ok()?;
+        Some(if deleted.contains(record.seq) { Record::tombstone(record.seq, record.epoch) } else { record })
+    };
+    rows.iter().map(decode).collect()
 }
 
 fn local_shard_without_credit(ctx: &Ctx, targets: &PushTargets) -> Option<ShardAddr> {
@@ -398,7 +409,14 @@ impl Channel {
 
     fn load_redelivery(&self, ctx: &mut Ctx, index: u32, from: u64) {
         let page = self.log_query(from, self.last_seq(), ctx.config.page_sizes.log, limits::APPEND_BYTES_MAX);
-        ctx.load(LoadWaiter::ChannelRedelivery(index, self.replica_instance), [page]);
+        ctx.load(LoadWaiter::ChannelRedelivery(index, self.replica_instance), self.push_queries(page));
+    }
+
+    /// Returns the queries that load a `page` of the log for a push: the page, and the deleted seqs if there are any.
+    pub(super) fn push_queries(&self, page: Query) -> Vec<Query> {
+        let deletions =
+            || Query::Get { family: Family::Meta, key: keys::deletions(self.slot, self.head.row().generation) };
+        core::iter::once(page).chain(self.head.has_deletions().then(deletions)).collect()
     }
 
     /// Sends one push. During a member scan, sends to one page of members. Returns `false` if nothing more can be sent

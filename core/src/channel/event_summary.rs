@@ -4,43 +4,84 @@
 //! are grouped into independent streams called *lanes*. The *snapshot* of a lane is its accumulated content.
 //!
 //! Events are looked up only for *streamed* messages, which have the stream bit in their `setting`. Each load reads the
-//! events of a limited number of messages (one *page*).
+//! events of a limited number of messages (one *page*). Private lanes are removed here, so no sync can return them.
+//! [`ReadKind::Message`] is the exception to both rules: it returns all lanes of any message.
 
 use super::Channels;
 use super::read::{empty_response, respond};
+use super::stream::{StreamKey, Streams};
 use crate::ctx::{Ctx, LoadWaiter};
 use crate::error::{Refusal, StoreFault};
-use crate::ids::channel::base_key;
-use crate::ids::slot_of;
 use crate::limits;
 use crate::mutants::Mutant;
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
 use crate::slot::Slots;
 use crate::store::events::MessageEvents;
 use crate::store::rows::RowFormat;
-use crate::store::{Family, Query, QueryResult, keys};
+use crate::store::{Family, Query, QueryResult, Record, keys};
+use crate::tables::events::FINISH_LANE;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use wukong_proto::Text;
 
 /// A read response whose stream events are still being loaded.
 #[derive(Clone, Debug)]
 pub(super) struct EventSummaryRead {
     response: ReadResponse,
-    /// (message ID, `client_msg_no`) of the messages left to look up. Lookups take them from the end.
-    remaining: Vec<(i64, Text)>,
-    /// The messages in the current load, each with the key of its events row.
-    loading: Vec<(i64, Text, Bytes)>,
+    /// The messages left to look up. Lookups take them from the end.
+    remaining: Vec<EventRowKeys>,
+    /// The messages in the current load.
+    loading: Vec<EventRowKeys>,
     /// Total size of the event snapshots loaded so far.
     bytes: usize,
+}
+
+/// The keys of one message's stream in memory and of its stored event rows.
+#[derive(Clone, Debug)]
+struct EventRowKeys {
+    stream: StreamKey,
+    /// The key of the message's row, and the key of the legacy row that applies if the first row does not exist.
+    rows: [Bytes; 2],
+}
+
+impl EventRowKeys {
+    fn new(ctx: &Ctx, job: &ReadJob, record: &Record) -> Self {
+        let stream = Streams::key(ctx, &job.channel, record);
+        let (slot, base, client_msg_no, _) = &stream;
+        let rows = [keys::events(*slot, &job.channel, record.seq), keys::legacy_events(*slot, base, client_msg_no)];
+        Self { stream, rows }
+    }
+
+    /// Unpins both rows and decodes the one that belongs to the message. `results` yields the loaded rows.
+    fn finish_read(
+        &self,
+        slots: &mut Slots,
+        results: &mut impl Iterator<Item = QueryResult>,
+    ) -> Result<MessageEvents, StoreFault> {
+        let (slot, _, _, message_id) = self.stream;
+        let rows = self.rows.each_ref().map(|key| {
+            let loaded = results.next().map_or(Err(StoreFault::Io), QueryResult::into_row);
+            let row = slots.finish_read(slot, key, loaded.clone().ok());
+            loaded.map(|_| row)
+        });
+        for row in rows {
+            let events = row?.map(|row| MessageEvents::decode(&row)).transpose().map_err(|_| StoreFault::Corrupt)?;
+            if let Some(events) = events.filter(|events| events.may_be_shown_with(message_id)) {
+                return Ok(events);
+            }
+        }
+        Ok(MessageEvents::default())
+    }
 }
 
 impl Channels {
     /// Loads the events of the streamed messages in `response`, then responds to `job`.
     pub(super) fn read_events(&mut self, ctx: &mut Ctx, slots: &mut Slots, job: Box<ReadJob>, response: ReadResponse) {
-        let streamed = response.records.iter().filter(|r| r.setting.stream() && !r.client_msg_no.is_empty());
-        let mut remaining: Vec<_> = streamed.map(|r| (r.message_id, r.client_msg_no.clone())).collect();
+        let has_events = |record: &&Record| {
+            matches!(job.kind, ReadKind::Message(_)) || (record.setting.stream() && !record.client_msg_no.is_empty())
+        };
+        let streamed = response.records.iter().filter(has_events);
+        let mut remaining: Vec<_> = streamed.map(|record| EventRowKeys::new(ctx, &job, record)).collect();
         // A `Newest` read looks up the newest message first, so that this message keeps its snapshots even if the
         // response reaches its size limit. Other reads look up the messages in response order.
         if !matches!(job.kind, ReadKind::Newest { .. }) {
@@ -64,23 +105,20 @@ impl Channels {
         job: Box<ReadJob>,
         mut summary: Box<EventSummaryRead>,
     ) {
-        let (slot, channel) = (slot_of(&job.channel.id, ctx.config.slots), base_key(&job.channel));
         let split_at = summary.remaining.len().saturating_sub(ctx.config.page_sizes.events as usize);
-        let next = summary.remaining.split_off(split_at).into_iter().rev();
-        summary.loading = next
-            .map(|(id, client_msg_no)| (id, client_msg_no.clone(), keys::events(slot, &channel, &client_msg_no)))
-            .collect();
+        summary.loading = summary.remaining.split_off(split_at).into_iter().rev().collect();
         if ctx.has_mutant(Mutant::EventsPageSkipsLast) && !summary.remaining.is_empty() {
             summary.loading.pop();
         }
-        let get = |(_, _, key): &(i64, Text, Bytes)| {
-            // Pin the row in the slot's overlay (its in-memory row cache) until the load completes. This read then sees
-            // changes that the slot applies during the load, so the row is consistent with the events that are buffered
-            // in memory.
-            slots.start_read(slot, key);
-            Query::Get { family: Family::Meta, key: key.clone() }
-        };
-        let queries: Vec<Query> = summary.loading.iter().map(get).collect();
+        let mut queries = Vec::new();
+        for message in &summary.loading {
+            for key in &message.rows {
+                // Pin the row in the slot's overlay (its in-memory row cache) until the load completes. This read then
+                // sees changes that the slot applies during the load, so the row is consistent with the buffered text.
+                slots.start_read(message.stream.0, key);
+                queries.push(Query::Get { family: Family::Meta, key: key.clone() });
+            }
+        }
         let read_id = self.reads.next_id;
         self.reads.next_id += 1;
         ctx.load(LoadWaiter::Read(read_id), queries);
@@ -97,31 +135,25 @@ impl Channels {
         mut summary: Box<EventSummaryRead>,
         results: Option<Vec<QueryResult>>,
     ) {
-        let (slot, channel) = (slot_of(&job.channel.id, ctx.config.slots), base_key(&job.channel));
         let bytes_max = match job.kind {
             ReadKind::Newest { bytes, .. } | ReadKind::Window { bytes, .. } => bytes,
-            ReadKind::Latest { .. } | ReadKind::Unread { .. } | ReadKind::Find { .. } | ReadKind::Log { .. } => {
-                limits::SYNC_BYTES_MAX
-            }
+            _ => limits::SYNC_BYTES_MAX,
         } as usize;
         let is_newest = matches!(job.kind, ReadKind::Newest { .. });
-        let mut results = results.map(Vec::into_iter);
-        let (mut fault, mut truncated) = (None, false);
-        for (id, client_msg_no, key) in core::mem::take(&mut summary.loading) {
-            let loaded = results.as_mut().and_then(Iterator::next).and_then(|row| row.into_row().ok());
-            fault = fault.or(loaded.is_none().then_some(StoreFault::Io));
-            let row = slots.finish_read(slot, &key, loaded);
-            let Ok(events) = row.map(|r| MessageEvents::decode(&r)).transpose() else {
-                fault = Some(StoreFault::Corrupt);
-                continue;
+        let mut results = results.unwrap_or_default().into_iter();
+        let (mut failure, mut truncated) = (None, false);
+        // Do not leave the loop early: `finish_read` must unpin all rows.
+        for message in core::mem::take(&mut summary.loading) {
+            let stored = message.finish_read(slots, &mut results).map_err(Refusal::Store);
+            let id = message.stream.3;
+            let mut events = match stored.and_then(|stored| self.current_events(ctx, slots, &job, &message, stored)) {
+                Ok(_) if truncated => continue,
+                Ok(events) => events,
+                Err(refusal) => {
+                    failure = Some(refusal);
+                    continue;
+                }
             };
-            // Do not leave the loop early: `finish_read` must still unpin the remaining rows.
-            if truncated {
-                continue;
-            }
-            // Messages with the same `client_msg_no` share an events row, but the row may be restricted to one of them.
-            let mut events = events.filter(|e| e.may_be_shown_with(id)).unwrap_or_default();
-            self.streams.apply_buffered_text(&(channel.clone(), client_msg_no), &mut events);
             summary.bytes += events.bytes();
             if summary.bytes > bytes_max && !summary.response.events.is_empty() {
                 if is_newest {
@@ -134,14 +166,46 @@ impl Channels {
                 // The snapshots exceed the response size limit. The client can get them from `/message/eventsync`.
                 events.lanes.iter_mut().for_each(|l| l.snapshot = Bytes::new());
             }
-            // `applied` only serves to detect duplicate events, so it is not part of the response.
-            events.applied = Vec::new();
             summary.response.events.insert(id, Box::new(events));
         }
-        match fault {
-            Some(fault) => respond(ctx, &job, empty_response(Err(Refusal::Store(fault)))),
+        match failure {
+            Some(refusal) => respond(ctx, &job, empty_response(Err(refusal))),
             None if summary.remaining.is_empty() => respond(ctx, &job, summary.response),
             None => self.load_events_page(ctx, slots, job, summary),
         }
+    }
+
+    /// Converts the stored events of a message into the form that the reader gets: adds the buffered text, and
+    /// removes the private lanes and the ids that are stored to detect duplicates.
+    fn current_events(
+        &self,
+        ctx: &Ctx,
+        slots: &Slots,
+        job: &ReadJob,
+        message: &EventRowKeys,
+        mut events: MessageEvents,
+    ) -> Result<MessageEvents, Refusal> {
+        let shows_private = matches!(job.kind, ReadKind::Message(_));
+        let shows_private = ctx.mutate(Mutant::PrivateLaneSynced, shows_private, true);
+        events.lanes.retain(|lane| shows_private || !lane.is_private() || lane.key == FINISH_LANE);
+        events.applied = Vec::new();
+        for lane in &mut events.lanes {
+            lane.delta_ids = Vec::new();
+            if !lane.has_unsaved_deltas {
+                continue;
+            }
+            // Only the slot's leader knows whether the unsaved deltas still exist.
+            if !slots.leads(message.stream.0) {
+                return Err(Refusal::Busy);
+            }
+            let text = self.streams.buffered_text(&message.stream, &lane.key);
+            let is_lost = text.is_none();
+            let is_lost = ctx.mutate(Mutant::LostTextReadAsComplete, is_lost, false);
+            lane.incomplete |= is_lost;
+            if let Some(text) = text {
+                lane.snapshot = text;
+            }
+        }
+        Ok(events)
     }
 }

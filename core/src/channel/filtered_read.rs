@@ -1,12 +1,17 @@
 //! Reads a log in which some messages are hidden from the *viewer*, the user on whose behalf the log is read.
 //!
 //! A message is hidden if it is deleted (semantics 6.9), or if it has an *audience* that excludes the viewer (semantics
-//! 4.11.7). An audience is the set of users to whom the sender restricted the message.
+//! 4.11.7). An audience is the set of users to whom the sender restricted the message. If the viewer has no access to
+//! the channel (decisions D21), all messages without an audience are hidden too.
 //!
 //! The *audience index* lists the seqs of all messages that have an audience. For each user, it also lists which of
 //! those seqs the user may see. This index and the set of deleted seqs identify the hidden messages without a read of
 //! the log. A read can therefore count hidden messages cheaply, and can skip them so that they do not count toward its
 //! message limit. A read whose whole range lies above the last seq that can be hidden does not use this module.
+//!
+//! Expired messages are not in any index. A read for a conversation finds them in the log (see `expired.rs`).
+
+mod expired;
 
 use super::read::empty_response;
 use super::read_range::{log_key, newest_range, window_range};
@@ -60,6 +65,8 @@ enum FilterPhase {
     Reading,
     /// Scanning the audience index to count how many of the viewer's unread messages are hidden.
     Counting,
+    /// Reading the counted messages from the log, to find those that have expired.
+    CountingExpired,
 }
 
 /// The state of a read that skips hidden messages.
@@ -83,6 +90,10 @@ pub(super) struct FilteredRead {
     needs_sender_row: bool,
     /// The highest seq among the viewer's own messages read so far, or 0.
     own_seen_seq: u64,
+    /// No message above this seq has an expiry time.
+    expiring_to: u64,
+    /// Number of log rows that the read may still examine to find expired messages.
+    expiry_rows_left: u64,
     response: ReadResponse,
 }
 
@@ -97,7 +108,9 @@ impl FilteredRead {
         deleted: &SeqSet,
     ) -> Option<Self> {
         // No seq above `hidden_to` is hidden. Audiences do not apply to a read without a viewer.
-        let hidden_to = deleted.last().max(if job.viewer.is_empty() { 0 } else { head.audience_to });
+        let audience_to = if job.viewer.is_empty() { 0 } else { head.audience_to };
+        let hidden_to = if job.is_outsider() { last_seq } else { deleted.last().max(audience_to) };
+        let hidden_to = hidden_to.max(if expired::hides_expired(&job.kind) { head.expiring_to } else { 0 });
         if hidden_to == 0 {
             return None;
         }
@@ -107,7 +120,7 @@ impl FilteredRead {
             ReadKind::Latest { from, count } => (count, 0, from, last_seq),
             ReadKind::Unread { count } => (count, 0, 0, last_seq),
             ReadKind::Log { .. } => (limits::DELETE_PAGE as u64, limits::HOOK_READ_BYTES, 0, last_seq),
-            ReadKind::Find { .. } => return None,
+            ReadKind::Find { .. } | ReadKind::Message(_) => return None,
         };
         let range_for = |count| match job.kind {
             ReadKind::Window { start, end, pull_up, .. } => window_range(start, end, count, pull_up, last_seq),
@@ -136,6 +149,8 @@ impl FilteredRead {
             bytes_left: bytes as usize,
             needs_sender_row: matches!(job.kind, ReadKind::Newest { .. }),
             own_seen_seq: 0,
+            expiring_to: head.expiring_to,
+            expiry_rows_left: limits::EXPIRY_SCAN_ROWS_MAX,
             response: ReadResponse { last: last_seq, deleted_to: deleted.prefix_end(), ..empty_response(Ok(())) },
         })
     }
@@ -155,10 +170,15 @@ impl FilteredRead {
         if self.phase == FilterPhase::Reading {
             if let Some(SeqRange { lo, hi, reverse }) = self.selected.front().copied() {
                 let (from, to) = (log_key(self.slot, self.channel_no, lo), log_key(self.slot, self.channel_no, hi + 1));
-                let (rows_max, bytes_max) = (ctx.config.page_sizes.log, self.bytes_left as u32);
+                let (rows_max, bytes_max) = (ctx.config.page_sizes.log, self.log_page_bytes());
                 return alloc::vec![Query::Range { family: Family::Log, from, to, rows_max, bytes_max, reverse }];
             }
-            self.start_counting(job);
+            if !self.continue_past_expired(ctx, job) {
+                self.start_counting(job);
+            }
+        }
+        if let Some(query) = self.next_expiry_query(ctx) {
+            return alloc::vec![query];
         }
         if self.is_scan_done() {
             return Vec::new();
@@ -210,12 +230,36 @@ impl FilteredRead {
         if self.phase == FilterPhase::Reading {
             return self.on_log_page(ctx, job, page);
         }
+        if self.phase == FilterPhase::CountingExpired {
+            return self.count_expired(ctx, job, page);
+        }
         let visible_rows = results.next()?.into_page().ok()?;
         if core::mem::take(&mut self.needs_sender_row) {
             let stored = QueryResult::decode_row::<Counter>(results.next()).ok()?.map_or(0, |c| c.value);
             self.response.own_last = self.response.own_last.max(stored);
         }
-        self.on_index_page(ctx, &page, &visible_rows)
+        if job.is_outsider() {
+            self.on_outsider_page(ctx, &visible_rows)
+        } else {
+            self.on_index_page(ctx, &page, &visible_rows)
+        }
+    }
+
+    /// Advances the scan for a viewer without access to the channel, who may see only the messages in `visible_rows`, a
+    /// page of the viewer's audience index. Returns `None` if a key is corrupt.
+    fn on_outsider_page(&mut self, ctx: &Ctx, (visible_rows, more): &Page) -> Option<()> {
+        for (key, _) in visible_rows {
+            let (_, seq) = keys::parse_audience(key)?;
+            self.response.hidden += self.unscanned.take(self.unscanned.offset_of(seq)).len();
+            self.select(ctx, 1);
+            if self.remaining == 0 {
+                return Some(());
+            }
+        }
+        if !more {
+            self.response.hidden += self.unscanned.take(self.unscanned.len()).len();
+        }
+        Some(())
     }
 
     /// Advances the scan using two pages of the audience index. `audience_rows` lists all messages that have an
@@ -263,11 +307,14 @@ impl FilteredRead {
         }
     }
 
-    /// Consumes the next `count` seqs, which are all visible. In the `Selecting` phase, also selects them for reading.
+    /// Consumes the next `count` seqs, which are all visible. Selects them for reading, unless they are only counted
+    /// and cannot have expired.
     fn select_run(&mut self, ctx: &Ctx, count: u64) {
         let next = self.unscanned.take(count.min(self.remaining));
         self.remaining -= next.len();
-        if self.phase != FilterPhase::Selecting || next.len() == 0 {
+        let is_selecting = self.phase == FilterPhase::Selecting;
+        let next = SeqRange { hi: if is_selecting { next.hi } else { next.hi.min(self.expiring_to) }, ..next };
+        if next.len() == 0 {
             return;
         }
         if let Some(previous) = self.selected.back_mut() {
@@ -311,7 +358,7 @@ impl FilteredRead {
         if record.from_uid == job.viewer {
             self.own_seen_seq = self.own_seen_seq.max(seq);
         }
-        if record.is_expired(ctx.now.wall.0) && !matches!(job.kind, ReadKind::Log { .. }) {
+        if ctx.age_clock().has_expired(&record) && !matches!(job.kind, ReadKind::Log { .. }) {
             return true;
         }
         self.bytes_left = self.bytes_left.saturating_sub(record.size());

@@ -8,7 +8,7 @@
 //!   head row.
 
 use crate::ctx::Ctx;
-use crate::ids::{ChannelKey, ChannelNo, SlotId};
+use crate::ids::{ChannelKey, ChannelNo, Position, SlotId};
 use crate::limits;
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
@@ -114,9 +114,11 @@ impl HeadState {
         Ok(())
     }
 
-    /// Resets the row for a new, empty log.
-    pub fn start_log(&mut self, channel_no: ChannelNo, generation: u64) {
-        self.row = ChannelHead { channel_no, generation, ..ChannelHead::default() };
+    /// Resets the row for a new, empty log. The seqs up to `start` count as deleted messages.
+    pub fn start_log(&mut self, channel_no: ChannelNo, generation: u64, start: u64) {
+        let end = Position { index: start, ..Position::default() };
+        self.row = ChannelHead { channel_no, generation, end, hw: start, distributed: start, ..ChannelHead::default() };
+        self.record_deletions(start > 0);
     }
 
     /// Relabels the existing log with another generation. Only a mutant (a deliberate bug for tests) calls this.

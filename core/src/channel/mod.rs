@@ -44,13 +44,16 @@ mod directory;
 pub mod dirty;
 mod dispatch;
 pub mod distribute;
+mod erased;
 mod event_summary;
 mod filtered_read;
+mod find_message;
 mod head;
 mod hook_tasks;
 mod import;
 mod intercept;
 mod log_reads;
+mod member_check;
 mod open_limiter;
 mod peer_up;
 mod pending;
@@ -167,6 +170,8 @@ struct Channel {
     read_queue: ReadQueue,
     directory: Directory,
     load_state: LoadState,
+    /// The cached seqs of erased messages. `None` until a SEND arrives while the channel has deletions.
+    erased: Option<Box<erased::ErasedSeqs>>,
 }
 
 /// All channels of one shard that are in memory.
@@ -388,6 +393,7 @@ impl Channels {
             if channel.slot == slot {
                 channel.policy.invalidate();
                 channel.members.invalidate();
+                channel.invalidate_erased();
             }
         }
         if ctx.has_mutant(Mutant::SnapshotNotPruned) {
@@ -495,6 +501,7 @@ impl Channel {
             read_queue: ReadQueue::default(),
             directory,
             load_state: LoadState::default(),
+            erased: None,
         }
     }
 

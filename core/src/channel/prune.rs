@@ -241,8 +241,7 @@ impl Pruner {
         }
     }
 
-    /// Prevents the current job from deleting the dedup row `key`, because a message just received from the leader
-    /// reuses it.
+    /// Prevents the current job from deleting the dedup row `key`, because a new message reuses it.
     pub fn preserve_dedup_key(&mut self, key: &[u8]) {
         if let Some(job) = self.jobs.current_mut() {
             job.dedup_keys.remove(key);
@@ -278,7 +277,7 @@ impl Channels {
     /// Returns the number of logs that may still hold rows of deleted messages.
     #[must_use]
     pub fn unpruned_log_count(&self) -> usize {
-        self.pruner.len()
+        self.pruner.len() + self.obsolete_logs.len()
     }
 
     /// Handles newly deleted messages after the slot has applied the deletion. `id` is the slot and generation of the

@@ -12,11 +12,15 @@
 //! A channel that is deleted and created again starts a new *generation*, with a new log and a new `ChannelNo`.
 
 use super::filtered_read::FilteredRead;
+use super::find_message::FindMessage;
+use super::member_check::{self, MemberCheck};
 use super::quiesced_read::QuiescedReads;
 use super::read_range::{decode_locations, decode_points, decode_rows, log_key, newest_range, window_range};
 use super::{Channels, event_summary};
+use crate::clock::AgeClock;
 use crate::ctx::{Ctx, LoadWaiter};
 use crate::error::{Refusal, StoreFault};
+use crate::ids::access::Access;
 use crate::ids::{ChannelKey, ChannelNo, SlotId, slot_of};
 use crate::limits;
 use crate::map::BTreeMap;
@@ -29,11 +33,12 @@ use crate::store::{Family, Query, QueryResult, Record, keys};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use wukong_proto::Text;
 
 /// The load that a read waits for. In all stages, `last_seq` is the last committed seq that the read may return.
 #[derive(Clone, Debug)]
 enum ReadStage {
+    /// Looks up the viewer in this generation of the member list.
+    Member(u64),
     /// Loads the channel's head row, dirty row and assignment.
     Head,
     /// Loads the set of deleted seqs. Holds the log's head row and `last_seq`.
@@ -42,6 +47,8 @@ enum ReadStage {
     Outdated,
     /// Loads messages from a log in which some may be hidden from the viewer.
     Filtered(Box<FilteredRead>),
+    /// Loads the index rows and then the log row of the one message that a query identifies.
+    FindMessage(Box<FindMessage>),
     /// Loads a range of log rows.
     Rows {
         channel_no: ChannelNo,
@@ -91,8 +98,10 @@ impl Reads {
     /// `Head` stage restart. Reads that have not reached the log yet will load the deleted seqs.
     pub(super) fn invalidate(&mut self, key: &ChannelKey) {
         self.quiesced.record_deletions(key);
-        let started =
-            self.in_flight.values_mut().filter(|r| r.job.channel == *key && !matches!(r.stage, ReadStage::Head));
+        let started = self
+            .in_flight
+            .values_mut()
+            .filter(|r| r.job.channel == *key && !matches!(r.stage, ReadStage::Member(_) | ReadStage::Head));
         started.for_each(|active| active.stage = ReadStage::Outdated);
     }
 
@@ -105,7 +114,10 @@ pub(super) fn empty_response(result: Result<(), Refusal>) -> ReadResponse {
     ReadResponse::empty(result)
 }
 
-pub(super) fn respond(ctx: &mut Ctx, job: &ReadJob, response: ReadResponse) {
+pub(super) fn respond(ctx: &mut Ctx, job: &ReadJob, mut response: ReadResponse) {
+    if job.is_outsider() {
+        (response.is_outsider, response.deleted_to) = (true, 0);
+    }
     ctx.respond(
         job.reply_to.shard,
         ShardResponse::Read { reader: job.reply_to.id.clone(), response: Box::new(response) },
@@ -115,6 +127,9 @@ pub(super) fn respond(ctx: &mut Ctx, job: &ReadJob, response: ReadResponse) {
 impl Channels {
     /// Handles a read that arrived at the channel's authority. The response is sent to `job.reply_to`.
     pub fn on_read(&mut self, ctx: &mut Ctx, slots: &mut Slots, job: Box<ReadJob>) {
+        if job.access.needs_member_list() {
+            return self.check_member(ctx, slots, job, 0);
+        }
         if let Some(response) = self.read_recent(&job) {
             return respond(ctx, &job, response);
         }
@@ -125,6 +140,16 @@ impl Channels {
         } else {
             self.read_head(ctx, slots, job);
         }
+    }
+
+    /// Starts to look up the viewer in generation `generation` of the member list.
+    fn check_member(&mut self, ctx: &mut Ctx, slots: &Slots, job: Box<ReadJob>, generation: u64) {
+        let slot = slot_of(&job.channel.id, ctx.config.slots);
+        if !slots.leads(slot) {
+            return respond(ctx, &job, empty_response(Err(Refusal::Busy)));
+        }
+        let queries = member_check::queries(slot, &job, generation);
+        self.start_stage(ctx, job, ReadStage::Member(generation), queries);
     }
 
     /// Loads the rows that show whether the channel is quiesced and where its log ends.
@@ -184,6 +209,11 @@ impl Channels {
         }
         let range = match &job.kind {
             ReadKind::Unread { .. } => None,
+            ReadKind::Message(query) => {
+                let find = Box::new(FindMessage::new(query, slot, head, last_seq, deleted));
+                let queries = find.index_queries();
+                return self.start_stage(ctx, job, ReadStage::FindMessage(find), queries);
+            }
             ReadKind::Window { start, end, limit, pull_up, .. } => {
                 window_range(*start, *end, *limit, *pull_up, last_seq)
             }
@@ -201,12 +231,12 @@ impl Channels {
                 }
                 None => None,
             },
-            ReadKind::Find { ids, client_msg_nos, .. } => {
+            ReadKind::Find { .. } => {
                 // If the channel has deleted messages, load more index rows per `client_msg_no`. Otherwise the rows of
                 // deleted messages could use up the limit.
                 let matches_max =
                     if deleted.last() > 0 { limits::DELETE_PAGE as u32 } else { limits::SAME_CLIENT_MSG_NO_MAX };
-                let queries = Self::location_queries(slot, channel_no, &job, ids, client_msg_nos, matches_max);
+                let queries = Self::location_queries(slot, channel_no, &job, matches_max);
                 let deleted = ctx.mutate(Mutant::FindReturnsDeleted, deleted, SeqSet::default());
                 return self.start_stage(ctx, job, ReadStage::Locations { deleted, channel_no, last_seq }, queries);
             }
@@ -230,7 +260,7 @@ impl Channels {
             ReadKind::Window { limit, bytes, .. } => (*limit, *bytes, None),
             ReadKind::Log { .. } => (hi + 1 - lo, limits::HOOK_READ_BYTES, None),
             ReadKind::Newest { count, bytes, .. } => (*count, *bytes, Some(&job.viewer)),
-            ReadKind::Unread { .. } | ReadKind::Latest { .. } | ReadKind::Find { .. } => {
+            ReadKind::Unread { .. } | ReadKind::Latest { .. } | ReadKind::Find { .. } | ReadKind::Message(_) => {
                 (hi + 1 - lo, ctx.config.page_sizes.scan_bytes, None)
             }
         };
@@ -261,20 +291,19 @@ impl Channels {
 
     /// Builds the queries for a `Find` read: one index lookup per message id, one per `client_msg_no`, and a final
     /// barrier query. The barrier makes the load see all earlier writes, and its result is not used.
-    fn location_queries(
-        slot: SlotId,
-        channel_no: ChannelNo,
-        job: &ReadJob,
-        ids: &[i64],
-        client_msg_nos: &[Text],
-        matches_max: u32,
-    ) -> Vec<Query> {
+    fn location_queries(slot: SlotId, channel_no: ChannelNo, job: &ReadJob, matches_max: u32) -> Vec<Query> {
+        let ReadKind::Find { ids, client_msg_nos, from_uid, .. } = &job.kind else { return Vec::new() };
         let by_id = |id: &i64| {
             let key = Bytes::copy_from_slice(&keys::message_id(slot, *id));
             Query::Get { family: Family::Index, key }
         };
-        let by_client_msg_no = |client_msg_no: &Text| {
-            let (from, to) = keys::dedup_range(slot, channel_no, client_msg_no);
+        let by_client_msg_no = |client_msg_no| {
+            let (from, to) = if from_uid.is_empty() {
+                keys::dedup_range(slot, channel_no, client_msg_no)
+            } else {
+                let key = keys::dedup(slot, channel_no, from_uid, client_msg_no);
+                (key.clone(), keys::after(&key))
+            };
             let (rows_max, bytes_max) = (matches_max, limits::SYNC_BYTES_MAX);
             Query::Range { family: Family::Index, from, to, rows_max, bytes_max, reverse: false }
         };
@@ -354,9 +383,11 @@ impl Channels {
     ) {
         let ReadStage::Messages { last_seq, mut seqs, mut records, .. } = stage else { return };
         let rest = seqs.split_off(results.len().min(seqs.len()));
-        match decode_points(results, &seqs, last_seq, ctx.now.wall.0) {
+        match decode_points(results, &seqs, last_seq, ctx.age_clock()) {
             Some(response) => {
-                records.extend(response.records.into_iter().filter(|r| job.is_visible(r)));
+                records.extend(
+                    response.records.into_iter().filter(|r| job.is_visible(r) && job.kind.selects_sender(&r.from_uid)),
+                );
                 self.load_next_messages(ctx, job, log_id, last_seq, rest, records);
             }
             None => respond(ctx, &job, empty_response(Err(Refusal::Store(StoreFault::Corrupt)))),
@@ -399,6 +430,14 @@ impl Channels {
             return respond(ctx, &job, empty_response(Err(Refusal::Store(fault))));
         };
         match stage {
+            ReadStage::Member(generation) => match member_check::evaluate(&job, generation, results) {
+                Ok(MemberCheck::Decided(access)) => {
+                    let access = ctx.mutate(Mutant::NonMemberReads, access, Access::Granted);
+                    self.on_read(ctx, slots, Box::new(ReadJob { access, ..*job }));
+                }
+                Ok(MemberCheck::Reload(generation)) => self.check_member(ctx, slots, job, generation),
+                Err(_) => respond(ctx, &job, empty_response(Err(Refusal::Store(StoreFault::Corrupt)))),
+            },
             ReadStage::Head if !ctx.config.is_standalone() => {
                 self.on_cluster_head_loaded(ctx, slots, job, &results, assignment_row.flatten().as_ref())
             }
@@ -418,10 +457,25 @@ impl Channels {
             // This shard no longer leads the slot, so the loaded row of deleted seqs is unreliable: a Raft snapshot of
             // the slot may be replacing it.
             ReadStage::Deletions(..) if !slots.leads(slot) => respond(ctx, &job, empty_response(Err(Refusal::Busy))),
-            ReadStage::Deletions(head, last_seq) => {
+            ReadStage::Deletions(mut head, last_seq) => {
                 match QueryResult::decode_row::<Deletions>(results.into_iter().next()) {
-                    Ok(row) => self.read_rows(ctx, slot, &head, last_seq, row.map(|d| d.seqs).unwrap_or_default(), job),
+                    Ok(row) => {
+                        let (deleted, non_expiring_to) = row.map(|d| (d.seqs, d.non_expiring_to)).unwrap_or_default();
+                        // If all messages with an expiry time are deleted, the read need not look for expired ones.
+                        if head.expiring_to <= non_expiring_to {
+                            head.expiring_to = 0;
+                        }
+                        self.read_rows(ctx, slot, &head, last_seq, deleted, job);
+                    }
                     Err(_) => respond(ctx, &job, empty_response(Err(Refusal::Store(StoreFault::Corrupt)))),
+                }
+            }
+            ReadStage::FindMessage(find) if self.is_log_replaced(&job.channel, find.channel_no) => {
+                respond(ctx, &job, empty_response(Err(Refusal::Busy)));
+            }
+            ReadStage::FindMessage(mut find) => {
+                if let Some((job, query)) = self.on_find_message_loaded(ctx, slots, job, &mut find, results) {
+                    self.start_stage(ctx, job, ReadStage::FindMessage(find), alloc::vec![query]);
                 }
             }
             ReadStage::Filtered(filtered) => self.on_filtered_loaded(ctx, slots, job, filtered, results),
@@ -439,9 +493,9 @@ impl Channels {
                 };
                 // A `Log` read (used for hooks and deletions) also returns expired messages. Passing time 0 has that
                 // effect, because no message has expired at time 0.
-                let now_ms = if matches!(job.kind, ReadKind::Log { .. }) { 0 } else { ctx.now.wall.0 };
-                let now_ms = ctx.mutate(Mutant::ExpiredServed, now_ms, 0);
-                match decode_rows(results, viewer, last_seq, limit, now_ms) {
+                let clock = if matches!(job.kind, ReadKind::Log { .. }) { AgeClock::ZERO } else { ctx.age_clock() };
+                let clock = ctx.mutate(Mutant::ExpiredServed, clock, AgeClock::ZERO);
+                match decode_rows(results, viewer, last_seq, limit, clock) {
                     // All scanned messages have expired. Continue with the older ones.
                     Some(response)
                         if response.records.is_empty()
@@ -519,9 +573,9 @@ impl Channels {
         (from, last_seq): (u64, u64),
         results: Vec<QueryResult>,
     ) {
-        let now_ms = ctx.now.wall.0;
-        let now_ms = ctx.mutate(Mutant::ExpiredServed, now_ms, 0);
-        match decode_points(results, &[last_seq], last_seq, now_ms) {
+        let clock = ctx.age_clock();
+        let clock = ctx.mutate(Mutant::ExpiredServed, clock, AgeClock::ZERO);
+        match decode_points(results, &[last_seq], last_seq, clock) {
             Some(response) if response.records.is_empty() && from < last_seq => {
                 self.read_seq_range(ctx, job, (slot, channel_no), last_seq, (from, last_seq - 1, true));
             }

@@ -1,6 +1,7 @@
 //! Computes the seq ranges that reads need, and decodes the loaded rows into messages (semantics 6.6).
 
 use super::read::empty_response;
+use crate::clock::AgeClock;
 use crate::ids::{ChannelNo, SlotId};
 use crate::shard_msg::ReadResponse;
 use crate::store::retention::SeqSet;
@@ -87,7 +88,7 @@ pub(super) fn decode_points(
     results: Vec<QueryResult>,
     seqs: &[u64],
     last_seq: u64,
-    now_ms: u64,
+    clock: AgeClock,
 ) -> Option<ReadResponse> {
     let mut records = Vec::new();
     for (point, seq) in results.into_iter().zip(seqs) {
@@ -95,7 +96,7 @@ pub(super) fn decode_points(
             records.push(Record::decode(*seq, &row).ok()?);
         }
     }
-    records.retain(|r| !r.is_expired(now_ms));
+    records.retain(|r| !clock.has_expired(r));
     Some(ReadResponse { last: last_seq, records, ..empty_response(Ok(())) })
 }
 
@@ -109,7 +110,7 @@ pub(super) fn decode_rows(
     viewer: Option<(&Text, u64)>,
     last_seq: u64,
     limit: u64,
-    now_ms: u64,
+    clock: AgeClock,
 ) -> Option<ReadResponse> {
     let mut results = results.into_iter();
     let (rows, more) = results.next()?.into_page().ok()?;
@@ -124,7 +125,7 @@ pub(super) fn decode_rows(
         }
         scanned = (scanned.0.min(record.seq), scanned.1.max(record.seq));
         // Expired messages are hidden, but they still count toward the window, which is a seq range (semantics 6.6.3).
-        if !record.is_expired(now_ms) {
+        if !clock.has_expired(&record) {
             records.push(record);
         }
     }

@@ -102,6 +102,10 @@ impl Channels {
             Some(staged) => {
                 let hash = staged.key.is_some().then_some(staged.payload_hash);
                 channel.write_entry_rows(ctx, &mut self.scratch, entry.index, row, &staged.record, hash);
+                if hash.is_some() {
+                    // The message may reuse the dedup key of an erased message that is being pruned.
+                    self.pruner.preserve_dedup_key(&self.scratch);
+                }
                 if let readers @ 1.. = recent_cache::reader_count(ctx) {
                     let cached = &mut channel.outgoing.hook_tasks.get_or_insert_default().cached_rows;
                     self.recent_cache.add(ctx, cached, entry.index, row, readers);

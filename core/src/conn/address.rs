@@ -2,7 +2,7 @@
 //! (docs/internals/architecture.md). In this file, an *address* is a [`Network`]: one IPv4 address or one IPv6 /64
 //! prefix.
 //!
-//! Both rates are limited by token buckets. Each bucket is stored as the time at which it will be full again.
+//! The rates are limited by token buckets. Each bucket is stored as the time at which it will be full again.
 
 use crate::config::AddressLimits;
 use crate::limits;
@@ -25,6 +25,8 @@ struct AddressState {
     connects_refill_at: Instant,
     /// When the failed login bucket is full again.
     failed_logins_refill_at: Instant,
+    /// When the bucket of wrong manager tokens is full again.
+    manager_guesses_refill_at: Instant,
     /// Number of unauthenticated connections from this address.
     unauthenticated: u32,
 }
@@ -32,7 +34,9 @@ struct AddressState {
 impl AddressState {
     /// Returns `true` if the state is equivalent to that of an unknown address, so the entry can be evicted.
     fn is_idle(self, now: Instant) -> bool {
-        self.unauthenticated == 0 && self.connects_refill_at <= now && self.failed_logins_refill_at <= now
+        self.unauthenticated == 0
+            && self.connects_refill_at <= now
+            && self.failed_logins_refill_at.max(self.manager_guesses_refill_at) <= now
     }
 }
 
@@ -43,6 +47,8 @@ pub(super) struct AddressLimiter {
     /// Minimum average time between failed logins of one address on this shard. If logins from an address fail more
     /// often, and the address has used up its burst allowance, the responses to its failed logins are delayed.
     failed_login_interval: Duration,
+    /// Minimum average time between failed logins as the manager of one address on this shard.
+    manager_guess_interval: Duration,
     states: Map<Network, AddressState>,
     /// The keys of `states`, each exactly once, in the order in which they are checked for eviction.
     eviction_queue: VecDeque<Network>,
@@ -60,6 +66,7 @@ impl AddressLimiter {
         Self {
             limits,
             failed_login_interval,
+            manager_guess_interval: limits::MANAGER_GUESS_INTERVAL * u32::from(shards.max(1)),
             states: Map::with_hasher(hasher(hash_seed)),
             eviction_queue: VecDeque::new(),
         }
@@ -87,7 +94,12 @@ impl AddressLimiter {
     /// per-shard limits still apply to the connection.
     pub fn try_connect(&mut self, now: Instant, network: Network) -> Result<Option<Network>, ConnectRateExceeded> {
         self.evict_idle(now);
-        let fresh = AddressState { connects_refill_at: now, failed_logins_refill_at: now, unauthenticated: 0 };
+        let fresh = AddressState {
+            connects_refill_at: now,
+            failed_logins_refill_at: now,
+            manager_guesses_refill_at: now,
+            unauthenticated: 0,
+        };
         let existing = self.states.get(&network).copied();
         let mut state = existing.unwrap_or(fresh);
         let AddressLimits { connects_per_second, connect_burst, .. } = self.limits;
@@ -118,6 +130,20 @@ impl AddressLimiter {
         // Cap the refill time, so that an address whose logins have failed for hours recovers as quickly as any other.
         state.failed_logins_refill_at = (refill_at + self.failed_login_interval).min(now + burst_window + delay_max);
         refill_at.since(now).saturating_sub(burst_window)
+    }
+
+    /// Returns `false` if the address has sent too many wrong manager tokens, so that its login as the manager must be
+    /// rejected even if the token is correct. Otherwise, counts the login if its token is wrong.
+    ///
+    /// Delaying only the failures, as for other users, would not slow an attacker who treats a delay as a failure.
+    pub fn try_manager_login(&mut self, now: Instant, network: Network, is_correct: bool) -> bool {
+        let Some(state) = self.states.get_mut(&network) else { return true };
+        let refill_at = state.manager_guesses_refill_at.max(now) + self.manager_guess_interval;
+        let is_allowed = refill_at.since(now) <= self.manager_guess_interval * limits::MANAGER_GUESS_BURST;
+        if is_allowed && !is_correct {
+            state.manager_guesses_refill_at = refill_at;
+        }
+        is_allowed
     }
 
     /// Stops counting a connection that has logged in or closed.

@@ -38,12 +38,13 @@ impl Conns {
     ) {
         let sessions = self.map.len().saturating_sub(self.unauthenticated.len() + self.refused.len());
         let Some(conn) = self.map.get_mut(&id) else { return };
-        // An imported message was already delivered by the server that it came from.
-        if delivery.record.is_imported() {
+        // An imported message was already delivered by the server that it came from. A deleted message must not
+        // reach any further client.
+        if delivery.record.is_imported() || ctx.is_deleted(&delivery.record) {
             return;
         }
         // Write nothing to a connection that is not active. Do not write an expired message either (semantics 4.7).
-        if conn.state != ConnState::Active || delivery.record.is_expired(ctx.now.wall.0) {
+        if conn.state != ConnState::Active || ctx.age_clock().has_expired(&delivery.record) {
             let reason =
                 if conn.state == ConnState::Active { WithholdReason::Expired } else { WithholdReason::Closing };
             return ctx.record_delivery_step(delivery, || conn.timeline_step(id, StepKind::Withheld(reason)));

@@ -20,6 +20,7 @@ use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::string::ToString;
 use bytes::Bytes;
+use subtle::ConstantTimeEq;
 use wukong_proto::{Connect, Detection, ForeignProtocol, Frame, Protocol, ReasonCode, Send, Text, detect};
 
 /// Whether the next frame may be handled now.
@@ -212,6 +213,14 @@ impl Conns {
             Err(crypto::KeyError::Empty) => return self.refuse(ctx, id, LoginError::NoClientKey),
             Err(crypto::KeyError::Invalid) => return self.refuse(ctx, id, LoginError::InvalidClientKey),
         };
+        if let Some(network) = handshake.network.filter(|_| uid == ctx.config.manager_uid) {
+            // The user authority decides the login. This comparison only counts wrong tokens without waiting for it.
+            let expected = ctx.config.manager_token.as_ref();
+            let is_correct = expected.is_some_and(|token| bool::from(token.as_bytes().ct_eq(connect.token.as_bytes())));
+            if !self.address_limiter.try_manager_login(ctx.now.mono, network, is_correct) {
+                return self.refuse(ctx, id, LoginError::TooManyGuesses);
+            }
+        }
         handshake.client_key = key;
         handshake.client_timestamp = connect.client_timestamp;
         conn.state = ConnState::Authenticating;

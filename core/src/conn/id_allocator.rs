@@ -1,74 +1,73 @@
 //! Allocation of message IDs (decisions D14).
 //!
 //! An ID consists of 41 bits of milliseconds since 2010-11-04, 10 bits of node ID, 4 bits of shard ID, and an 8-bit
-//! counter. The time comes from `SteadyClock`, which is not affected by jumps of the wall clock.
+//! counter. The time comes from the steady clock. In this module, an ID is represented by its *unit*, which is
+//! `Unix milliseconds * IDS_PER_MS + counter`.
 //!
-//! IDs are allocated from *blocks*, each of which covers a range of time. A shard *reserves* a block by storing the
-//! block's end in the shard's *reservation row*, and uses the block only after that write is durable. After a restart,
-//! the shard continues at or above the stored end. Therefore neither a restart nor a clock that jumps back can cause a
-//! duplicate ID (INV-11).
+//! A shard uses only IDs that are durably reserved, so neither a restart nor a wrong clock can cause a duplicate ID
+//! (INV-11). There are two kinds of reservation, which use different counter values:
 //!
-//! Until the next reservation is durable, the shard uses the rest of the current block, even if its time range has
-//! passed. The timestamp of an ID can therefore be older than the time of its allocation.
+//! - A *block* has most counter values of about one second. A busy shard stores the end of its block in its
+//!   *reservation row* ahead of time. After a restart, blocks continue at the stored end.
+//! - The [`IdLease`] of the process has a few counter values of a whole hour. The shard uses them while no block covers
+//!   the current time: after a pause, or just after a restart. IDs therefore follow the time without waiting for the
+//!   disk.
 
+use crate::clock::IdLease;
 use crate::ctx::{Ctx, LoadWaiter, PersistWaiter};
 use crate::error::StoreFault;
 use crate::ids::{ID_EPOCH_MS, SlotId};
-use crate::limits;
+use crate::limits::{ID_BLOCK_MS, ID_LEASES};
 use crate::mutants::Mutant;
 use crate::output::PersistClass;
-use crate::store::keys::{self, NODE_SLOT};
-use crate::store::rows::{Counter, RowFormat, SteadyTimeRow};
+use crate::store::keys;
+use crate::store::rows::{Counter, RowFormat};
 use crate::store::{Family, Query, QueryResult};
-use crate::time::SteadyClock;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::ops::Range;
 
 /// Number of IDs per millisecond and shard.
 const IDS_PER_MS: u64 = 256;
-/// The next block is reserved when fewer than this many milliseconds of the current block remain. It is also reserved
-/// when the unused IDs of the block cover less than a quarter of this time.
-const RESERVE_AHEAD_MS: u64 = limits::ID_BLOCK_MS / 2;
+/// Number of counter values of each lease.
+const LEASE_COUNTERS: u64 = 4;
+/// Number of counter values of blocks. The higher values belong to the leases.
+const BLOCK_COUNTERS: u64 = IDS_PER_MS - LEASE_COUNTERS * ID_LEASES as u64;
+/// Multiples of this number are never used as IDs. An ID has 19 digits, and JavaScript prints at most 17 significant
+/// digits of a number. An ID that JavaScript has rounded therefore never identifies another message (decisions D22).
+const ROUNDED_ID_DIVISOR: i64 = 100;
+/// The block is extended when fewer than this many milliseconds of it remain.
+const RESERVE_AHEAD_MS: u64 = ID_BLOCK_MS / 2;
 
-/// A durably reserved range of IDs. Within a block, an ID is represented by its *unit*, which is
-/// `Unix milliseconds * IDS_PER_MS + counter`.
-#[derive(Clone, Copy, Debug)]
-struct IdBlock {
-    /// The next unused unit.
-    next: u64,
-    /// The first unit after the block.
-    end: u64,
+/// Returns the first unit at or above `from` whose time is in `times_ms` and whose counter is in `counters`.
+fn first_unit(from: u64, times_ms: Range<u64>, counters: Range<u64>) -> Option<u64> {
+    let from = from.max(times_ms.start.saturating_mul(IDS_PER_MS));
+    let (ms, counter) = (from / IDS_PER_MS, from % IDS_PER_MS);
+    let (ms, counter) =
+        if counter < counters.end { (ms, counter.max(counters.start)) } else { (ms + 1, counters.start) };
+    (ms < times_ms.end).then(|| ms * IDS_PER_MS + counter)
 }
 
-/// Allocates unique, roughly time-ordered message IDs for one shard.
-#[derive(Clone, Debug)]
+/// Allocates unique, ascending message IDs for one shard.
+#[derive(Clone, Debug, Default)]
 pub struct MessageIdAllocator {
-    current: Option<IdBlock>,
-    next_block: Option<IdBlock>,
-    /// The block that is being persisted, as a half-open range of Unix milliseconds.
-    reserving: Option<(u64, u64)>,
-    /// The end of the last reserved block, in Unix milliseconds.
-    reserved_end_ms: u64,
+    /// The end of the previous process's block in Unix milliseconds, or `None` until it is loaded.
+    block_start_ms: Option<u64>,
+    /// The durable end of this process's block in Unix milliseconds, or 0 if there is no block yet.
+    block_end_ms: u64,
+    /// The end of the block that is being persisted, in Unix milliseconds.
+    reserving_to_ms: Option<u64>,
     /// `true` if a disk sync has been requested for the reservation in flight.
     sync_requested: bool,
+    /// The unit after the last allocated one.
+    next: u64,
 }
 
 impl MessageIdAllocator {
-    /// Creates the allocator and starts loading the reservation rows of all shards of this node. Also loads the row
-    /// that stores the steady clock, which another shard may already have written since the server started.
+    /// Creates the allocator and starts loading the shard's reservation row.
     pub fn boot(ctx: &mut Ctx) -> Self {
-        let get = |key| Query::Get { family: Family::Raft, key };
-        let blocks = Query::Range {
-            family: Family::Raft,
-            from: keys::singleton(NODE_SLOT, keys::table::ID_BLOCK),
-            to: keys::table_end(NODE_SLOT, keys::table::ID_BLOCK),
-            rows_max: u32::from(u8::MAX),
-            bytes_max: limits::APPEND_BYTES_MAX as u32,
-            reverse: false,
-        };
-        let steady = get(keys::singleton(NODE_SLOT, keys::table::STEADY_TIME));
-        ctx.load(LoadWaiter::IdBlock, [get(keys::id_block(ctx.config.shard)), blocks, steady]);
-        Self { current: None, next_block: None, reserving: None, reserved_end_ms: 0, sync_requested: true }
+        ctx.load(LoadWaiter::IdBlock, [Query::Get { family: Family::Raft, key: keys::id_block(ctx.config.shard) }]);
+        Self::default()
     }
 
     /// Handles the result of the load that [`Self::boot`] started, and reserves the first block. `results` is `None` if
@@ -78,7 +77,7 @@ impl MessageIdAllocator {
     ///
     /// # Errors
     /// Returns the fault if the load failed for a reason other than corruption. No ID may be allocated in that case.
-    pub fn on_blocks_loaded(&mut self, ctx: &mut Ctx, results: Option<Vec<QueryResult>>) -> Result<(), StoreFault> {
+    pub fn on_block_loaded(&mut self, ctx: &mut Ctx, results: Option<Vec<QueryResult>>) -> Result<(), StoreFault> {
         let fault = QueryResult::fault(results.as_deref());
         // `QueryResult::fault` also returns `Corrupt` if every query succeeded. So the code below handles both success
         // and corruption, and only other failures are returned.
@@ -87,7 +86,6 @@ impl MessageIdAllocator {
         }
         let mut results = results.unwrap_or_default().into_iter();
         let end_ms = QueryResult::decode_row::<Counter>(results.next()).map(|row| row.map_or(0, |c| c.value));
-        start_steady_clock(ctx, results.next(), results.next());
         let Ok(end_ms) = end_ms else {
             // This shard's reservation row is corrupt. One corrupt disk block affects many rows and can include this
             // one, which must not take the whole shard out of service. Recover from the newest stored message IDs.
@@ -102,7 +100,9 @@ impl MessageIdAllocator {
             ctx.load(LoadWaiter::NewestMessageIds, (0..ctx.config.slots).map(newest_id_query));
             return Ok(());
         };
-        self.start(ctx, end_ms);
+        let end_ms = ctx.mutate(Mutant::IdBlockNotReserved, end_ms, 0);
+        self.block_start_ms = Some(end_ms);
+        self.start(ctx);
         Ok(())
     }
 
@@ -122,108 +122,82 @@ impl MessageIdAllocator {
         let newest_ids: Option<Vec<i64>> = results.and_then(|pages| pages.into_iter().map(newest_id).collect());
         let max_id = newest_ids.ok_or(fault)?.into_iter().max().unwrap_or(0);
         // The timestamp is above the lowest 22 bits, which hold the node ID, the shard ID and the counter.
-        self.start(ctx, (max_id.max(0) as u64 >> 22) + ID_EPOCH_MS + 2 * limits::ID_BLOCK_MS);
+        self.block_start_ms = Some((max_id.max(0) as u64 >> 22) + ID_EPOCH_MS + 2 * ID_BLOCK_MS);
+        self.start(ctx);
         Ok(())
     }
 
-    /// Reserves the first block. IDs with timestamps up to `end_ms` may already be in use.
-    fn start(&mut self, ctx: &mut Ctx, end_ms: u64) {
-        let end_ms = ctx.mutate(Mutant::IdBlockNotReserved, end_ms, 0);
-        self.reserved_end_ms = end_ms;
-        self.reserve(ctx, PersistClass::Sync);
+    /// Reserves the first block, once the reservation row is loaded and the node's clock is set.
+    pub fn start(&mut self, ctx: &mut Ctx) {
+        if let Some(start_ms) = self.block_start_ms.filter(|_| ctx.clock.is_set()) {
+            self.reserve(ctx, start_ms.max(ctx.steady_ms()).max(ID_EPOCH_MS) + ID_BLOCK_MS, PersistClass::Sync);
+        }
     }
 
     /// Returns `true` once the first block is durable and IDs can be allocated.
     #[must_use]
     pub const fn is_ready(&self) -> bool {
-        self.current.is_some()
+        self.block_end_ms > 0
     }
 
-    fn reserve(&mut self, ctx: &mut Ctx, class: PersistClass) {
-        let from = self.reserved_end_ms.max(ctx.steady_ms()).max(ID_EPOCH_MS);
-        let to = from + limits::ID_BLOCK_MS;
-        self.reserving = Some((from, to));
+    fn reserve(&mut self, ctx: &mut Ctx, to_ms: u64, class: PersistClass) {
+        let is_repeat = self.reserving_to_ms.replace(to_ms).is_some();
         self.sync_requested = class == PersistClass::Sync;
-        let row = Counter { value: to };
         let key = keys::id_block(ctx.config.shard);
-        ctx.batch().put_with(Family::Raft, &key, |out| row.encode(out));
-        ctx.persist(PersistWaiter::IdBlock, class);
+        ctx.batch().put_with(Family::Raft, &key, |out| Counter { value: to_ms }.encode(out));
+        ctx.persist(if is_repeat { PersistWaiter::SyncOnly } else { PersistWaiter::IdBlock }, class);
     }
 
-    /// Makes the reserved block available after it has become durable. The caller must resume everything that is
-    /// waiting for an ID.
+    /// Extends the block after the reservation has become durable. The caller must resume everything that is waiting
+    /// for an ID.
     pub fn on_reserved(&mut self) {
-        let Some((from, to)) = self.reserving.take() else {
-            return;
-        };
-        self.reserved_end_ms = to;
-        self.sync_requested = false;
-        let block = IdBlock { next: from * IDS_PER_MS, end: to * IDS_PER_MS };
-        if self.current.is_none() {
-            self.current = Some(block);
-        } else {
-            self.next_block = Some(block);
-        }
+        self.block_end_ms = self.reserving_to_ms.take().unwrap_or(self.block_end_ms);
     }
 
-    /// Returns a new ID, or `None` if the reserved IDs are used up. Reserves the next block when needed.
-    pub fn next_id(&mut self, ctx: &mut Ctx) -> Option<i64> {
-        let clock_unit = ctx.steady_ms().max(ID_EPOCH_MS) * IDS_PER_MS;
-        // Switch to the next block once the current one is used up or the clock has passed its end.
-        if self.next_block.is_some() && self.current.is_some_and(|b| b.next >= b.end || clock_unit >= b.end) {
-            self.current = self.next_block.take();
+    /// Returns the lowest unused unit that is reserved and not before `clock_ms`. If there is none, returns an earlier
+    /// unit from the end of the block.
+    fn find_unit(&self, clock_ms: u64, lease: Option<IdLease>) -> Option<u64> {
+        let (from, block_ms) = (self.next.max(clock_ms * IDS_PER_MS), self.block_start_ms?..self.block_end_ms);
+        let in_block = first_unit(from, block_ms.clone(), 0..BLOCK_COUNTERS);
+        if in_block == Some(from) {
+            return in_block;
         }
-        let allocated_unit = self.current.as_mut().and_then(|b| {
-            // Follow the clock while it is inside the block. After that, use up the remaining IDs.
-            let unit = if clock_unit < b.end { b.next.max(clock_unit) } else { b.next };
-            (unit < b.end).then(|| {
-                b.next = unit + 1;
-                unit
-            })
+        let in_lease = lease.and_then(|lease| {
+            let first = BLOCK_COUNTERS + u64::from(lease.index) * LEASE_COUNTERS;
+            // A burst may take the IDs of later milliseconds, but only up to the length of a block.
+            first_unit(from, lease.start_ms..lease.end_ms.min(clock_ms + ID_BLOCK_MS), first..first + LEASE_COUNTERS)
         });
-        let remaining = self.current.map_or(0, |b| b.end - b.next);
-        if self.reserving.is_none() && self.next_block.is_none() {
-            let expires_soon = self.current.is_none_or(|b| clock_unit + RESERVE_AHEAD_MS * IDS_PER_MS >= b.end);
-            if expires_soon || remaining < RESERVE_AHEAD_MS * IDS_PER_MS / 4 {
-                // If this caller got an ID, no caller is waiting for the new block. The write then needs no disk sync
-                // of its own, and becomes durable with the next one.
-                let class = if allocated_unit.is_none() { PersistClass::Sync } else { PersistClass::Lazy };
-                self.reserve(ctx, class);
-            }
-        } else if allocated_unit.is_none() && self.reserving.is_some() && !self.sync_requested {
-            // A caller is now waiting for a reservation that was written without a disk sync. Write the row again, with
-            // a sync.
-            self.sync_requested = true;
-            let key = keys::id_block(ctx.config.shard);
-            let row = Counter { value: self.reserving.map_or(self.reserved_end_ms, |(_, to)| to) };
-            ctx.batch().put_with(Family::Raft, &key, |out| row.encode(out));
-            ctx.persist(PersistWaiter::SyncOnly, PersistClass::Sync);
+        in_block.into_iter().chain(in_lease).min().or_else(|| {
+            let start_ms = block_ms.start.max(block_ms.end.saturating_sub(ID_BLOCK_MS));
+            first_unit(self.next, start_ms..block_ms.end, 0..BLOCK_COUNTERS)
+        })
+    }
+
+    /// Returns a new ID, or `None` if the reserved IDs are used up. Extends the block when needed.
+    pub fn next_id(&mut self, ctx: &mut Ctx) -> Option<i64> {
+        if !self.is_ready() {
+            return None;
         }
-        let unit = allocated_unit?;
+        let clock_ms = ctx.steady_ms().max(ID_EPOCH_MS);
+        let unit = self.find_unit(clock_ms, ctx.clock.id_lease);
+        self.next = unit.map_or(self.next, |unit| unit + 1);
+        let used_to_ms = clock_ms.max(self.next / IDS_PER_MS);
+        // If this caller got an ID, no caller is waiting for the write. It then needs no disk sync of its own, and
+        // becomes durable with the next one.
+        let class = if unit.is_some() { PersistClass::Lazy } else { PersistClass::Sync };
+        match self.reserving_to_ms {
+            None if used_to_ms + RESERVE_AHEAD_MS >= self.block_end_ms => {
+                self.reserve(ctx, used_to_ms.max(self.block_end_ms) + ID_BLOCK_MS, class);
+            }
+            // A caller is now waiting for a reservation that was written without a disk sync. Write the row again.
+            Some(to_ms) if unit.is_none() && !self.sync_requested => self.reserve(ctx, to_ms, class),
+            _ => {}
+        }
+        let unit = unit?;
         let ms = unit / IDS_PER_MS - ID_EPOCH_MS;
         let node = u64::from(ctx.config.node.0) << 12;
         let shard = u64::from(ctx.config.shard.0 & 0xf) << 8;
-        Some(((ms << 22) | node | shard | (unit % IDS_PER_MS)) as i64)
+        let id = ((ms << 22) | node | shard | (unit % IDS_PER_MS)) as i64;
+        if id % ROUNDED_ID_DIVISOR == 0 { self.next_id(ctx) } else { Some(id) }
     }
-}
-
-/// Starts the steady clock above the timestamp of every ID that any shard of this node has reserved.
-///
-/// After each server start, the first shard that calls this function stores the clock, together with the incarnation
-/// (the number of this server start). The other shards find the current incarnation in the row and reuse that clock.
-fn start_steady_clock(ctx: &mut Ctx, blocks: Option<QueryResult>, steady_row: Option<QueryResult>) {
-    let steady_row = QueryResult::decode_row::<SteadyTimeRow>(steady_row).ok().flatten();
-    let incarnation = ctx.incarnation.0;
-    if let Some(row) = steady_row.filter(|row| row.incarnation == incarnation) {
-        ctx.steady_clock = Some(row.steady);
-        return;
-    }
-    let (rows, _) = blocks.and_then(|page| page.into_page().ok()).unwrap_or_default();
-    let ends = rows.iter().filter_map(|(_, row)| Counter::decode(row).ok()).map(|c| c.value);
-    let previous_max_ms = ends.max();
-    let previous_max_ms = ctx.mutate(Mutant::IdBlockNotReserved, previous_max_ms, None);
-    let steady = SteadyClock::start(ctx.now, previous_max_ms.unwrap_or(0));
-    ctx.steady_clock = Some(steady);
-    let key = keys::singleton(NODE_SLOT, keys::table::STEADY_TIME);
-    ctx.batch().put_with(Family::Raft, &key, |out| SteadyTimeRow { incarnation, steady }.encode(out));
 }

@@ -12,6 +12,7 @@
 use super::{ConnState, Conns};
 use crate::ctx::Ctx;
 use crate::error::CloseReason;
+use crate::ids::access::Access;
 use crate::ids::{ChannelKey, ConnId};
 use crate::limits;
 use crate::map::BTreeMap;
@@ -23,6 +24,7 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use wukong_proto::Text;
 
 /// A stored message that was withheld from a lagging connection.
 #[derive(Clone, Copy, Debug)]
@@ -141,7 +143,10 @@ impl LagState {
         };
         self.page_len = missed.iter().take(count_max).take_while(fits).count().max(1);
         let seqs = missed.iter().take(self.page_len).map(|m| m.seq).collect();
-        Some((channel.clone(), ReadKind::Find { seqs, ids: Vec::new(), client_msg_nos: Vec::new() }))
+        Some((
+            channel.clone(),
+            ReadKind::Find { seqs, ids: Vec::new(), client_msg_nos: Vec::new(), from_uid: Text::EMPTY },
+        ))
     }
 
     /// Returns the first channel of the queue, to which the current page belongs, and the missed messages of that
@@ -221,7 +226,8 @@ impl Conns {
             return;
         };
         let reply_to = ctx.local_address(Reader::Lagging { conn: id });
-        let job = ReadJob { reply_to, channel, kind, events: false, viewer: conn.uid.clone() };
+        // The connection reads only messages that were already pushed to it, so its user had access to them.
+        let job = ReadJob { reply_to, channel, kind, events: false, viewer: conn.uid.clone(), access: Access::Granted };
         ctx.send_to_leader(ctx.leader_for_key(&job.channel.id), ShardRequest::Read(Box::new(job)));
     }
 

@@ -13,7 +13,7 @@ use crate::mutants::Mutant;
 use crate::shard_msg::{Delivery, ShardRequest};
 use crate::tables::Command;
 use crate::tables::user::UserCommand;
-use crate::time::{Instant, Now};
+use crate::time::Instant;
 use crate::timeline::{StepKind, TimelineStep};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -136,12 +136,15 @@ impl UnackedRecvs {
 
     /// Returns the next RECV that is due to be resent, and schedules its following retry.
     ///
-    /// Drops RECVs whose message has expired, and RECVs that have reached the retry limit. After the retry limit, the
-    /// client gets the message only by fetching it from the server.
-    fn poll_due(&mut self, now: Now, total_bytes: &mut usize) -> Option<Arc<Delivery>> {
+    /// Drops RECVs whose message has expired or is deleted, and RECVs that have reached the retry limit. After the
+    /// retry limit, the client gets the message only by fetching it from the server.
+    fn poll_due(&mut self, ctx: &Ctx, total_bytes: &mut usize) -> Option<Arc<Delivery>> {
+        let now = ctx.now;
         loop {
             let entry = self.entries.front_mut().filter(|entry| entry.due <= now.mono)?;
-            if entry.retries < limits::RECV_RETRIES_MAX && !entry.delivery.record.is_expired(now.wall.0) {
+            let record = &entry.delivery.record;
+            let is_gone = ctx.age_clock().has_expired(record) || ctx.is_deleted(record);
+            if entry.retries < limits::RECV_RETRIES_MAX && !is_gone {
                 entry.retries += 1;
                 entry.due = now.mono + limits::RECV_RETRY_INTERVAL;
                 let delivery = entry.delivery.clone();
@@ -223,7 +226,7 @@ impl Conns {
             if !conn.lagging
                 && bytes <= ctx.config.outbound_lagging / 8
                 && !conn.lag.as_ref().is_some_and(|lag| lag.is_awaiting_page())
-                && let Some(delivery) = conn.unacked.poll_due(ctx.now, &mut self.retries.bytes)
+                && let Some(delivery) = conn.unacked.poll_due(ctx, &mut self.retries.bytes)
             {
                 count += 1;
                 bytes += delivery.size() as usize;

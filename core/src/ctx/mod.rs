@@ -5,6 +5,7 @@
 //! I/O themselves. They queue outputs, which the *driver* (the runtime or the simulator) executes. A *turn* is one
 //! iteration of the shard's event loop. A *persist* is a write to the store, and a *load* is a read.
 
+mod deleted_ids;
 mod forwards;
 mod gaps;
 mod inbound_requests;
@@ -14,6 +15,7 @@ mod orphans;
 mod outbound_requests;
 pub mod rate_limit;
 mod remote;
+mod time;
 mod timeline;
 mod waiters;
 
@@ -21,6 +23,7 @@ pub(crate) use messaging::ack_unstored;
 pub use waiters::{LoadWaiter, PersistWaiter, RunKey, RunQueue, Timer};
 
 use crate::api::hooks::HookCall;
+use crate::clock::NodeClock;
 use crate::config::{BootInfo, ShardConfig, TimerKind};
 use crate::counters::Counters;
 use crate::error::StoreFault;
@@ -45,7 +48,7 @@ use crate::route::{Route, Routes};
 use crate::shard_msg::{Delivery, OfflineRecipients, ShardMsg};
 use crate::store::rows::Assignment;
 use crate::store::{Load, Query, QueryResult, WriteBatch};
-use crate::time::{Instant, Now, SteadyClock};
+use crate::time::{Instant, Now, WallTime};
 use crate::timeline::Timeline;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -126,10 +129,12 @@ pub struct Ctx {
     gaps: gaps::SendGaps,
     pub outbound_requests: outbound_requests::OutboundRequests,
     pub inbound_requests: inbound_requests::InboundRequests,
-    /// The time of the input that is being handled.
+    /// The time of the input that is being handled. `now.wall` is the node's wall clock, not the system clock.
     pub now: Now,
-    /// The clock behind [`Self::steady_ms`]. `None` until its starting value has been loaded from the store.
-    pub steady_clock: Option<SteadyClock>,
+    /// The reading of the system clock for the input that is being handled.
+    system_wall: WallTime,
+    /// The node's clocks, as the clock monitor on shard 0 has decided.
+    pub clock: NodeClock,
     pub counters: Counters,
     pub frame_bytes: FrameBytes,
     pub histograms: Histograms,
@@ -143,6 +148,8 @@ pub struct Ctx {
     persisted_at_low_space: u64,
     /// Sorted uids of the system accounts, without the built-in one. `None` until received from the leader of slot 0.
     pub system_uids: Option<Arc<[Text]>>,
+    /// The deleted messages that must not be written to clients.
+    pub deleted_ids: deleted_ids::DeletedIds,
     /// The leader of slot 0 that sent `system_uids`, and its epoch.
     pub system_uids_source: Route,
     leases: lease::Leases,
@@ -224,7 +231,8 @@ impl Ctx {
             now,
             outbound_requests: outbound_requests::OutboundRequests::default(),
             inbound_requests: inbound_requests::InboundRequests::default(),
-            steady_clock: None,
+            system_wall: now.wall,
+            clock: NodeClock::default(),
             counters: Counters::default(),
             frame_bytes: FrameBytes::default(),
             histograms: Histograms::default(),
@@ -233,6 +241,7 @@ impl Ctx {
             space_low: false,
             persisted_at_low_space: 0,
             system_uids: None,
+            deleted_ids: deleted_ids::DeletedIds::default(),
             system_uids_source: Route::default(),
             leases: lease::Leases::default(),
             contact_versions: alloc::vec![0; limits::CONTACT_CACHE_VERSION_BUCKETS],
@@ -301,12 +310,6 @@ impl Ctx {
     /// Returns the known leader of `slot`. The shard is `ShardAddr::NONE` if no leader is known.
     pub fn slot_leader(&self, slot: SlotId) -> SlotLeader {
         SlotLeader { slot, shard: self.routes.get(slot).leader }
-    }
-
-    /// Returns a time in milliseconds that never decreases. Until the steady clock is loaded, returns the wall clock
-    /// time.
-    pub fn steady_ms(&self) -> u64 {
-        self.steady_clock.map_or(self.now.wall.0, |steady_clock| steady_clock.at(self.now.mono))
     }
 
     // ---- cached user data from other shards

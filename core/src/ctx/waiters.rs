@@ -37,6 +37,8 @@ pub enum PersistWaiter {
     /// A write of a channel's Raft group: (channel index, replica instance, the token that identifies the write to the
     /// group).
     ChannelGroup(u32, u64, WriteToken),
+    /// The node's stored time.
+    Clock,
     /// The reservation of a block of message IDs.
     IdBlock,
 }
@@ -90,6 +92,8 @@ pub enum LoadWaiter {
     ChannelMissedPushes(u32, u64),
     /// Deduplication lookups: (channel index, activation, load ID).
     ChannelDedup(u32, u64, u64),
+    /// The seqs of a channel's erased messages: (channel index, activation).
+    ChannelErased(u32, u64),
     /// A page of the table of obsolete channel logs, which no longer belong to any channel.
     ObsoleteLogs,
     /// Rows of one obsolete channel log: (slot, the log's `ChannelNo`).
@@ -115,6 +119,8 @@ pub enum LoadWaiter {
     ChannelMembers(u32, u64),
     /// The rows that show whether one sender is on a user's deny list or allow list, by load ID.
     ContactCheck(u64),
+    /// The node's stored time.
+    Clock,
     /// The stored state of the message ID allocator.
     IdBlock,
     /// The newest message ID of each slot. Loaded when the stored state of the message ID allocator is corrupt.
@@ -245,7 +251,7 @@ pub enum Timer {
     /// Resumes API calls that have changed data that other shards cache. Such a call waits until the caches are
     /// invalidated or their leases have expired.
     LeaseGrants,
-    /// Discards the buffered text of streamed messages that have not been updated recently.
+    /// Saves the buffered text of idle streamed messages, and repeats the lookups of messages that events wait for.
     Streams,
     /// Wakes channels that must commit hook tasks (pending hook events) to their slot.
     HookTasks,
@@ -262,6 +268,8 @@ pub enum Timer {
     Dirty,
     /// Tells the next group of channels that a peer node is reachable again.
     PeerUp,
+    /// The next check of the node's clock.
+    Clock,
     /// Advances slot leadership transfers.
     Transfers,
     /// The next deadline of a graceful shutdown.
@@ -285,7 +293,7 @@ impl Timer {
             | Self::Leases
             | Self::LeaseGrants => TimerKind::Slot,
             Self::Calls | Self::LeaderRequests | Self::Feeds | Self::Interceptors => TimerKind::Call,
-            Self::Dirty | Self::PeerUp | Self::Transfers => TimerKind::Slot,
+            Self::Clock | Self::Dirty | Self::PeerUp | Self::Transfers => TimerKind::Slot,
             Self::Shutdown => TimerKind::Shutdown,
         }
     }

@@ -9,20 +9,23 @@
 
 use super::backoff::CallThrottle;
 use super::scan::TableScanner;
-use super::task_state::{TaskSource, TaskTable, item_bytes, task_items};
+use super::task_read::{is_expired, is_final, task_items, task_read};
+use super::task_state::{TaskSource, TaskTable, item_bytes};
 use super::task_updates::TaskUpdates;
 use crate::api::hooks::{FeedState, HookCall, HookItem, HookPayload};
 use crate::config::FeedConfig;
 use crate::ctx::{Ctx, RunKey};
 use crate::error::{Refusal, StoreFault};
-use crate::ids::{FeedKind, HookId, SlotId};
+use crate::ids::access::Access;
+use crate::ids::{ChannelKey, FeedKind, HookId, SlotId};
 use crate::limits;
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
 use crate::observation::Observation;
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse, Reader, ShardRequest};
+use crate::slot::Slots;
 use crate::store::QueryResult;
-use crate::store::hooks::{DeadLetterCause, HookTask, TaskSubject};
+use crate::store::hooks::{DeadLetterCause, HookTask};
 use crate::store::keys::{self, table};
 use crate::store::rows::RowFormat;
 use crate::tables::hooks::HookChange;
@@ -195,7 +198,7 @@ impl HookDispatcher {
 
     /// Handles timeouts, and starts the scans, reads and calls that can start now. Returns the time at which `run` must
     /// be called again, or `NEVER`.
-    pub fn run(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates, shutting_down: bool) -> Instant {
+    pub fn run(&mut self, ctx: &mut Ctx, slots: &Slots, updates: &mut TaskUpdates, shutting_down: bool) -> Instant {
         let (now, feed) = (ctx.now.mono, self.config.feed);
         while let Some(id) = self.calls.keys().next().copied().filter(|_| self.call_deadline() <= now) {
             self.on_result(ctx, updates, id, &super::TIMED_OUT);
@@ -216,6 +219,8 @@ impl HookDispatcher {
             }
             if self.needs_system_accounts(ctx) {
                 ctx.wait_for_lease(RunKey::Feeds);
+            } else if self.may_miss_deletions(ctx, slots) {
+                next_run_at = next_run_at.min(now + limits::LEASE_RENEW_INTERVAL);
             } else {
                 next_run_at =
                     next_run_at.min(self.probe_poison_candidate(ctx, updates)).min(self.start_calls(ctx, updates));
@@ -242,6 +247,14 @@ impl HookDispatcher {
         is_needed && (ctx.system_uids.is_none() || !ctx.check_system_lease())
     }
 
+    /// Returns whether the feed must wait because this shard may have been deposed. A new leader could have deleted
+    /// messages that this feed holds in memory. By the time that leader acknowledges the deletion, this function
+    /// returns `true`.
+    fn may_miss_deletions(&self, ctx: &Ctx, slots: &Slots) -> bool {
+        let has_messages = self.config.feed.kind != FeedKind::Status && !self.tasks.by_id.is_empty();
+        has_messages && !ctx.config.is_standalone() && slots.may_be_deposed(ctx)
+    }
+
     /// Returns the time at which the oldest call in flight times out, or `NEVER` if there is no call.
     fn call_deadline(&self) -> Instant {
         self.calls.values().next().map_or(Instant::NEVER, |call| call.started_at + self.config.timeout)
@@ -258,7 +271,7 @@ impl HookDispatcher {
                 return self.throttle.probe_backoff.retry_at;
             }
             self.tasks.poison_candidates.pop_front();
-            if self.tasks.drop_stale_items(task_id) {
+            if self.tasks.drop_stale_items(ctx, task_id) {
                 continue;
             }
             match self.tasks.by_id.get(&task_id).and_then(|state| state.items.front()) {
@@ -333,9 +346,7 @@ impl HookDispatcher {
         state.stale = false;
         let (is_probe, pending_to) = (state.poison_failures.is_some(), state.pending_to());
         let items = match &state.source {
-            TaskSource::Stored {
-                task: HookTask { subject: TaskSubject::Log { channel, generation, .. }, .. }, ..
-            } => {
+            TaskSource::Stored { task, .. } => {
                 // After a read has found corrupt data, read one message at a time to identify the corrupt message.
                 let count_max = if is_probe || state.corrupt_reads > 0 {
                     1
@@ -343,21 +354,28 @@ impl HookDispatcher {
                     self.config.batch_size.max(ctx.config.page_sizes.push)
                 };
                 let (from, to) = (state.delivered_to + 1, pending_to.min(state.delivered_to + u64::from(count_max)));
-                let item_count = (to - state.delivered_to) as usize;
-                self.last_read_id += 1;
-                self.reads
-                    .insert(self.last_read_id, PendingRead { task_id, item_count, started_at: ctx.now.mono, is_probe });
-                let reply_to = ctx.local_address(Reader::Feed { feed: self.config.feed, read_id: self.last_read_id });
-                let kind = ReadKind::Log { generation: *generation, from, to };
-                let job = ReadJob { reply_to, channel: channel.clone(), kind, events: false, viewer: Text::EMPTY };
-                ctx.send_to_leader(ctx.leader_for_key(&channel.id), ShardRequest::Read(Box::new(job)));
-                return item_count;
+                if let Some((channel, kind)) = task_read(task, from, to) {
+                    let item_count = (to - state.delivered_to) as usize;
+                    let read = PendingRead { task_id, item_count, started_at: ctx.now.mono, is_probe };
+                    self.start_read(ctx, read, channel, kind);
+                    return item_count;
+                }
+                task_items(ctx, &self.config, task, ReadResponse::empty(Ok(())))
             }
-            TaskSource::Stored { task, .. } => task_items(ctx, &self.config, task, Vec::new()),
+            TaskSource::Transient { item, .. } if is_expired(ctx, item) => VecDeque::new(),
             TaskSource::Transient { item, .. } => VecDeque::from([(pending_to, (**item).clone())]),
         };
         self.on_items(ctx, updates, task_id, items, pending_to);
         0
+    }
+
+    fn start_read(&mut self, ctx: &mut Ctx, read: PendingRead, channel: ChannelKey, kind: ReadKind) {
+        self.last_read_id += 1;
+        self.reads.insert(self.last_read_id, read);
+        let reply_to = ctx.local_address(Reader::Feed { feed: self.config.feed, read_id: self.last_read_id });
+        let (leader, events) = (ctx.leader_for_key(&channel.id), matches!(kind, ReadKind::Message(_)));
+        let job = ReadJob { reply_to, channel, kind, events, viewer: Text::EMPTY, access: Access::Granted };
+        ctx.send_to_leader(leader, ShardRequest::Read(Box::new(job)));
     }
 
     /// Handles the response to a log read. A failed read is retried later. A message that is repeatedly found corrupt
@@ -366,10 +384,13 @@ impl HookDispatcher {
         let Some(PendingRead { task_id, item_count: requested, .. }) = self.reads.remove(&read_id) else { return };
         let Some(state) = self.tasks.by_id.get_mut(&task_id) else { return };
         let TaskSource::Stored { task, .. } = &state.source else { return };
-        if response.result.is_ok() {
-            // If the log was deleted, the read returns no messages. In that case, skip the whole requested range.
-            let read_to = response.records.last().map_or(state.delivered_to + requested as u64, |record| record.seq);
-            let items = task_items(ctx, &self.config, task, response.records);
+        if is_final(&response) {
+            // If the log was deleted, the read returns no messages. In that case, skip the whole requested range. The
+            // position of a stream end is not a seq.
+            let (last, is_stream) = (response.records.last(), task.feed.kind == FeedKind::Stream);
+            let read_to = last.filter(|_| !is_stream).map_or(state.delivered_to + requested as u64, |r| r.seq);
+            state.expiring_message = last.filter(|r| is_stream && r.expire > 0).cloned().map(Box::new);
+            let items = task_items(ctx, &self.config, task, response);
             return self.on_items(ctx, updates, task_id, items, read_to);
         }
         state.corrupt_reads += u8::from(response.result == Err(Refusal::Store(StoreFault::Corrupt)));
@@ -411,7 +432,7 @@ impl HookDispatcher {
             && bytes <= limits::HOOK_CALL_BYTES
             && let Some(task_id) = self.tasks.ready.pop(self.throttle.newest_first)
         {
-            if self.tasks.drop_stale_items(task_id) {
+            if self.tasks.drop_stale_items(ctx, task_id) {
                 continue;
             }
             let Some(state) = self.tasks.by_id.get(&task_id) else { continue };

@@ -18,10 +18,9 @@ pub mod intercept;
 pub mod offline;
 mod outcome;
 mod scan;
+pub mod task_read;
 mod task_state;
 mod task_updates;
-
-pub use task_state::task_items;
 
 use crate::api::hooks::{FeedState, HookItem, HookResult};
 use crate::ctx::{Ctx, RunKey, Timer};
@@ -186,7 +185,7 @@ impl Feeds {
         self.scheduled = false;
         let mut next_run_at = Instant::NEVER;
         for dispatcher in self.dispatchers.values_mut() {
-            next_run_at = next_run_at.min(dispatcher.run(ctx, &mut self.updates, self.shutting_down));
+            next_run_at = next_run_at.min(dispatcher.run(ctx, slots, &mut self.updates, self.shutting_down));
         }
         next_run_at = next_run_at.min(self.updates.flush(ctx, slots, self.shutting_down));
         ctx.arm(Timer::Feeds, &mut self.timer_at, next_run_at);

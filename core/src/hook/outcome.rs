@@ -186,6 +186,9 @@ fn count_over_age(ctx: &Ctx, state: &TaskState, max_retry_age: Duration) -> usiz
         TaskSource::Stored { task, .. } => task.since_ms,
         TaskSource::Transient { expires_at, .. } => return usize::from(*expires_at <= ctx.now.mono),
     };
+    if !ctx.clock.is_set() {
+        return 0;
+    }
     let age = |item: &HookItem| {
         let stored_ms = if let HookItem::Stored { record, .. } = item { record.steady_ms() } else { 0 };
         Duration::from_millis(ctx.steady_ms().saturating_sub(stored_ms.max(since_ms)))

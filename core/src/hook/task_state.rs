@@ -16,15 +16,14 @@
 //!
 //! A task whose read fails is also delayed, and is then read again.
 
-use super::offline;
+use super::task_read::is_expired;
 use super::task_updates::TaskUpdates;
 use crate::api::hooks::{FeedCounts, HookItem};
-use crate::config::FeedConfig;
 use crate::ctx::Ctx;
-use crate::ids::{ChannelKey, FeedKind, SlotId};
+use crate::ids::{ChannelKey, SlotId};
 use crate::limits;
 use crate::map::{BTreeMap, BTreeSet};
-use crate::store::hooks::{HookTask, OfflineRecipient, TaskSubject};
+use crate::store::hooks::{HookTask, OfflineRecipient};
 use crate::store::{Record, keys};
 use crate::tables::hooks::HookChange;
 use crate::time::Instant;
@@ -32,28 +31,6 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
-
-/// Builds the items of `task`, each with its position. For a log task, `records` holds the messages that were read from
-/// the log.
-pub fn task_items(ctx: &Ctx, config: &FeedConfig, task: &HookTask, records: Vec<Record>) -> VecDeque<(u64, HookItem)> {
-    match &task.subject {
-        TaskSubject::Log { channel, offline, .. } => {
-            let to_item = |record: Record| match task.feed.kind {
-                FeedKind::Offline => Some((record.seq, offline::build_item(ctx, config, channel, &record, offline)?)),
-                _ => config
-                    .accepts_record(&record)
-                    .then(|| (record.seq, HookItem::Stored { channel: channel.clone(), record })),
-            };
-            let mut items = VecDeque::with_capacity(records.len());
-            items.extend(records.into_iter().filter_map(to_item));
-            items
-        }
-        TaskSubject::Status { uid, lines } => (task.delivered_to + 1..)
-            .zip(lines.iter().map(|line| HookItem::Status { uid: uid.clone(), line: *line }))
-            .collect(),
-        TaskSubject::Stream(stream) => VecDeque::from([(task.pending_to, HookItem::Stream(stream.clone()))]),
-    }
-}
 
 /// Returns the approximate size of `item` in bytes, in memory or in a call.
 pub(super) fn item_bytes(item: &HookItem) -> usize {
@@ -106,6 +83,8 @@ pub(super) struct TaskState {
     pub in_call: bool,
     /// Whether some of the messages in `items` may have been deleted since they were read.
     pub stale: bool,
+    /// For the end of a stream, the message that the lane belongs to, if that message has an expiry time.
+    pub expiring_message: Option<Box<Record>>,
     /// Whether the task is in no queue because it has nothing to deliver or waits for its dead letter to be recorded.
     idle: bool,
     /// This task's contribution to `TaskTable::memory_units`.
@@ -122,6 +101,12 @@ impl TaskState {
     /// [`Self::dead_lettered_to`].
     pub const fn is_awaiting_dead_letter(&self) -> bool {
         matches!(&self.source, TaskSource::Stored { task, .. } if task.delivered_to < self.dead_lettered_to)
+    }
+
+    /// Returns whether an item in memory may belong to a message that was deleted or has expired since it was read.
+    fn has_outdated_items(&self, ctx: &Ctx) -> bool {
+        let is_stale = self.stale || self.expiring_message.as_ref().is_some_and(|m| ctx.age_clock().has_expired(m));
+        self.items.iter().any(|(_, item)| is_stale || is_expired(ctx, item))
     }
 
     /// Removes the first `count` items. Returns the position before the next item, or `read_to` if no item is left.
@@ -249,6 +234,7 @@ impl TaskTable {
             corrupt_reads: 0,
             in_call: false,
             stale: false,
+            expiring_message: None,
             idle: true,
             memory_units: [0; 2],
         };
@@ -317,18 +303,16 @@ impl TaskTable {
     /// read again before its next call.
     pub fn mark_stale(&mut self, key: &ChannelKey) {
         for state in self.by_id.values_mut() {
-            if let TaskSource::Stored { task: HookTask { subject: TaskSubject::Log { channel, .. }, .. }, .. } =
-                &state.source
-            {
-                state.stale |= channel == key;
+            if let TaskSource::Stored { task, .. } = &state.source {
+                state.stale |= task.channel() == Some(key);
             }
         }
     }
 
-    /// If the task is stale, drops its items, requeues it for another read and returns `true`. The task must not be in
-    /// any queue.
-    pub fn drop_stale_items(&mut self, task_id: u64) -> bool {
-        let Some(state) = self.by_id.get_mut(&task_id).filter(|state| state.stale && !state.items.is_empty()) else {
+    /// If the task is stale or one of its items has expired, drops its items, requeues it for another read and returns
+    /// `true`. The task must not be in any queue.
+    pub fn drop_stale_items(&mut self, ctx: &Ctx, task_id: u64) -> bool {
+        let Some(state) = self.by_id.get_mut(&task_id).filter(|state| state.has_outdated_items(ctx)) else {
             return false;
         };
         state.items = VecDeque::new();

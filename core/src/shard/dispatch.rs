@@ -69,6 +69,7 @@ impl Shard {
                     ctx.routes.clear_leaders_if(|route_slot, leader| route_slot == slot && leader == from)
                 }
                 Notification::TransferReadiness { links } => self.on_transfer_readiness(from.node(), links),
+                Notification::Clock(msg) => self.on_clock_msg(from, *msg),
                 Notification::PresenceResync(resync) => users.on_presence_resync(ctx, from, resync),
                 Notification::Registered { slot, epoch, missed } => conns.on_registered(ctx, slot, epoch, missed),
                 // Ignore a kick from a previous slot leader if the current leader has already accepted the connection's
@@ -128,9 +129,7 @@ impl Shard {
                 self.with_calls(|calls, env| calls.start(env, reply_to, *request))
             }
             ShardRequest::Propose { reply_to, slot, command } => {
-                // `Register` stores a message's *audience*, the users who may see the message. Accept this command even
-                // if the write queue is full. The message itself is already stored, and without the audience row, later
-                // updates of the message (its events) would reach other users too.
+                // `Register` belongs to a message that is already stored, so accept it even if the write queue is full.
                 let is_required = matches!(*command, Command::Events(EventCommand::Register { .. }));
                 if (ctx.is_write_queue_full() && !is_required)
                     || !slots.propose(ctx, slot, *command, SlotWaiter::RemoteCall(reply_to))
@@ -197,6 +196,9 @@ impl Shard {
             }
             ShardResponse::Read { reader: Reader::Call { call, part }, response } => {
                 self.with_calls(|calls, env| calls.on_read(env, call, part, response))
+            }
+            ShardResponse::Read { reader: Reader::Event { lookup_id }, response } => {
+                channels.on_message_missing(ctx, slots, lookup_id, response.result)
             }
             ShardResponse::Read { reader: Reader::Lagging { conn }, response } => {
                 conns.on_catch_up_page(ctx, conn, *response)

@@ -90,8 +90,11 @@ impl Shard {
             let moved = route.epoch > leader_request.epoch && route.leader != ShardAddr::NONE;
             return Some(if moved { RejectReason::Moved(route) } else { RejectReason::NoLeader });
         }
-        // This shard starts no API calls during shutdown. `NoLeader` tells the requester to wait for the next leader.
-        if self.shutdown_deadline.is_some() && leader_request.request.is_call() {
+        // This shard starts no API calls and accepts no message events during shutdown. `NoLeader` tells the requester
+        // to wait for the next leader.
+        if self.shutdown_deadline.is_some()
+            && matches!(leader_request.request, ShardRequest::Call { .. } | ShardRequest::Event(_))
+        {
             return Some(RejectReason::NoLeader);
         }
         (leader_request.deadline <= self.ctx.now.mono).then_some(RejectReason::Busy)

@@ -6,6 +6,7 @@
 use super::Shard;
 use crate::anti_entropy::AntiEntropyEnv;
 use crate::channel::dirty;
+use crate::clock_monitor::ClockMonitor;
 use crate::ids::Epoch;
 use crate::ids::ShardAddr;
 use crate::ids::{Incarnation, LinkClass, LinkEnd, NodeId, PeerProcess, SlotId};
@@ -126,6 +127,9 @@ impl Shard {
     /// peer in order, without gaps or duplicates.
     fn on_link_up(&mut self, peer: PeerProcess) {
         self.ctx.open_credit_windows(peer.addrs());
+        if let Some(process) = peer.addrs().next().filter(|_| self.clock_monitor.is_some()) {
+            ClockMonitor::probe(&mut self.ctx, process);
+        }
         self.conns.resync_presence(&mut self.ctx);
         let slots = self.led_slot_epochs((0..self.ctx.config.slots).map(SlotId));
         for to in peer.addrs() {
@@ -189,8 +193,10 @@ impl Shard {
 
     /// Notifies all reachable shards that this shard has started or stopped leading `slot`. Updates this shard's own
     /// routing table immediately.
+    ///
+    /// Until the node's clock is set, the shard announces nothing, so that it gets no messages to stamp or to read.
     pub(super) fn announce_leadership(&mut self, slot: SlotId) {
-        if self.ctx.config.is_standalone() {
+        if self.ctx.config.is_standalone() || !self.ctx.clock.is_set() {
             return;
         }
         self.wake_transfers();
@@ -210,7 +216,9 @@ impl Shard {
         }
     }
 
-    fn led_slot_epochs(&self, candidates: impl Iterator<Item = SlotId>) -> Vec<(SlotId, Epoch)> {
+    /// Returns the slots among `candidates` whose leadership this shard announces, each with its epoch.
+    pub(super) fn led_slot_epochs(&self, candidates: impl Iterator<Item = SlotId>) -> Vec<(SlotId, Epoch)> {
+        let candidates = candidates.filter(|_| self.ctx.clock.is_set());
         candidates.filter_map(|slot| Some((slot, self.slots.leader_epoch(slot)?))).collect()
     }
 }

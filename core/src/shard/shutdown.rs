@@ -1,6 +1,7 @@
 //! Graceful shutdown. The shard transfers the leadership of its slots, closes its client connections, and writes the
 //! distribution progress of its channels to disk. That progress is the seq up to which a channel has pushed its
-//! messages to their recipients. Once it is stored, the next process has nothing to redeliver.
+//! messages to their recipients. Once it is stored, the next process has nothing to redeliver. The shard also saves the
+//! buffered text of open streams.
 //!
 //! These steps must finish within the *grace period*, `SHUTDOWN_GRACE`.
 
@@ -80,6 +81,7 @@ impl Shard {
     pub(super) fn flush_for_shutdown(&mut self) {
         let Some(deadline) = self.shutdown_deadline else { return };
         let now = self.ctx.now.mono;
+        self.channels.close_streams(&mut self.ctx, &mut self.slots);
         while !self.is_flushed()
             && now < deadline
             && now >= self.shutdown_flush.next_pass_at

@@ -58,6 +58,7 @@ impl StateMachine for Shard {
         let has_link_traffic = view.link_counters().frames_out > 0;
         let counters = view.counters().iter().chain(view.frame_bytes().iter());
         MetricsSnapshot {
+            clock: view.clock(),
             histograms: view.histograms().clone(),
             counters: counters.chain(view.shard_link_counters().iter().filter(|_| has_link_traffic)).collect(),
             links: view.link_counters().iter().filter(|_| has_link_traffic).collect(),

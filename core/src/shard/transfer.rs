@@ -34,7 +34,7 @@ enum TransferPhase {
     DrainCalls,
     /// Waiting for the slot's channels to finish their SENDs.
     DrainSends,
-    /// Waiting for other leader requests and slot commands to finish.
+    /// Waiting for other leader requests and slot commands to finish, and for the text of open streams to be saved.
     DrainRequests,
     /// Waiting for the target to be elected.
     Election,
@@ -301,6 +301,8 @@ impl Shard {
             return;
         }
         while transfer.phase != TransferPhase::Election {
+            let is_text_saved = transfer.phase != TransferPhase::DrainRequests
+                || self.channels.save_slot_streams(&mut self.ctx, &mut self.slots, slot);
             let drained = match transfer.phase {
                 TransferPhase::DrainCalls => !self.ctx.inbound_requests.is_serving(slot, true),
                 TransferPhase::DrainSends => {
@@ -308,8 +310,15 @@ impl Shard {
                 }
                 _ => !self.ctx.inbound_requests.is_serving(slot, false) && !self.slots.is_applying(slot),
             };
-            if !drained && now < transfer.deadline {
+            if !(drained && is_text_saved) && now < transfer.deadline {
                 break;
+            }
+            // Never give up the leadership with unsaved text. A shutdown keeps waiting, up to its own deadline.
+            if !is_text_saved && self.shutdown_deadline.is_some() {
+                break;
+            }
+            if !is_text_saved {
+                return self.finish_transfer(slot, transfer);
             }
             if !drained
                 && transfer.cause == TransferCause::Balance

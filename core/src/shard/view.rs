@@ -1,6 +1,7 @@
 //! Read-only access to a shard's state, for metrics, administration and tests.
 
 use super::Shard;
+use crate::clock::ClockStatus;
 use crate::conn::stats::ConnStats;
 use crate::counters::Counters;
 use crate::histograms::{FrameBytes, Histograms};
@@ -37,6 +38,7 @@ impl<'a> ShardView<'a> {
         let grace_expired = shard.shutdown_deadline.is_some_and(|deadline| shard.ctx.now.mono >= deadline);
         (grace_expired
             || (shard.is_flushed()
+                && !shard.channels.has_streams()
                 && shard.calls.is_empty()
                 && shard.ctx.outbound_requests.call_count() == 0
                 && shard.feeds.is_shut_down()))
@@ -76,6 +78,12 @@ impl<'a> ShardView<'a> {
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterReport> {
         Some(self.shard.cluster.as_ref()?.report(&self.shard.ctx, &self.shard.slots))
+    }
+
+    /// Returns the status of the node's clock.
+    #[must_use]
+    pub const fn clock(&self) -> ClockStatus {
+        self.shard.ctx.clock.status
     }
 
     /// Returns the latency histograms and the refusal counts.

@@ -166,7 +166,7 @@ impl Slots {
     ///
     /// Checking the Raft role is not enough. After a stall, a process reads old heartbeat acks from its sockets and
     /// still believes that it is the leader.
-    fn may_be_deposed(&self, ctx: &Ctx) -> bool {
+    pub fn may_be_deposed(&self, ctx: &Ctx) -> bool {
         self.slots.values().any(|slot| {
             let (Some(epoch), Some(group)) = (self.leader_epoch(slot.id), &slot.group) else { return false };
             let is_confirmed =

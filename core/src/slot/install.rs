@@ -77,7 +77,7 @@ impl Slot {
     }
 
     /// Deletes the staged rows and the `SNAPSHOT` row that marks them as complete. Their tables have adjacent ids.
-    fn delete_staged(&self, ctx: &mut Ctx) {
+    pub(super) fn delete_staged(&self, ctx: &mut Ctx) {
         let from = keys::singleton(self.id, keys::table::SNAPSHOT);
         let to = keys::table_end(self.id, keys::table::SNAPSHOT_ROW);
         ctx.batch().delete_range(Family::Raft, &from, &to);

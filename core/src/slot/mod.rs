@@ -18,6 +18,7 @@ mod slots;
 mod snapshot;
 pub mod sweep;
 mod transfer;
+mod truncate;
 
 pub use report::SlotReport;
 pub use slots::{SlotWaiter, Slots};

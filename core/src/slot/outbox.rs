@@ -11,10 +11,12 @@
 
 use super::slots::{SlotWaiter, Slots};
 use crate::ctx::{Ctx, LoadWaiter, Timer};
+use crate::error::StoreFault;
 use crate::ids::{Address, ChannelKey, SlotId, channel, channel_type, slot_of};
 use crate::limits;
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
+use crate::observation::Observation;
 use crate::reclaim::mark_unscanned;
 use crate::shard_msg::{MembershipsRequest, OutboxPartId, ShardRequest, ShardResponse};
 use crate::store::lists::{MembershipChange, OutboxEntry};
@@ -177,9 +179,11 @@ impl Outbox {
             self.load_cursors.remove(&slot);
         }
         for (key, row) in rows {
-            // Skip a corrupt row, so that the other rows of the page are still processed.
+            // Report a corrupt row and skip it, so that the other rows of the page are still processed.
             if let (Some(index), Ok(outbox_entry)) = (keys::parse_numbered(&key), OutboxEntry::decode(&row)) {
                 self.add(ctx, slots, slot, index, Box::new(outbox_entry));
+            } else {
+                ctx.observe(Observation::StoreFailed { fault: StoreFault::Corrupt });
             }
         }
     }

@@ -203,6 +203,8 @@ pub(super) struct Slot {
     /// The writes of applied rows that are not durable yet, oldest first. Each item is the applied index after the
     /// write, and the keys that were written.
     persists_in_flight: VecDeque<(u64, Vec<Bytes>)>,
+    /// The applied index after the last completed write of applied rows, or 0 before the first such write.
+    persisted_applied: u64,
     /// The keys of each row load in flight, by load number.
     loads: BTreeMap<u64, Vec<Bytes>>,
     next_load: u64,
@@ -292,6 +294,7 @@ impl Slots {
                     last_proposal: 0,
                     confirmations: Confirmations::default(),
                     persists_in_flight: VecDeque::new(),
+                    persisted_applied: 0,
                     loads: BTreeMap::new(),
                     next_load: 0,
                     read_retries: Vec::new(),
@@ -699,6 +702,9 @@ impl Slot {
             }
             let entry = self.queue.pop_front().expect("the queue has a front entry");
             for (key, value) in puts {
+                if ctx.has_mutant(Mutant::EventsOutliveMessage) && value.is_none() && key[2] == keys::table::EVENTS {
+                    continue;
+                }
                 if let Some(outgoing) = self.outgoing_snapshot.as_mut() {
                     // Save the row's old value for the snapshot that is being sent. A command writes a row without
                     // reading it only if the row is new (see `Command::apply`), so its old value is `None`.
@@ -739,9 +745,15 @@ impl Slot {
         }
     }
 
+    /// Returns an index up to which the effects of all entries are durable.
+    pub(super) fn durable_applied(&self) -> u64 {
+        if self.persists_in_flight.is_empty() { self.applied } else { self.persisted_applied }
+    }
+
     fn on_applied_persisted(&mut self, ctx: &mut Ctx, outcomes: &mut VecDeque<(SlotWaiter, Outcome)>) {
         let (applied, written) =
             self.persists_in_flight.pop_front().expect("a write of applied rows completed, but none was in flight");
+        self.persisted_applied = applied;
         for key in &written {
             self.overlay.on_persisted(key);
         }

@@ -280,6 +280,12 @@ impl Slot {
         self.step(ctx, outcomes, Input::SnapshotTaken { snapshot, keep: u64::MAX });
     }
 
+    /// Returns `true` if a snapshot is being sent to a follower that has not finished restoring it.
+    pub(super) fn is_sending_snapshot(&self) -> bool {
+        let is_restoring = |sending: &OutgoingSnapshot| self.snapshot_followers.iter().any(|(to, _)| *to == sending.to);
+        self.outgoing_snapshot.as_ref().is_some_and(is_restoring)
+    }
+
     /// Moves the followers that have finished restoring their snapshot to `restored`.
     ///
     /// A follower resumes fetching entries only after its restore has finished. So the restore is complete once the

@@ -6,17 +6,15 @@
 //! as separate events. Each stored event gets a seq, which counts the stored events of its message and is unrelated to
 //! message seqs.
 //!
-//! [`MessageEvents`] stores the state of each lane, and [`StreamSession`] stores the sender of the message. Both rows
-//! are keyed by `client_msg_no`, the id that the sender gave the message. Two messages can have the same
-//! `client_msg_no`. If one of them has an *audience* (a restricted set of viewers), its events must not reach the
-//! viewers of the other. Both rows have fields that prevent this.
+//! [`MessageEvents`] stores the state of each lane of one message, under the message's channel and seq. Older versions
+//! stored it under the `client_msg_no`, which several messages can share. Such a *legacy row* stays readable, and moves
+//! to the new key with the next event of its message.
 
 use super::lists::{get_uids, put_uids};
 use super::rows::{CorruptRow, RowFormat, RowReader, put_bytes32, put_text, put_u64};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use wukong_base::error::Refusal;
 use wukong_proto::Text;
 
 /// The status of a lane. The discriminants are stored on disk and must not change.
@@ -68,13 +66,17 @@ pub struct Lane {
     /// Whether deltas were accepted after `snapshot` was written. The content of those deltas exists only in the
     /// slot leader's memory.
     pub has_unsaved_deltas: bool,
+    /// Whether accepted deltas were lost in a crash, so that the content lacks a part. Only a snapshot from the
+    /// producer clears the flag. In the lane of the finish event: whether any public lane was incomplete.
+    pub incomplete: bool,
     /// The seq of the last stored event, or 0 if the lane has received only deltas.
     pub seq: u64,
     /// The producer's id of the last stored event.
     pub event_id: Text,
     /// The type of the last stored event, such as `stream.close`.
     pub event_type: Text,
-    /// The `visibility` field of the last stored event.
+    /// The `visibility` field of the last stored event, or of the event that made the lane private. A private lane
+    /// stays private.
     pub visibility: Text,
     /// The time of the last stored event in Unix milliseconds. If the producer gave no time, this is the time when the
     /// server accepted the event.
@@ -85,7 +87,45 @@ pub struct Lane {
     pub error: Text,
     /// The stored content of the lane as JSON text. Empty if there is no snapshot.
     pub snapshot: Bytes,
+    /// The [hashes](delta_id) of the ids of the last deltas before `snapshot` was written, oldest first. They are used
+    /// to detect duplicates. Empty once the lane has ended.
+    pub delta_ids: Vec<u64>,
 }
+
+impl Lane {
+    /// Returns `true` if only the backend may see the lane.
+    #[must_use]
+    pub fn is_private(&self) -> bool {
+        is_private(&self.visibility)
+    }
+}
+
+/// Returns `true` if an event with this `visibility` field must be hidden from the members of the channel.
+#[must_use]
+pub fn is_private(visibility: &str) -> bool {
+    ["private", "restricted"].iter().any(|name| visibility.trim().eq_ignore_ascii_case(name))
+}
+
+/// Returns the value that represents the `event_id` of a delta in [`Lane::delta_ids`].
+#[must_use]
+pub fn delta_id(event_id: &str) -> u64 {
+    super::record::payload_hash(event_id.as_bytes())
+}
+
+/// Appends `u8 count | u64 id ...`.
+pub(crate) fn put_delta_ids(ids: &[u64], out: &mut Vec<u8>) {
+    out.push(u8::try_from(ids.len()).expect("too many delta ids for one lane (maximum 255)"));
+    ids.iter().for_each(|id| put_u64(*id, out));
+}
+
+pub(crate) fn get_delta_ids(r: &mut RowReader) -> Result<Vec<u64>, CorruptRow> {
+    (0..r.u8()?).map(|_| r.u64()).collect()
+}
+
+// The bits of a lane's flag byte.
+const UNSAVED_DELTAS: u8 = 1;
+const INCOMPLETE: u8 = 2;
+const DELTA_IDS: u8 = 4;
 
 /// A recently applied event, stored to detect duplicates.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,7 +138,7 @@ pub struct AppliedEvent {
     pub seq: u64,
 }
 
-/// The state of all lanes of one message. The row is keyed by channel and `client_msg_no`.
+/// The state of all lanes of one message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessageEvents {
     /// The seq of the last event. All lanes share this counter.
@@ -107,18 +147,20 @@ pub struct MessageEvents {
     pub lanes: Vec<Lane>,
     /// The most recently applied events, oldest first. A duplicate of one of these events has no effect.
     pub applied: Vec<AppliedEvent>,
-    /// The id of the message if it has an audience, otherwise 0.
-    ///
-    /// Any user can send another message with the same `client_msg_no`. This id prevents the events from being shown
-    /// with that other message.
-    pub restricted_message_id: u64,
+    /// The id of the message. In a legacy row, it is 0 unless the message has an audience.
+    pub message_id: u64,
+    /// The generation of the message's channel log. 0 in a legacy row.
+    pub generation: u64,
+    /// The uid of the sender of the message. Empty in a legacy row.
+    pub from_uid: Text,
 }
 
 impl MessageEvents {
-    /// Returns `true` if these events may be shown with the message `message_id`, which has the same `client_msg_no`.
+    /// Returns `true` if the row may be shown with the message `message_id`, for which it was looked up. A row with the
+    /// right key can belong to another message, for example to one of a deleted channel with the same id.
     #[must_use]
     pub const fn may_be_shown_with(&self, message_id: i64) -> bool {
-        self.restricted_message_id == 0 || self.restricted_message_id == message_id as u64
+        self.message_id == 0 || self.message_id == message_id as u64
     }
 
     /// Returns the lane with the given `event_key`, if it exists.
@@ -143,7 +185,10 @@ impl RowFormat for MessageEvents {
         out.push(self.lanes.len() as u8);
         for l in &self.lanes {
             put_text(out, &l.key);
-            out.extend_from_slice(&[l.status as u8, u8::from(l.has_unsaved_deltas)]);
+            let has_ids = !l.delta_ids.is_empty();
+            let flags = [(l.has_unsaved_deltas, UNSAVED_DELTAS), (l.incomplete, INCOMPLETE), (has_ids, DELTA_IDS)];
+            let flags = flags.into_iter().filter_map(|(is_set, bit)| is_set.then_some(bit)).sum();
+            out.extend_from_slice(&[l.status as u8, flags]);
             put_u64(l.seq, out);
             for text in [&l.event_id, &l.event_type, &l.visibility] {
                 put_text(out, text);
@@ -152,6 +197,9 @@ impl RowFormat for MessageEvents {
             out.push(l.end_reason);
             put_text(out, &l.error);
             put_bytes32(out, &l.snapshot);
+            if !l.delta_ids.is_empty() {
+                put_delta_ids(&l.delta_ids, out);
+            }
         }
         out.extend_from_slice(&(self.applied.len() as u16).to_be_bytes());
         for a in &self.applied {
@@ -159,19 +207,27 @@ impl RowFormat for MessageEvents {
             put_text(out, &a.id);
             put_u64(a.seq, out);
         }
-        // The field is omitted when it is 0. See `RowReader::optional`.
-        if self.restricted_message_id != 0 {
-            put_u64(self.restricted_message_id, out);
+        // Trailing fields are omitted when they are 0. See `RowReader::optional`.
+        if self.message_id != 0 {
+            put_u64(self.message_id, out);
+            if self.generation != 0 || !self.from_uid.is_empty() {
+                put_u64(self.generation, out);
+                put_text(out, &self.from_uid);
+            }
         }
     }
 
     fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
         let last_seq = r.u64()?;
         let lane = |r: &mut RowReader| {
-            Ok(Lane {
-                key: r.text()?,
-                status: LaneStatus::ALL.get(usize::from(r.u8()?)).copied().ok_or(CorruptRow)?,
-                has_unsaved_deltas: r.flag()?,
+            let key = r.text()?;
+            let status = LaneStatus::ALL.get(usize::from(r.u8()?)).copied().ok_or(CorruptRow)?;
+            let flags = r.bits(UNSAVED_DELTAS | INCOMPLETE | DELTA_IDS)?;
+            let lane = Lane {
+                key,
+                status,
+                has_unsaved_deltas: flags & UNSAVED_DELTAS != 0,
+                incomplete: flags & INCOMPLETE != 0,
                 seq: r.u64()?,
                 event_id: r.text()?,
                 event_type: r.text()?,
@@ -180,7 +236,9 @@ impl RowFormat for MessageEvents {
                 end_reason: r.u8()?,
                 error: r.text()?,
                 snapshot: r.bytes32()?,
-            })
+                delta_ids: if flags & DELTA_IDS == 0 { Vec::new() } else { get_delta_ids(r)? },
+            };
+            if lane.delta_ids.is_empty() == (flags & DELTA_IDS == 0) { Ok(lane) } else { Err(CorruptRow) }
         };
         let lanes: Vec<Lane> = (0..r.u8()?).map(|_| lane(r)).collect::<Result<_, _>>()?;
         let applied = |r: &mut RowReader| {
@@ -189,40 +247,40 @@ impl RowFormat for MessageEvents {
             if known { Ok(AppliedEvent { lane, id: r.text()?, seq: r.u64()? }) } else { Err(CorruptRow) }
         };
         let applied = (0..r.u16()?).map(|_| applied(r)).collect::<Result<_, _>>()?;
-        Ok(Self { last_seq, lanes, applied, restricted_message_id: r.optional(RowReader::u64)? })
+        let message_id = r.optional(RowReader::u64)?;
+        let (generation, from_uid) = r.optional(|r| Ok((r.u64()?, r.text()?)))?;
+        Ok(Self { last_seq, lanes, applied, message_id, generation, from_uid })
     }
 }
 
-/// The sender and the id of a message that can receive events.
+/// The sender of a stream message in a person or agent channel.
 ///
-/// The row's key contains the channel id as the sender wrote it. For a person channel (a chat between two users), that
-/// id is the recipient's uid, and does not include the sender's uid. An event request that omits `from_uid` can
-/// therefore still find the row.
+/// The stored id of such a channel contains the sender's uid, so an event without `from_uid` does not name its channel.
+/// The key of this row contains the channel id as the sender wrote it, and the row supplies the missing uid. The row
+/// only locates the channel. The message itself determines who receives the event.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamSession {
     /// The uid of the sender of the message.
     pub from_uid: Text,
-    /// The id of the message that the events belong to.
+    /// The id of the message.
     pub message_id: i64,
-    /// The users, besides the sender, who receive the events, sorted. Empty means all channel members.
+    /// The audience of the message, which older versions also stored here. It is not used.
     pub audience: Vec<Text>,
     /// The fields that an event must specify to identify this message.
     pub required_match: RequiredMatch,
 }
 
-/// The fields that an event must specify to identify its message.
-///
-/// These fields are needed when there is a *conflicting* message: a later message that has the same `client_msg_no` but
-/// may have different viewers. The discriminants are stored on disk and must not change.
+/// The fields that an event must specify to identify its message. The discriminants are stored on disk and must not
+/// change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum RequiredMatch {
-    /// There is no conflicting message, so the event needs no further fields.
+    /// The event needs no further fields.
     #[default]
     Nothing,
-    /// Another user sent the conflicting message. The event must specify `from_uid` or `message_id`.
+    /// Another user sent a message with the same `client_msg_no`. The event must specify `from_uid` or `message_id`.
     SenderOrId,
-    /// Both messages have the same sender. The event must specify `message_id`.
+    /// The event must specify `message_id`. Only older versions wrote this value.
     Id,
 }
 
@@ -232,49 +290,22 @@ impl RequiredMatch {
     }
 }
 
-/// The error for an event that could reach the viewers of another message with the same `client_msg_no`.
-pub const CLIENT_MSG_NO_IN_USE: Refusal = Refusal::invalid(
-    "with subscribers, only the first message with a given client_msg_no accepts events: \
-     specify its from_uid and message_id, or resend your message with a unique client_msg_no",
-);
-
 impl StreamSession {
-    /// Returns `true` if no message with this `client_msg_no` has an audience.
-    fn is_public(&self) -> bool {
-        self.audience.is_empty() && self.required_match == RequiredMatch::Nothing
-    }
-
     /// Returns the session to store after another message, described by `later`, was sent with the same
-    /// `client_msg_no`.
-    ///
-    /// `later` replaces this session if neither message has an audience. Otherwise the first message keeps the session,
-    /// so that the viewers of the later message cannot see its lanes. Events may then have to specify more fields (see
-    /// [`RequiredMatch`]).
+    /// `client_msg_no` to the same channel id.
     pub(crate) fn merge(self, later: &Self) -> Self {
-        if self.is_public() && later.is_public() {
-            return later.clone();
-        }
-        let required_match = if later.from_uid != self.from_uid {
-            RequiredMatch::SenderOrId
-        } else if later.message_id != self.message_id && later.audience != self.audience {
-            RequiredMatch::Id
+        if later.from_uid == self.from_uid {
+            Self { required_match: self.required_match, ..later.clone() }
         } else {
-            RequiredMatch::Nothing
-        };
-        Self { required_match: required_match.max(self.required_match), ..self }
+            Self { required_match: self.required_match.max(RequiredMatch::SenderOrId), ..self }
+        }
     }
 
-    /// Returns `true` if an event with this `from_uid` and `message_id` may be added to the message.
-    ///
-    /// An empty `from_uid` or a `message_id` of 0 means that the event does not specify that field.
-    pub fn accepts_event(&self, from_uid: &Text, message_id: i64) -> bool {
-        let (by_sender, by_id) = (*from_uid == self.from_uid, message_id == self.message_id);
-        let is_match = match self.required_match {
-            RequiredMatch::Nothing => true,
-            RequiredMatch::SenderOrId => by_sender || by_id,
-            RequiredMatch::Id => by_id,
-        };
-        self.is_public() || (is_match && (by_sender || from_uid.is_empty()))
+    /// Returns `true` if an event without `from_uid` can only refer to a message of this session's sender.
+    /// `message_id` is 0 if the event does not specify it.
+    #[must_use]
+    pub fn identifies_sender(&self, message_id: i64) -> bool {
+        self.required_match == RequiredMatch::Nothing || message_id == self.message_id
     }
 }
 
@@ -284,7 +315,7 @@ impl RowFormat for StreamSession {
     fn encode_body(&self, out: &mut Vec<u8>) {
         put_text(out, &self.from_uid);
         out.extend_from_slice(&self.message_id.to_be_bytes());
-        if !self.is_public() {
+        if !self.audience.is_empty() || self.required_match != RequiredMatch::Nothing {
             put_uids(&self.audience, out);
             out.push(self.required_match as u8);
         }
@@ -312,10 +343,14 @@ mod tests {
             end_reason: 7,
             error: "why".into(),
             snapshot: Bytes::from_static(b"{}"),
+            incomplete: true,
+            delta_ids: alloc::vec![4, 5],
             ..Lane::default()
         };
         let applied = alloc::vec![AppliedEvent { lane: 0, id: "e".into(), seq: 3 }];
-        let events = MessageEvents { last_seq: 3, lanes: alloc::vec![lane], applied, restricted_message_id: 7 };
+        let legacy = MessageEvents { last_seq: 3, lanes: alloc::vec![lane], applied, ..MessageEvents::default() };
+        assert_eq!(MessageEvents::decode(&legacy.to_bytes()), Ok(legacy.clone()));
+        let events = MessageEvents { message_id: 7, generation: 2, from_uid: "bot".into(), ..legacy };
         assert_eq!(MessageEvents::decode(&events.to_bytes()), Ok(events.clone()));
         let without_lanes = MessageEvents { lanes: Vec::new(), ..events };
         assert_eq!(MessageEvents::decode(&without_lanes.to_bytes()), Err(CorruptRow));

@@ -51,13 +51,15 @@ pub mod table {
     pub const OBSOLETE_LIST: u8 = 0x28;
     /// `meta`: the state of the lanes (streams of updates) of each message that has events.
     pub const EVENTS: u8 = 0x29;
-    /// `meta`: the sender of each message that can receive events. The row's slot is computed from the channel id as
-    /// the sender wrote it, which can differ from the stored channel id.
+    /// `meta`: the sender of each stream message in a person or agent channel. The row's slot is computed from the
+    /// channel id as the sender wrote it, which can differ from the stored channel id.
     pub const STREAM: u8 = 0x2a;
     /// `meta`: the deleted messages of each channel log.
     pub const DELETIONS: u8 = 0x2b;
     /// `meta`: the retention rules of channels and channel types, and the global rule.
     pub const RETENTION_RULE: u8 = 0x2c;
+    /// `meta`: the erased messages of each channel log, whose `client_msg_no` values may be used again.
+    pub const ERASED: u8 = 0x2f;
     /// `meta`: the membership and read position of each user in each channel.
     pub const MEMBERSHIP: u8 = 0x30;
     /// `meta`: the seq up to which each user has acknowledged the command messages of each channel.
@@ -101,9 +103,10 @@ pub mod table {
     /// `raft`, in [`NODE_SLOT`](super::NODE_SLOT): for each shard, the end of the block of message ids that it has
     /// reserved.
     pub const ID_BLOCK: u8 = 0x20;
-    /// `raft`, in [`NODE_SLOT`](super::NODE_SLOT): the parameters of the steady clock, which never goes backward, even
-    /// across restarts.
+    /// `raft`, in [`NODE_SLOT`](super::NODE_SLOT): the steady clock of a process. Only older versions use this table.
     pub const STEADY_TIME: u8 = 0x21;
+    /// `raft`, in [`NODE_SLOT`](super::NODE_SLOT): the node's last trusted time and its leases of message ids.
+    pub const CLOCK: u8 = 0x22;
     /// `index`: maps a channel, a `client_msg_no` and a sender to a message.
     pub const DEDUP: u8 = 0x01;
     /// `index`: maps a message id to a channel number and a seq.
@@ -343,6 +346,12 @@ pub fn deletions(slot: SlotId, generation: u64) -> Bytes {
     numbered(slot, table::DELETIONS, generation)
 }
 
+/// Returns the key of the row that lists the erased messages of a channel log.
+#[must_use]
+pub fn erased(slot: SlotId, generation: u64) -> Bytes {
+    numbered(slot, table::ERASED, generation)
+}
+
 /// Returns the key of the row that lists which deleted messages of a channel log this replica has already removed.
 #[must_use]
 pub fn pruned(slot: SlotId, generation: u64) -> Bytes {
@@ -393,19 +402,41 @@ fn message_key(slot: SlotId, table: u8, key: &ChannelKey, client_msg_no: &str) -
     k.freeze()
 }
 
-/// Returns the key of the row that holds the lanes of the message with this `client_msg_no`.
+/// Returns the key of the row that holds the lanes of the message at `seq` in the log of the channel `key`.
 #[must_use]
-pub fn events(slot: SlotId, key: &ChannelKey, client_msg_no: &str) -> Bytes {
+pub fn events(slot: SlotId, key: &ChannelKey, seq: u64) -> Bytes {
+    // 0xff never occurs in UTF-8, so the key differs from every `legacy_events` key.
+    [&channel(slot, table::EVENTS, key)[..], &[0xff], &seq.to_be_bytes()].concat().into()
+}
+
+/// Returns the key under which older versions stored the lanes of the messages with this `client_msg_no`. `key` is the
+/// base channel.
+#[must_use]
+pub fn legacy_events(slot: SlotId, key: &ChannelKey, client_msg_no: &str) -> Bytes {
     message_key(slot, table::EVENTS, key, client_msg_no)
 }
 
-/// Returns the key range of the [`events`] rows of all messages of a channel.
+/// Returns the key range of the [`legacy_events`] rows of a channel.
 #[must_use]
-pub fn events_range(slot: SlotId, key: &ChannelKey) -> (Bytes, Bytes) {
-    let from = events(slot, key, "");
-    // 0xff never occurs in UTF-8, so it sorts after every `client_msg_no`.
+pub fn legacy_events_range(slot: SlotId, key: &ChannelKey) -> (Bytes, Bytes) {
+    let from = channel(slot, table::EVENTS, key);
     let to = [&from[..], &[0xff]].concat();
     (from, to.into())
+}
+
+/// Returns the key range of all rows of a channel in [`table::EVENTS`] or [`table::STREAM`].
+#[must_use]
+pub fn message_rows_range(slot: SlotId, table: u8, key: &ChannelKey) -> (Bytes, Bytes) {
+    let from = channel(slot, table, key);
+    let to = [&from[..], &[0xff; 10]].concat();
+    (from, to.into())
+}
+
+/// Returns the channel in a key of [`table::EVENTS`] or [`table::STREAM`], or `None` if the key is malformed.
+#[must_use]
+pub fn parse_message_row(key: &Bytes) -> Option<ChannelKey> {
+    let end = 6 + usize::from(u16::from_be_bytes([*key.get(3)?, *key.get(4)?]));
+    (key.len() >= end).then(|| parse_channel(&key.slice(..end))).flatten()
 }
 
 /// Returns the key of a message's [`StreamSession`](crate::events::StreamSession). `key` contains the channel id as the

@@ -122,7 +122,8 @@ pub struct Record {
     /// The time when the message was proposed, in Unix milliseconds. Clients see it in seconds.
     pub timestamp_ms: u64,
     /// The steady clock time of the proposal minus `timestamp_ms`, in milliseconds. The steady clock follows the wall
-    /// clock but never goes backward, so this is 0 unless the wall clock was adjusted. See [`Self::steady_ms`].
+    /// clock but never goes backward, so this is 0 unless the wall clock was adjusted or the time in the message id is
+    /// ahead. See [`Self::steady_ms`] and [`Self::order_key`].
     pub drift_ms: i64,
     /// The flag bits from the header of the SEND frame.
     pub flags: Flags,
@@ -223,18 +224,24 @@ impl Record {
     /// Returns a key that orders messages of different channels by arrival: the time in milliseconds, then the message
     /// id.
     ///
-    /// The time is the later of [`Self::steady_ms`] and the time embedded in the message id. The time in the id matters
-    /// for messages from older server versions, which did not store `drift_ms`. If such a message was sent after the
+    /// The time is [`Self::steady_ms`]. For imported messages and for those without a `drift_ms`, it is the time in the
+    /// message id if that is later. Older server versions did not store `drift_ms`. If they stored a message after the
     /// wall clock was set back, its `timestamp_ms` is too early, and only its id has the steady clock time.
     #[must_use]
     pub fn order_key(&self) -> (u64, i64) {
-        // The bits above the lowest 22 hold the milliseconds since `ID_EPOCH_MS` (semantics 4.9.1).
-        let id_time_ms = ((self.message_id as u64) >> 22) + ID_EPOCH_MS;
+        let id_time_ms = if self.drift_ms == 0 || self.is_imported() { self.id_time_ms() } else { 0 };
         (self.steady_ms().max(id_time_ms), self.message_id)
     }
 
-    /// Returns `true` if the message has expired at `now_ms` (Unix milliseconds). Expired messages are hidden from
-    /// syncs and pushes (semantics 4.7).
+    /// Returns the time in the message id, in Unix milliseconds.
+    #[must_use]
+    pub const fn id_time_ms(&self) -> u64 {
+        // The bits above the lowest 22 hold the milliseconds since `ID_EPOCH_MS` (semantics 4.9.1).
+        ((self.message_id as u64) >> 22) + ID_EPOCH_MS
+    }
+
+    /// Returns `true` if the message has expired at `now_ms` (Unix milliseconds). The server decides through
+    /// `AgeClock::has_expired` instead, which also handles wrong clocks.
     #[must_use]
     pub const fn is_expired(&self, now_ms: u64) -> bool {
         self.expire != 0 && self.timestamp_ms.saturating_add((self.expire as u64) * 1000) < now_ms

@@ -7,6 +7,7 @@
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::ids::{ChannelKey, ChannelNo, Epoch, Incarnation, NodeId, Position, StoreId};
+use wukong_base::limits::ID_LEASES;
 use wukong_base::time::SteadyClock;
 use wukong_proto::Text;
 
@@ -306,14 +307,39 @@ row! {
 }
 
 row! {
-    /// The parameters of a process's steady clock, which never goes backward. They are stored so that all shards of the
-    /// process use the same clock.
+    /// The parameters of a process's steady clock. Only older versions write and use this row.
     SteadyTimeRow {
         /// The incarnation (restart count) of the process that the clock belongs to.
         incarnation: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
         /// The start time of the clock and its offset from the wall clock.
         steady: SteadyClock = |r| Ok(SteadyClock { start_wall_ms: r.u64()?, ahead_ms: r.u64()? }),
             |v, o| { put_u64(v.start_wall_ms, o); put_u64(v.ahead_ms, o); };
+    }
+}
+
+row! {
+    /// The last trusted time of a node, and the leases that keep its message ids unique.
+    ClockRow {
+        /// The steady time of the write in Unix milliseconds, or 0 if the node has never had a trusted time.
+        steady_ms: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
+        /// The size in milliseconds of a forward jump of the clock that is not confirmed, or 0 if there is none.
+        jump_ms: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
+        /// For each id lease, the time in Unix milliseconds up to which its ids may be in use.
+        lease_ends_ms: [u64; ID_LEASES] = |r| {
+            let mut ends = [0; ID_LEASES];
+            for end in &mut ends {
+                *end = r.u64()?;
+            }
+            Ok(ends)
+        }, |v, o| v.iter().for_each(|end| put_u64(*end, o));
+    }
+}
+
+impl ClockRow {
+    /// Creates a row for a node on which any message id with a time before `ids_end_ms` may be in use.
+    #[must_use]
+    pub const fn new(steady_ms: u64, ids_end_ms: u64) -> Self {
+        Self { steady_ms, jump_ms: 0, lease_ends_ms: [ids_end_ms; ID_LEASES] }
     }
 }
 

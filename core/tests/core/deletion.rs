@@ -1,11 +1,13 @@
 //! Tests channel deletion on one node. The rows are removed page by page, and deleted messages never reappear.
 
 use crate::support::{Node, config};
+use wukong_core::api::retention::{Deletion, LogState, RetentionRequest, RetentionResponse, Selection};
 use wukong_core::api::{ApiRequest, ApiResponse, ListChange};
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, slot_of};
 use wukong_core::limits;
 use wukong_core::store::lists::ListKind;
+use wukong_core::store::retention::SeqSet;
 use wukong_core::store::{Family, keys};
 use wukong_proto::ReasonCode;
 
@@ -164,4 +166,51 @@ fn deletion_of_invalid_channel_id_is_rejected() {
     assert!(matches!(delete("alice@bob", 2), ApiResponse::Refused(_)));
     assert!(matches!(delete(&format!("a@{}", "x".repeat(70_000)), 1), ApiResponse::Refused(_)));
     assert_eq!(delete("bob@alice", 1), ApiResponse::Done, "deleting a channel that never existed must succeed");
+}
+
+fn call_retention(n: &mut Node, request: RetentionRequest) -> RetentionResponse {
+    match n.call(ApiRequest::Retention(Box::new(request))) {
+        ApiResponse::Retention(response) => *response,
+        other => panic!("expected a retention response, got {other:?}"),
+    }
+}
+
+/// The search index relies on these states to hide and remove deleted messages.
+#[test]
+fn log_state_reports_deleted_seqs_of_current_generation_only() {
+    let mut n = node_with_messages();
+    let channel = ChannelKey { id: compose("alice", "bob"), kind: 1 };
+    let states = |n: &mut Node, count| {
+        let request = RetentionRequest::LogStates {
+            slot: slot_of(&channel.id, config(1).slots),
+            channels: vec![channel.clone(); count],
+        };
+        let RetentionResponse::LogStates(states) = call_retention(n, request) else { panic!("expected log states") };
+        states
+    };
+    assert_eq!(states(&mut n, limits::LOG_STATES_MAX).len(), limits::LOG_STATES_MAX);
+    let mut deletion = Deletion::new(channel.clone(), Selection::Range { from: 3, to: 5 });
+    while !deletion.is_done() {
+        let RetentionResponse::Delete(next) = call_retention(&mut n, RetentionRequest::Delete(deletion)) else {
+            panic!("expected the state of the deletion")
+        };
+        deletion = next;
+    }
+    let old = states(&mut n, limits::LOG_STATES_MAX);
+    assert_eq!(old.len(), limits::LOG_STATES_WITH_DELETIONS_MAX);
+    assert!(old.iter().all(|state| state.generation > 0 && state.deleted == SeqSet::from_iter(3..=5_u64)), "{old:?}");
+
+    assert_eq!(n.call(delete_request()), ApiResponse::Done);
+    assert_eq!(states(&mut n, 1), [LogState::default()]);
+    n.send(1, "bob", "m1", "new");
+    n.run_until_idle();
+    let new = states(&mut n, 1).remove(0);
+    assert!(new.generation > old[0].generation && new.deleted.runs().is_empty(), "{new:?}");
+}
+
+#[test]
+fn undecodable_outbox_row_is_reported() {
+    let mut n = Node::new(config(1));
+    n.disk.0.insert((Family::Meta, keys::outbox_entry(SlotId(0), 1).to_vec()), b"corrupt".to_vec());
+    assert_eq!((n.store_failures, n.crash_and_restart().store_failures), (0, 1));
 }

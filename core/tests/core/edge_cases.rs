@@ -161,7 +161,7 @@ fn conversation_sync_rejects_oversized_uid() {
 }
 
 #[test]
-fn conversation_sync_handles_u64_max_seq() {
+fn conversation_sync_ignores_client_seq_of_u64_max() {
     let mut n = Node::new(config(1));
     n.log_in(0, 1, "alice");
     n.send(1, "bob", "n1", "x");
@@ -171,7 +171,8 @@ fn conversation_sync_handles_u64_max_seq() {
         last_seqs: vec![("alice".into(), 1, u64::MAX)],
         ..ConversationSync::default()
     };
-    assert_eq!(n.call(ApiRequest::ConversationSync(query)), ApiResponse::Conversations(Vec::new()));
+    let ApiResponse::Conversations(list) = n.call(ApiRequest::ConversationSync(query)) else { panic!("no list") };
+    assert_eq!(list.iter().map(|conversation| conversation.recents.len()).collect::<Vec<_>>(), [1]);
 }
 
 #[test]

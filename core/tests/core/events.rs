@@ -6,19 +6,16 @@
 use crate::support::{Node, config};
 use bytes::Bytes;
 use wukong_core::api::{
-    ApiRequest, ApiResponse, ConversationSync, EventRequest, EventResponse, EventSync, ListChange, MessageSync,
-    SendRequest,
+    ApiRequest, ApiResponse, ConversationSync, EventRequest, EventResponse, EventSync, MessageSync, SendRequest,
 };
 use wukong_core::error::Refusal;
-use wukong_core::ids::ChannelKey;
 use wukong_core::limits;
 use wukong_core::store::events::{Lane, LaneStatus, MessageEvents};
-use wukong_core::store::lists::ListKind;
 use wukong_proto::events::parse_text;
 use wukong_proto::{Frame, Setting, Text};
 
 /// Builds an event for the message "m" from `bot` to Alice.
-fn event(kind: &str, id: &str, payload: &str) -> EventRequest {
+pub(super) fn event(kind: &str, id: &str, payload: &str) -> EventRequest {
     EventRequest {
         channel_id: "alice".into(),
         channel_type: 1,
@@ -30,12 +27,12 @@ fn event(kind: &str, id: &str, payload: &str) -> EventRequest {
     }
 }
 
-fn delta(id: &str, text: &str) -> EventRequest {
+pub(super) fn delta(id: &str, text: &str) -> EventRequest {
     event("stream.delta", id, &format!(r#"{{"kind":"text","delta":"{text}"}}"#))
 }
 
 /// Test helpers that write and read the streamed message "m" from `bot` to Alice.
-trait Producer {
+pub(super) trait Producer {
     fn start_stream(&mut self);
     fn append_event(&mut self, e: EventRequest) -> Result<(u64, LaneStatus), Refusal>;
     fn sync_message_events(&mut self) -> MessageEvents;
@@ -102,12 +99,12 @@ impl Producer for Node {
     }
 }
 
-fn lane_text(lane: &Lane) -> Option<Text> {
+pub(super) fn lane_text(lane: &Lane) -> Option<Text> {
     parse_text(&lane.snapshot)
 }
 
 /// Takes the EVENT frames written to `conn`, as (type, id, data).
-fn take_events(n: &mut Node, conn: u64) -> Vec<(String, String, serde_json::Value)> {
+pub(super) fn take_events(n: &mut Node, conn: u64) -> Vec<(String, String, serde_json::Value)> {
     let event = |f| match f {
         Frame::Event(e) => Some((
             e.kind.to_string(),
@@ -148,38 +145,10 @@ fn stream_is_delivered_and_readable_while_being_written() {
         let expected = [("stream.delta", "1"), ("stream.delta", "2"), ("Stream.Close ", "3"), ("stream.finish", "6")];
         assert_eq!(kinds_and_ids, expected);
         let close = &delivered[2].2;
-        assert_eq!((&close["payload"]["snapshot"]["text"], &close["payload"]["end_reason"]), (&"ab".into(), &2.into()));
+        assert_eq!(close["payload"], serde_json::json!({"end_reason": 2}), "the text must not be pushed again");
         assert_eq!((&close["from_uid"], &close["stream_status"]), (&"bot".into(), &"closed".into()));
         assert_ne!(close["message_id"], 0);
     }
-}
-
-#[test]
-fn stream_text_lost_in_crash_requires_snapshot() {
-    let mut n = Node::new(config(2));
-    n.start_stream();
-    n.append_event(delta("1", "a")).unwrap();
-    n.append_event(delta("2", "b")).unwrap();
-    let mut n = n.crash_and_restart();
-    assert_eq!(n.sync_message_events().lanes[0].status, LaneStatus::Open);
-    assert_eq!(n.append_event(delta("3", "c")), Err(Refusal::StreamLost));
-    for end in ["stream.close", "stream.finish"] {
-        assert_eq!(n.append_event(event(end, "4", "")), Err(Refusal::StreamLost));
-    }
-    assert_eq!(
-        n.append_event(event("stream.snapshot", "5", r#"{"kind":"text","text":"ab"}"#)),
-        Ok((1, LaneStatus::Open))
-    );
-    assert_eq!(n.append_event(delta("3", "c")), Ok((1, LaneStatus::Open)));
-    assert_eq!(lane_text(&n.sync_message_events().lanes[0]), Some("abc".into()));
-    assert_eq!(
-        n.append_event(event("stream.finish", "6", "")),
-        Ok((3, LaneStatus::Closed)),
-        "stream.finish must close the open lane"
-    );
-    let mut n = n.crash_and_restart();
-    let events = n.sync_message_events();
-    assert_eq!((events.lanes[0].status, lane_text(&events.lanes[0])), (LaneStatus::Closed, Some("abc".into())));
 }
 
 #[test]
@@ -254,57 +223,14 @@ fn stream_text_and_event_payload_sizes_are_limited() {
 }
 
 #[test]
-fn idle_stream_text_expires() {
+fn lane_with_only_snapshots_counts_once_toward_limit() {
+    let snapshot = |id| {
+        let payload = format!(r#"{{"kind":"text","text":"{}"}}"#, "x".repeat(250 * 1024));
+        EventRequest { event_key: "document".into(), ..event("stream.snapshot", id, &payload) }
+    };
     let mut n = Node::new(config(1));
     n.start_stream();
-    n.append_event(delta("1", "a")).unwrap();
-    n.idle_for_secs(590);
-    assert_eq!(n.append_event(delta("2", "b")), Ok((0, LaneStatus::Open)));
-    n.idle_for_secs(700);
-    assert_eq!(n.append_event(event("stream.close", "3", "")), Err(Refusal::StreamLost));
-    assert_eq!(
-        n.append_event(event("stream.close", "3", r#"{"snapshot":{"kind":"text","text":"ab"}}"#)),
-        Ok((1, LaneStatus::Closed))
-    );
-}
-
-#[test]
-fn group_event_reaches_only_members_even_without_stored_message() {
-    let mut n = Node::new(config(3));
-    n.log_in(1, 1, "alice");
-    n.log_in(2, 2, "bob");
-    let channel = ChannelKey { id: "g".into(), kind: 2 };
-    let change = ListChange::Add(vec!["alice".into()]);
-    n.call(ApiRequest::ChangeList { channel, list: ListKind::Members, change });
-    let e = EventRequest { channel_id: "g".into(), channel_type: 2, from_uid: "bot".into(), ..delta("1", "a") };
-    assert_eq!(n.append_event(e), Ok((0, LaneStatus::Open)), "an event must not require a stored message");
-    assert_eq!((take_events(&mut n, 1).len(), take_events(&mut n, 2).len()), (1, 0));
-}
-
-#[test]
-fn event_overtaking_its_message_does_not_leak_outside_audience() {
-    let mut n = Node::new(config(1));
-    n.log_in(0, 1, "alice");
-    n.log_in(0, 2, "bob");
-    let channel = ChannelKey { id: "g".into(), kind: 2 };
-    let change = ListChange::Add(vec!["alice".into(), "bob".into()]);
-    n.call(ApiRequest::ChangeList { channel, list: ListKind::Members, change });
-    let send = SendRequest {
-        from_uid: "bot".into(),
-        channel_id: "g".into(),
-        channel_type: 2,
-        subscribers: vec!["alice".into()],
-        setting: Setting::STREAM,
-        client_msg_no: "m".into(),
-        payload: Bytes::from_static(b"{}"),
-        ..SendRequest::default()
-    };
-    let e = EventRequest { channel_id: "g".into(), channel_type: 2, from_uid: "bot".into(), ..delta("1", "a") };
-    n.hold_writes = true;
-    assert_eq!(n.call_on_shard(0, ApiRequest::Send(send.into())), None);
-    let early_response = n.call_on_shard(0, ApiRequest::AppendEvent(e.clone().into()));
-    assert_eq!(early_response, Some(ApiResponse::Refused(Refusal::Busy)));
-    n.release_writes();
-    assert_eq!(n.append_event(e), Ok((0, LaneStatus::Open)));
-    assert_eq!((take_events(&mut n, 1).len(), take_events(&mut n, 2).len()), (1, 0));
+    n.append_event(snapshot("1")).unwrap();
+    n.append_event(delta("2", &"x".repeat(100 * 1024))).unwrap();
+    assert_eq!(n.append_event(snapshot("3")), Ok((2, LaneStatus::Unopened)));
 }

@@ -479,6 +479,7 @@ fn messages_are_found_by_seq_id_and_client_msg_no() {
             seqs: seqs.to_vec(),
             ids: ids.to_vec(),
             client_msg_nos: texts(msg_nos),
+            from_uid: "".into(),
         };
         let ApiResponse::Messages(page) = n.call(request) else { panic!() };
         page.messages.iter().map(|m| (m.client_msg_no.to_string(), m.message_id)).collect::<Vec<_>>()

@@ -31,8 +31,13 @@ fn import_request(seqs: RangeInclusive<u64>) -> ApiRequest {
 /// compared with the results of `old_record`.
 fn stored_records(n: &mut Node) -> Vec<Record> {
     let locator = ChannelLocator { channel_id: person_channel().id, channel_type: 1, ..ChannelLocator::default() };
-    let find =
-        ApiRequest::FindMessages { locator, seqs: vec![], ids: (7_000..8_000).collect(), client_msg_nos: vec![] };
+    let find = ApiRequest::FindMessages {
+        locator,
+        seqs: vec![],
+        ids: (7_000..8_000).collect(),
+        client_msg_nos: vec![],
+        from_uid: "".into(),
+    };
     let ApiResponse::Messages(page) = n.call(find) else { panic!("expected a Messages response") };
     page.messages.into_iter().map(|r| Record { epoch: Default::default(), extras: None, ..r }).collect()
 }

@@ -5,7 +5,9 @@
 //! A lagging client loses no stored messages. If it misses too many, the server closes its connection. A lagging client
 //! never slows down other clients.
 
+use crate::erasure::delete;
 use crate::support::*;
+use wukong_core::api::retention::Selection;
 use wukong_core::api::{ApiRequest, ApiResponse, ListChange};
 use wukong_core::ids::ChannelKey;
 use wukong_core::store::lists::ListKind;
@@ -74,6 +76,27 @@ fn missed_messages_are_delivered_when_buffer_drains() {
         send_messages(&mut n, "bob", last + 101..=last + 101);
         assert_eq!(n.take_recvs(BOB), [(last + 101, false)]);
     }
+}
+
+#[test]
+fn catch_up_skips_deleted_expired_and_erased_messages() {
+    let mut n = node_with_users(2);
+    let last = make_bob_lag(&mut n);
+    send_messages(&mut n, "bob", last + 1..=last + 2);
+    n.send_bytes(ALICE, &expiring_send("bob", "expired", 1));
+    send_messages(&mut n, "bob", last + 4..=last + 4);
+    assert_eq!(n.counter("recvs_missed"), 4);
+    delete(&mut n, Selection::Range { from: last + 2, to: last + 2 }, false);
+    n.advance(2 * SECOND);
+    n.drain_socket(BOB);
+    assert_eq!(n.take_recvs(BOB), [(last + 1, false), (last + 4, false)]);
+
+    // The catch-up must also end if none of the missed messages is left.
+    let last = make_bob_lag(&mut n);
+    send_messages(&mut n, "bob", last + 1..=last + 2);
+    delete(&mut n, Selection::Sender("alice".into()), true);
+    n.drain_socket(BOB);
+    assert_eq!((n.take_recvs(BOB), lagging_count(&n)), (vec![], 0));
 }
 
 #[test]

@@ -159,8 +159,13 @@ fn message_lookup_returns_messages_up_to_byte_limit() {
         ChannelLocator { channel_id: group_id(0).as_str().into(), channel_type: GROUP, ..ChannelLocator::default() };
     let (mut seqs, mut calls): (Vec<u64>, _) = ((1..=count).rev().collect(), 0);
     while !seqs.is_empty() {
-        let request =
-            ApiRequest::FindMessages { locator: at.clone(), seqs: seqs.clone(), ids: vec![], client_msg_nos: vec![] };
+        let request = ApiRequest::FindMessages {
+            locator: at.clone(),
+            seqs: seqs.clone(),
+            ids: vec![],
+            client_msg_nos: vec![],
+            from_uid: "".into(),
+        };
         let ApiResponse::Messages(page) = n.call(request) else { panic!("expected a Messages response") };
         let seqs_returned: Vec<u64> = page.messages.iter().map(|r| r.seq).collect();
         assert_eq!(seqs_returned, seqs[..seqs_returned.len()], "messages must be returned in request order");

@@ -54,6 +54,27 @@ fn manager_login_requires_manager_token() {
     }
 }
 
+#[test]
+fn manager_token_is_not_checked_after_too_many_wrong_guesses() {
+    let (mut n, burst) = (node_with_token_auth(Some("secret")), u64::from(limits::MANAGER_GUESS_BURST));
+    set_token(&mut n, "ann", 0, "right", 0);
+    for conn in 100..100 + 2 * burst {
+        assert_eq!(try_log_in(&mut n, conn, "____manager", "secret"), ACCEPTED, "correct tokens must not count");
+    }
+    for conn in 1..=burst {
+        assert_eq!(try_log_in(&mut n, conn, "____manager", "wrong"), REJECTED);
+    }
+    for (conn, token) in [(20, "wrong"), (21, "secret")] {
+        assert_eq!(try_log_in(&mut n, conn, "____manager", token), Some(ReasonCode::RATE_LIMIT));
+    }
+    assert_eq!(try_log_in(&mut n, 22, "ann", "right"), ACCEPTED, "other users must not be affected");
+    n.open_from(0, 23, "203.0.113.9:9");
+    n.send_bytes(23, &connect_frame("____manager", "dev", "secret"));
+    assert_eq!(take_connack(&mut n, 23), ACCEPTED, "other addresses must not be affected");
+    n.advance(limits::MANAGER_GUESS_INTERVAL.as_secs() * SECOND);
+    assert_eq!(try_log_in(&mut n, 24, "____manager", "secret"), ACCEPTED);
+}
+
 /// A *visitor* is a user whose uid ends in `___vstr`.
 #[test]
 fn visitor_login_requires_token_once_registered() {

@@ -128,18 +128,18 @@ fn filtered_conversations_do_not_count_toward_limit() {
     send(&mut n, &group_id(8), expiring.clone());
     send(&mut n, &group_id(2), expiring);
     n.advance(3 * SECOND);
-    let expected = [10, 7, 6, 5].map(group_id);
-    assert_eq!(channel_ids(&sync_conversations(&mut n, default_query())), expected);
-    // With a larger `msg_count`, the sync reads past the two expired messages of group 8. It finds the group's only
+    // The sync reads past the two expired messages of group 8, whatever `msg_count` is. It finds the group's only
     // unexpired message, which determines the group's position in the list.
+    let expected = [10, 8, 7, 6].map(group_id);
+    assert_eq!(channel_ids(&sync_conversations(&mut n, default_query())), expected);
     let larger_query = ConversationSync { msg_count: 3, ..default_query() };
-    assert_eq!(channel_ids(&sync_conversations(&mut n, larger_query)), [10, 8, 7, 6].map(group_id));
+    assert_eq!(channel_ids(&sync_conversations(&mut n, larger_query)), expected);
     // `last_seqs` says that the client already has all messages of groups 10 and 7. These two conversations are
     // omitted, so two others fit into the response.
     let last_seqs = vec![(group_id(10).as_str().into(), GROUP, 1), (group_id(7).as_str().into(), GROUP, 1)];
     assert_eq!(
         channel_ids(&sync_conversations(&mut n, ConversationSync { last_seqs, ..default_query() })),
-        [6, 5, 4, 3].map(group_id)
+        [8, 6, 5, 4].map(group_id)
     );
     let unread = ConversationSync { only_unread: true, ..default_query() };
     assert_eq!(channel_ids(&sync_conversations(&mut n, unread.clone())), expected);
@@ -150,7 +150,7 @@ fn filtered_conversations_do_not_count_toward_limit() {
         to: CursorMove::Clear,
     };
     assert_eq!(n.call(mark_read), ApiResponse::Done);
-    assert_eq!(channel_ids(&sync_conversations(&mut n, unread)), [10, 6, 5, 4].map(group_id));
+    assert_eq!(channel_ids(&sync_conversations(&mut n, unread)), [10, 8, 6, 5].map(group_id));
 }
 
 #[test]

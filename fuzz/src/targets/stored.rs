@@ -180,7 +180,7 @@ fn events(f: &mut FuzzInput<'_>) -> MessageEvents {
     };
     let applied = |f: &mut FuzzInput<'_>| AppliedEvent { lane: 0, id: f.name(), seq: f.number() };
     let applied = if lanes.is_empty() { Vec::new() } else { f.vec_of(applied) };
-    MessageEvents { last_seq: f.number(), lanes, applied, restricted_message_id: f.number() }
+    MessageEvents { last_seq: f.number(), lanes, applied, message_id: f.number(), ..MessageEvents::default() }
 }
 
 fn assignment(f: &mut FuzzInput<'_>) -> Assignment {

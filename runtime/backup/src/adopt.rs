@@ -5,9 +5,11 @@
 //! first start. All nodes restore the same rows and update them deterministically, so their replicas start out
 //! identical.
 
-use crate::Result;
-use crate::restore::{SstIngester, is_slot_restored};
+use crate::restore::is_slot_restored;
+use crate::restore_info::RestoreInfo;
 use crate::rows::Row;
+use crate::seq_skip::{read_row, skip_rows};
+use crate::{Result, limits};
 use bytes::Bytes;
 use std::path::Path;
 use wukong_api::ShardConfig;
@@ -15,7 +17,7 @@ use wukong_api::bootstrap::ClusterIdentity;
 use wukong_api::ids::{Incarnation, SlotId};
 use wukong_api::store::Family;
 use wukong_api::store::keys::{self, table};
-use wukong_api::store::rows::{Assignment, Replica, RowFormat};
+use wukong_api::store::rows::{AppliedIndex, Assignment, Replica, RowFormat};
 use wukong_storage::{BulkDb, DataDir, RESTORED_FILE, file};
 use wukong_util::limits::SLOTS;
 
@@ -29,11 +31,12 @@ pub fn restored_from(dir: &Path) -> Result<Option<String>> {
     Ok(file::read_checksummed(&dir.join(RESTORED_FILE))?.map(|backup| backup.trim().to_owned()))
 }
 
-/// Assigns a restored directory to this node. Does nothing if the directory was not restored or is already adopted.
+/// Assigns a restored directory to this node, unless the directory was not restored or is already adopted. Returns the
+/// directory's [`RestoreInfo`] in either case.
 ///
-/// Deletes the slots that this node does not host, and writes the new voters into the [`Assignment`] (leader and
-/// members) of every channel. If the process is interrupted, the next start repeats the adoption. `cluster_identity` is
-/// `None` for a standalone node.
+/// Deletes the slots that this node does not host, writes the new voters into the [`Assignment`] (leader and members)
+/// of every channel, skips seqs in every channel, and sets the restore epoch. If the process is interrupted, the next
+/// start completes the adoption. `cluster_identity` is `None` for a standalone node.
 ///
 /// `adopt_plugins` must update the plugin records in the directory. Its second argument is true for a standalone node.
 ///
@@ -44,18 +47,22 @@ pub fn adopt(
     dir: &DataDir,
     cluster_identity: Option<&ClusterIdentity>,
     adopt_plugins: impl FnOnce(&Path, bool) -> Result<()>,
-) -> Result<()> {
+) -> Result<RestoreInfo> {
     let (path, identity) = (dir.path(), dir.identity());
-    let Some(backup) = restored_from(path)? else { return Ok(()) };
+    let mut info = RestoreInfo::read(path)?;
+    let Some(backup) = restored_from(path)? else { return Ok(info) };
     let replicas =
         cluster_identity.iter().flat_map(|c| &c.members).map(|m| Replica { node: m.node, store: m.store }).collect();
     let placement = ShardConfig { node: identity.node, replicas, ..ShardConfig::default() };
     let db = BulkDb::open(path)?;
+    info.slot_indexes = vec![0; usize::from(SLOTS)];
     for slot in (0..SLOTS).map(SlotId) {
         if !placement.hosts(slot) {
             db.delete_slot(slot)?;
         } else if is_slot_restored(&db, slot)? {
-            reassign_channels(&db, slot, &placement.voters(slot, identity.store))?;
+            adopt_channels(&db, slot, &placement.voters(slot, identity.store), &info)?;
+            let applied = read_row::<AppliedIndex>(&db, Family::Meta, keys::singleton(slot, table::APPLIED))?;
+            info.slot_indexes[usize::from(slot.0)] = applied.map_or(0, |applied| applied.index);
         } else {
             return Err(format!(
                 "{} is missing slot {slot} of backup {backup}. Empty the directory and restore again.",
@@ -64,25 +71,81 @@ pub fn adopt(
         }
     }
     drop(db);
+    let standalone_store = cluster_identity.is_none().then_some(identity.store);
+    info.set_epoch(placement.replicas.iter().map(|replica| replica.store).chain(standalone_store));
+    info.write(path)?;
     adopt_plugins(path, cluster_identity.is_none())?;
     let removed = std::fs::remove_file(path.join(RESTORED_FILE)).and_then(|()| file::sync_dir(path));
     removed.map_err(|e| format!("cannot write to {}: {e}.", path.display()))?;
-    tracing::info!(%backup, "starting from restored backup");
-    Ok(())
+    tracing::info!(%backup, restore_epoch = info.epoch, seq_skip = info.seq_skip, "starting from restored backup");
+    Ok(info)
 }
 
-/// Sets the voters of every channel in `slot` to `voters`.
-fn reassign_channels(db: &BulkDb, slot: SlotId, voters: &[Replica]) -> Result<()> {
-    // The incarnation counts the starts of a node, so no process has incarnation 0. The assigned leader therefore looks
-    // like a process that has since restarted, and each channel gets a new leader on first use.
-    let leader = voters.first().map(|first| (*first, Incarnation(0)));
-    let (mut ingester, mut result) = (SstIngester::new(db, slot), Ok(()));
+/// Sets the voters of every channel in `slot` to `voters`, and makes each channel skip the seqs that `info` specifies.
+fn adopt_channels(db: &BulkDb, slot: SlotId, voters: &[Replica], info: &RestoreInfo) -> Result<()> {
+    let write = |rows: &[Row]| db.write(rows.iter().map(|row| (row.family, &row.key[..], &row.value[..])));
+    let (mut rows, mut result) = (Vec::new(), Ok(()));
     let (from, to) = (keys::singleton(slot, table::ASSIGNMENT), keys::table_end(slot, table::ASSIGNMENT));
     db.snapshot().scan(Family::Meta, (&from, &to), false, |key, value| {
         let row = Row { family: Family::Meta, key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value) };
-        let updated = row.decode().map(|old| Assignment { leader, voters: voters.to_vec(), ..old });
-        result = updated.and_then(|new| ingester.add(Family::Meta, key, &new.to_bytes()));
+        result = adopt_channel(db, slot, row, voters, info).and_then(|channel_rows| {
+            rows.extend(channel_rows);
+            if rows.len() < limits::ADOPT_BATCH_ROWS { Ok(()) } else { write(&std::mem::take(&mut rows)) }
+        });
         result.is_ok()
     })?;
-    result.and_then(|()| ingester.finish())
+    result.and_then(|()| if rows.is_empty() { Ok(()) } else { write(&rows) })
+}
+
+/// Returns the updated rows of the channel whose assignment is `row`. They must be written atomically.
+fn adopt_channel(db: &BulkDb, slot: SlotId, row: Row, voters: &[Replica], info: &RestoreInfo) -> Result<Vec<Row>> {
+    let old: Assignment = row.decode()?;
+    // The assignments in a backup have no voters. If this one has, an interrupted start has already skipped the seqs.
+    let may_skip = info.history().skipped_seqs > 0 && old.voters.is_empty() && !old.deleted;
+    let mut rows = Vec::new();
+    if may_skip {
+        let channel = keys::parse_channel(&row.key).ok_or_else(|| row.corruption_error())?;
+        rows = skip_rows(db, (slot, &channel, old.generation), info)?;
+    }
+    // The incarnation counts the starts of a node, so no process has incarnation 0. The assigned leader therefore looks
+    // like a process that has since restarted, and each channel gets a new leader on first use.
+    let leader = voters.first().map(|first| (*first, Incarnation(0)));
+    let has_deletions = old.has_deletions || !rows.is_empty();
+    let new = Assignment { leader, voters: voters.to_vec(), has_deletions, ..old };
+    rows.push(Row { value: new.to_bytes(), ..row });
+    Ok(rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::RestoreHistory;
+    use wukong_api::ids::{ChannelKey, Position};
+    use wukong_api::store::rows::ChannelHead;
+
+    /// The backup is from a restored server, and was taken between the creation of the channel and its first write.
+    #[test]
+    fn channel_without_log_keeps_earlier_skip_in_restore_without_skip() {
+        let dir = std::env::temp_dir().join(format!("wukong-adopt-{}", crate::random_name().unwrap()));
+        std::fs::create_dir_all(&dir).unwrap();
+        let db = BulkDb::open(&dir).unwrap();
+        let (slot, channel) = (SlotId(0), ChannelKey { id: "g".into(), kind: 2 });
+        let backup = RestoreHistory { epoch: 1, skipped_seqs: 1_000 };
+        let info = RestoreInfo { backup, ..RestoreInfo::default() };
+        let head_key = keys::head(slot, &channel);
+        let new_log_end = || {
+            let value = Assignment { generation: 7, has_deletions: true, ..Assignment::default() }.to_bytes();
+            let row = Row { family: Family::Meta, key: keys::assignment(slot, &channel), value };
+            let rows = adopt_channel(&db, slot, row, &[], &info).unwrap();
+            let head = rows.iter().find(|row| row.family == Family::Raft && row.key == head_key);
+            head.map(|row| row.decode::<ChannelHead>().unwrap().end.index)
+        };
+        assert_eq!(new_log_end(), Some(1_000));
+        let end = Position { index: 1_005, ..Position::default() };
+        let head = ChannelHead { generation: 7, end, ..ChannelHead::default() }.to_bytes();
+        db.write(std::iter::once((Family::Raft, &head_key[..], &head[..]))).unwrap();
+        assert_eq!(new_log_end(), None, "a channel with a log must stay unchanged");
+        drop(db);
+        std::fs::remove_dir_all(dir).unwrap();
+    }
 }

@@ -4,6 +4,7 @@
 //! snapshots equal the state after a simultaneous power loss on all nodes, which is a state that the cluster can
 //! recover from.
 
+use crate::restore_info::{RestoreHistory, RestoreInfo};
 use crate::snapshots::{BackupRpc, BackupSnapshots, SnapshotRequest};
 use crate::{Result, now_ms, random_name};
 use serde::{Deserialize, Serialize};
@@ -41,6 +42,30 @@ pub struct SnapshotInfo {
     pub replicas: Vec<Vec<NodeId>>,
     /// The contents of the `PLUGINS` file, or `None` if the file does not exist.
     pub plugins: Option<String>,
+    /// The effect of the restores that the data has gone through.
+    pub restore_history: RestoreHistory,
+    /// The CRC-32 of the other fields, which detects corruption in transit.
+    pub checksum: u32,
+}
+
+impl SnapshotInfo {
+    /// Returns the correct value of `checksum`.
+    pub(crate) fn compute_checksum(&self) -> u32 {
+        let Self {
+            snapshot,
+            version,
+            cluster,
+            taken_ms,
+            node_id,
+            nodes,
+            replicas,
+            plugins,
+            restore_history,
+            checksum: _,
+        } = self;
+        let fields = (snapshot, version, cluster, taken_ms, node_id, nodes, replicas, plugins, restore_history);
+        crc32fast::hash(&postcard::to_allocvec(&fields).unwrap_or_default())
+    }
 }
 
 /// Opens a snapshot on all reachable nodes. `cluster` is `None` for a standalone node.
@@ -52,6 +77,7 @@ pub async fn begin_snapshot(snapshots: &BackupSnapshots, cluster: Option<&Arc<Cl
     let (snapshot, dir) = (random_name()?, snapshots.storage.dir());
     let node_id = dir.identity().node;
     let plugins = file::read_checksummed(&dir.path().join(PLUGINS_FILE)).map_err(|e| e.to_string())?;
+    let restore_history = RestoreInfo::read(dir.path())?.history();
     // Find the reachable nodes before any node pauses writes. The `Close` request that `end_snapshot` sends serves as
     // the probe, because it has no effect on a snapshot that does not exist yet.
     let peers = end_snapshot(snapshots, cluster, &snapshot).await;
@@ -65,7 +91,7 @@ pub async fn begin_snapshot(snapshots: &BackupSnapshots, cluster: Option<&Arc<Cl
     }
     tracing::info!("backup started");
     let cluster = dir.identity().cluster.to_string();
-    Ok(SnapshotInfo {
+    let info = SnapshotInfo {
         snapshot,
         version: VERSION.to_owned(),
         cluster,
@@ -74,7 +100,10 @@ pub async fn begin_snapshot(snapshots: &BackupSnapshots, cluster: Option<&Arc<Cl
         nodes,
         replicas,
         plugins,
-    })
+        restore_history,
+        checksum: 0,
+    };
+    Ok(SnapshotInfo { checksum: info.compute_checksum(), ..info })
 }
 
 /// Closes a snapshot on all reachable nodes and returns the peers that responded.

@@ -6,7 +6,7 @@
 
 use crate::packs::Packer;
 use crate::replicas::{ChannelReplica, ChannelReplicas, SlotReplica};
-use crate::repository::{BackupWriter, Catalog, FORMAT, Manifest, Object, Repository};
+use crate::repository::{BackupWriter, Catalog, FORMAT, Manifest, Object, Recipients, Repository};
 use crate::rows::{self, KeyRange, Row};
 use crate::source::{ServerClient, Source};
 use crate::workers::for_each_slot;
@@ -24,21 +24,27 @@ const _: () = assert!(
 
 /// Creates a backup. Returns its manifest and the total size in bytes of the objects that were written.
 ///
-/// If `full` is true, all objects are written again, even those that the repository already has. This function lowers
-/// the priority of the calling thread.
+/// If `full` is true, all objects are written again, even those that the repository already has. If there are
+/// `recipients`, the backup is encrypted. This function lowers the priority of the calling thread.
 ///
 /// # Errors
 /// Fails if the server is unreachable or has a different version, if a row is corrupt, if the repository cannot be
 /// written, or if another backup or prune starts in the same repository.
-pub fn create_backup(server: &ServerClient<'_>, repository: &Repository, full: bool) -> Result<(Manifest, u64)> {
+pub fn create_backup(
+    server: &ServerClient<'_>,
+    repository: &Repository,
+    full: bool,
+    recipients: Option<Recipients>,
+) -> Result<(Manifest, u64)> {
     lower_thread_priority();
     let source = Source::open(server)?;
-    let writer = BackupWriter::start(repository, full)?;
+    let writer = BackupWriter::start(repository, full, recipients, &source.info.cluster)?;
     let slots = for_each_slot("backup", |slot| {
-        let catalog = build_catalog(&source, &writer, slot)?;
-        Ok((writer.put_catalog(slot, &catalog)?, catalog))
+        let (catalog, last_seq) = build_catalog(&source, &writer, slot)?;
+        Ok((writer.put_catalog(slot, &catalog)?, catalog, last_seq))
     })?;
-    let (slots, catalogs): (Vec<_>, Vec<_>) = slots.into_iter().unzip();
+    let (slots, catalogs, last_seqs): (Vec<_>, Vec<_>, Vec<_>) = slots.into_iter().collect();
+    let plugins = source.info.plugins.as_ref().map(postcard::to_allocvec).transpose().map_err(|e| e.to_string())?;
     let manifest = Manifest {
         format: FORMAT,
         name: repository.next_name(source.info.taken_ms)?,
@@ -46,12 +52,15 @@ pub fn create_backup(server: &ServerClient<'_>, repository: &Repository, full: b
         cluster: source.info.cluster.clone(),
         taken_ms: source.info.taken_ms,
         reserved_ms: read_reserved_ms(&source)?,
+        restore_history: source.info.restore_history,
         messages: catalogs.iter().map(|catalog| catalog.messages).sum(),
         bytes: catalogs.iter().flat_map(Catalog::objects).chain(&slots).map(|object| object.bytes).sum(),
-        plugins: source.info.plugins.as_ref().map(|text| writer.put_value(text)).transpose()?,
+        plugins: plugins.map(|encoded| writer.put(&encoded)).transpose()?,
         slots,
+        last_seqs,
+        key_check: None,
     };
-    writer.finish(&manifest, &catalogs).map(|bytes_written| (manifest, bytes_written))
+    writer.finish(manifest, &catalogs)
 }
 
 /// Returns the highest message id reservation of all nodes in the snapshot, in milliseconds since the Unix epoch. A
@@ -67,8 +76,9 @@ fn read_reserved_ms(source: &Source<'_>) -> Result<u64> {
     Ok(reserved_ms)
 }
 
-/// Writes the rows and messages of `slot` to the repository and returns the catalog that lists them.
-fn build_catalog(source: &Source<'_>, writer: &BackupWriter<'_>, slot: SlotId) -> Result<Catalog> {
+/// Writes the rows and messages of `slot` to the repository. Returns the catalog that lists them, and the highest seq
+/// of any channel in the slot.
+fn build_catalog(source: &Source<'_>, writer: &BackupWriter<'_>, slot: SlotId) -> Result<(Catalog, u64)> {
     let (replica, mut candidates) =
         (SlotReplica::select_best(source, slot)?, ChannelReplica::select_best(source, slot)?);
     let (mut chunker, mut channels) =
@@ -93,13 +103,14 @@ fn build_catalog(source: &Source<'_>, writer: &BackupWriter<'_>, slot: SlotId) -
     })?;
     chunker.add_channels(source, slot, &channels)?;
     chunker.flush()?;
-    Ok(Catalog {
+    let catalog = Catalog {
         epoch: replica.end.epoch,
         applied: replica.end.index,
         messages: channels.values().map(ChannelReplica::message_count).sum(),
         tables: chunker.objects,
-        packs: Packer { source, writer, slot, channels: &channels }.build_packs(writer.previous_packs(slot))?,
-    })
+        packs: Packer { source, writer, slot, channels: &channels }.build_packs(writer.previous_packs(slot)?)?,
+    };
+    Ok((catalog, channels.values().map(|channel| channel.last_seq).max().unwrap_or(0)))
 }
 
 /// Returns whether `row` is a hook task or feed cursor that belongs to the search index. The search index receives

@@ -9,7 +9,8 @@
 //!
 //! ```text
 //! backup    source ─► replicas (picks the most up-to-date replica) ─► create, packs ─► repository ─► directory or S3
-//! restore   repository ─► expand (rebuilds the indexes) ─► restore ─► adopt
+//! restore   repository ─► expand (rebuilds the indexes) ─► restore ─► adopt, seq_skip
+//! salvage   repository ─► salvage (replaces the catalogs of slots that lost data) ─► restore
 //! verify    repository ─► expand ─► verify
 //! ```
 
@@ -22,7 +23,11 @@ mod packs;
 mod replicas;
 mod repository;
 mod restore;
+mod restore_info;
+mod retry;
 mod rows;
+mod salvage;
+mod seq_skip;
 mod snapshots;
 mod source;
 mod verify;
@@ -31,11 +36,13 @@ mod workers;
 pub use adopt::{adopt, restored_from};
 pub use cluster_snapshot::{begin_snapshot, end_snapshot};
 pub use create::create_backup;
-pub use repository::{Manifest, Repository};
+pub use repository::{Identities, Manifest, Recipients, Repository};
 pub use restore::restore;
+pub use restore_info::{RestoreHistory, RestoreInfo, SEQ_SKIP_DEFAULT, SEQ_SKIP_MAX};
+pub use salvage::{LossReport, salvage};
 pub use snapshots::{BackupRpc, BackupSnapshots, ReadRequest, SnapshotRequest};
 pub use source::ServerClient;
-pub use verify::{check_safe_to_prune, verify};
+pub use verify::{check_safe_to_prune, diagnose, verify};
 
 /// A result whose error is a message for the operator that gives the cause and the remedy.
 type Result<T> = std::result::Result<T, String>;

@@ -29,10 +29,22 @@ pub const WORKERS: usize = 4;
 /// Number of entries of a slot's Raft log that a backup replays as one batch. The rows that these entries read are
 /// fetched together.
 pub const REPLAY_BATCH_ENTRIES: usize = 256;
-/// Maximum number of attempts for a request to the server or to S3.
-pub const ATTEMPTS_MAX: u32 = 5;
+/// Time for which a failing request to the server is retried. It is short, because a restart of the server closes the
+/// snapshot anyway.
+pub const SERVER_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before the first retry. Doubles with each further retry.
 pub const RETRY_BACKOFF: Duration = Duration::from_millis(200);
+/// Maximum delay between two retries.
+pub const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// Number of reads after which a file with a wrong checksum counts as corrupt. The first read may have been corrupted
+/// in transit.
+pub const READ_ATTEMPTS: usize = 2;
+/// Target size of the reused objects that one backup reads back to check them.
+pub const READ_BACK_BYTES: u64 = 256 * MIB as u64;
+/// Maximum number of consecutive backups that together read back all reused objects. A power of two, at most 256.
+pub const READ_BACK_PERIOD_MAX: u64 = 32;
+/// Maximum number of age recipients. Each recipient adds at most 2 KiB to every encrypted file.
+pub const RECIPIENTS_MAX: usize = 16;
 /// Timeout for one S3 request.
 pub const S3_REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for connecting to S3.
@@ -41,7 +53,7 @@ pub const S3_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 pub const S3_LIST_PAGE_KEYS: usize = 200;
 /// Validity period of a presigned S3 URL.
 pub const S3_SIGNATURE_TTL: Duration = Duration::from_secs(900);
-/// Interval between progress lines when stderr is not a terminal.
+/// Interval between retry notices, and between progress lines when stderr is not a terminal.
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Target uncompressed size of an object. The object ends after the row that makes it reach this size.
@@ -62,3 +74,8 @@ pub const SMALL_PACK_BYTES: u64 = MIB as u64;
 pub const SMALL_PACKS_MAX: usize = 8;
 /// Maximum size of the rows that a restore worker sorts in memory, per column family.
 pub const SORT_BUFFER_BYTES: usize = 64 * MIB;
+/// Number of rows that the first start after a restore collects before it writes them.
+pub const ADOPT_BATCH_ROWS: usize = 65_536;
+/// Maximum seq above which new channels start after a salvage that lost the names of channels. The iOS SDK supports
+/// only about 4.29 million seqs per channel.
+pub const SALVAGE_SKIP_MAX: u64 = 1_000_000;

@@ -22,8 +22,15 @@ pub struct MessageRun {
     /// The channel's generation, a number that identifies the channel within its slot.
     pub generation: u64,
     pub seqs: RangeInclusive<u64>,
-    /// SHA-256 of the message rows (see `rows::digest_value`).
+    /// SHA-256 of the message rows (see `rows::digest_value`), after [`BackupWriter::conceal_digest`].
     digest: [u8; 32],
+}
+
+impl MessageRun {
+    /// Returns a run without a digest. A restore can read such a run, but a backup never reuses it.
+    pub fn without_digest(generation: u64, seqs: RangeInclusive<u64>) -> Self {
+        Self { generation, seqs, digest: [0; 32] }
+    }
 }
 
 /// The generation that identifies a channel, and a range of the channel's seqs that is not in any pack yet.
@@ -35,7 +42,7 @@ struct PreviousCoverage {
     /// The first and last seq of each [`MessageRun`] whose pack is reused.
     reused: Vec<(u64, u64)>,
     /// The channel's highest seq in the previous packs, or 0 if they have no message of the channel. Packs with changed
-    /// or deleted messages count too. Packs that are missing, unreadable or being merged do not count.
+    /// or deleted messages count too. Packs whose runs are unreadable, or that are being merged, do not count.
     last_seq: u64,
 }
 
@@ -56,15 +63,21 @@ impl Packer<'_> {
             previous_packs.retain(|pack| !is_small(pack));
         }
         let (mut packs, mut coverage) = (Vec::new(), BTreeMap::<u64, PreviousCoverage>::new());
-        for pack in previous_packs.into_iter().filter(|pack| self.writer.contains(&pack.messages)) {
-            let Some(runs) = self.writer.get_previous::<Vec<MessageRun>>(&pack.runs) else { continue };
+        for pack in previous_packs {
+            let Some(runs) = self.writer.get_previous::<Vec<MessageRun>>(&pack.runs)? else { continue };
             let is_reused = self.are_unchanged(&runs)?;
+            if is_reused && self.writer.has_messages(&pack.messages)? {
+                // This writes only the files of `runs` that are missing or corrupt.
+                packs.push(Pack { messages: pack.messages, runs: self.writer.put_unencrypted(&runs)? });
+            } else if is_reused {
+                // The same runs result in the same object, so this also repairs the older backups that use the pack.
+                self.pack_gaps(&Vec::from_iter(runs.iter().map(|run| (run.generation, run.seqs.clone()))), &mut packs)?;
+            }
             for run in runs {
                 let coverage = coverage.entry(run.generation).or_default();
                 coverage.last_seq = coverage.last_seq.max(*run.seqs.end());
                 coverage.reused.extend(is_reused.then(|| run.seqs.into_inner()));
             }
-            packs.extend(is_reused.then_some(pack));
         }
         for gaps in self.find_gaps(coverage) {
             self.pack_gaps(&gaps, &mut packs)?;
@@ -82,7 +95,8 @@ impl Packer<'_> {
         let Some(ranges) = runs.iter().map(range).collect::<Option<Vec<_>>>() else { return Ok(false) };
         let mut digests = self.source.read(ranges);
         for run in runs {
-            if digests.last_row()?.is_none_or(|row| row.value != run.digest[..]) {
+            let digest = digests.last_row()?.and_then(|row| <[u8; 32]>::try_from(&row.value[..]).ok());
+            if digest.is_none_or(|digest| self.writer.conceal_digest(digest) != run.digest) {
                 return Ok(false);
             }
         }
@@ -138,12 +152,15 @@ impl Packer<'_> {
                     runs.push(MessageRun {
                         generation: *generation,
                         seqs: first..=seq,
-                        digest: digest.finalize_reset().into(),
+                        digest: self.writer.conceal_digest(digest.finalize_reset().into()),
                     });
                     first = seq + 1;
                 }
                 if ends_pack {
-                    packs.push(Pack { messages: self.writer.put(&messages)?, runs: self.writer.put_value(&runs)? });
+                    packs.push(Pack {
+                        messages: self.writer.put_messages(&messages)?,
+                        runs: self.writer.put_unencrypted(&runs)?,
+                    });
                     messages.clear();
                     runs.clear();
                 }

@@ -184,10 +184,12 @@ impl ChannelReplica {
 
     /// Excludes deleted messages from the backup, even if their rows are still on disk.
     ///
-    /// Only messages up to `head.distributed` are excluded, because a log must not have holes above that seq.
-    /// `distributed` is the seq up to which the messages were accepted for delivery to all recipients.
+    /// Only committed messages are excluded, because a log must not have holes above its high watermark. The message at
+    /// the high watermark is kept unless it was distributed (accepted for delivery to all recipients), because the
+    /// redelivery after a restore must end at a row. The seqs that a restore skipped satisfy both conditions.
     pub fn exclude_deleted(&mut self, deleted: &Deletions) {
-        let excluded = deleted.seqs.difference(&SeqSet::default(), self.head.distributed.min(self.last_seq));
+        let last_excluded = self.head.distributed.max(self.head.hw.saturating_sub(1)).min(self.last_seq);
+        let excluded = deleted.seqs.difference(&SeqSet::default(), last_excluded);
         self.holes = excluded.runs().iter().map(|run| run.start..=run.end - 1).collect();
     }
 

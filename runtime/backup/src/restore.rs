@@ -4,6 +4,7 @@
 
 use crate::expand::{COMPLETION_TABLE, expand_slot, is_superseded};
 use crate::repository::{Manifest, Repository};
+use crate::restore_info::RestoreInfo;
 use crate::workers::for_each_slot;
 use crate::{Result, limits, now_ms};
 use std::fs;
@@ -12,16 +13,18 @@ use wukong_api::ids::{ID_EPOCH_MS, ShardId, SlotId};
 use wukong_api::limits::ID_BLOCK_MS;
 use wukong_api::store::Family;
 use wukong_api::store::keys::{self, NODE_SLOT, table};
-use wukong_api::store::rows::{Counter, RowFormat};
+use wukong_api::store::rows::{ClockRow, Counter, RowFormat};
 use wukong_storage::{BulkDb, PLUGINS_FILE, RESTORED_FILE, RESTORING_FILE, file};
 use wukong_util::limits::{SHARDS_MAX, SLOTS};
 
 /// Restores a backup into an empty directory, or resumes an interrupted restore of the same backup. Returns the number
 /// of slots that were skipped because the interrupted restore had completed them.
 ///
+/// `seq_skip` is the number of seqs that each channel skips at the first start (see `seq_skip.rs`).
+///
 /// # Errors
 /// Fails if `dir` is locked or contains other data, if the backup is corrupt or incomplete, or if I/O fails.
-pub fn restore(repository: &Repository, manifest: &Manifest, dir: &Path) -> Result<usize> {
+pub fn restore(repository: &Repository, manifest: &Manifest, dir: &Path, seq_skip: u64) -> Result<usize> {
     // Check before taking the lock as well as after, so that no `LOCK` file is created in an unrelated directory.
     check_target(manifest, dir)?;
     let _lock = BulkDb::lock(dir)?;
@@ -45,13 +48,14 @@ pub fn restore(repository: &Repository, manifest: &Manifest, dir: &Path) -> Resu
             file::append_checksum(&repository.get_value::<String>(plugins)?).as_bytes(),
         )?;
     }
+    RestoreInfo { backup: manifest.restore_history, seq_skip, ..RestoreInfo::default() }.write(dir)?;
     let renamed = fs::rename(dir.join(RESTORING_FILE), dir.join(RESTORED_FILE)).and_then(|()| file::sync_dir(dir));
     renamed.map_err(|e| format!("cannot write to {}: {e}", dir.display()))?;
     Ok(skipped.into_iter().sum())
 }
 
 /// Fails unless `dir` is empty or contains an interrupted restore of the same backup.
-fn check_target(manifest: &Manifest, dir: &Path) -> Result<()> {
+pub fn check_target(manifest: &Manifest, dir: &Path) -> Result<()> {
     let is_ignorable = |name: &str| ["LOCK", "lost+found"].contains(&name) || name.starts_with(RESTORING_FILE);
     let mut files = fs::read_dir(dir).into_iter().flatten().flatten();
     match file::read_checksummed(&dir.join(RESTORING_FILE))? {
@@ -88,10 +92,10 @@ pub fn is_slot_restored(db: &BulkDb, slot: SlotId) -> Result<bool> {
 /// New ids are always above all ids in the backup. If the system clock is correct, they are also above the ids that the
 /// old server assigned after the backup.
 fn reserve_ids(db: &BulkDb, manifest: &Manifest) -> Result<()> {
-    // The old server may have assigned more ids after the backup. Their timestamps come from its `SteadyClock`, which
-    // can be ahead of the system clock. While it is ahead, that clock advances at half speed. Adding half of the time
-    // since the backup covers this case.
-    let mut value = manifest.reserved_ms.saturating_add(now_ms().saturating_sub(manifest.taken_ms) / 2);
+    // The old server may have assigned more ids after the backup. Their timestamps come from its steady clock, which
+    // can be ahead of the system clock. Adding the time since the backup covers this case.
+    let now_ms = now_ms();
+    let mut value = manifest.reserved_ms.saturating_add(now_ms.saturating_sub(manifest.taken_ms)).max(now_ms);
     // A node that was down during the backup did not report its reservation, so also check the stored ids. Shifting an
     // id right by 22 bits gives its timestamp, in milliseconds since `ID_EPOCH_MS`.
     for slot in (0..SLOTS).map(SlotId) {
@@ -102,6 +106,10 @@ fn reserve_ids(db: &BulkDb, manifest: &Manifest) -> Result<()> {
     for shard in (0..SHARDS_MAX).map(ShardId) {
         ingester.add(Family::Raft, &keys::id_block(shard), &Counter { value }.to_bytes())?;
     }
+    // For the restored server, the time since the backup is downtime. If that time is too long, the server
+    // deletes nothing by age until an operator confirms the clock.
+    let clock = ClockRow::new(manifest.reserved_ms.max(manifest.taken_ms.min(now_ms)), value);
+    ingester.add(Family::Raft, &keys::singleton(NODE_SLOT, table::CLOCK), &clock.to_bytes())?;
     ingester.finish()
 }
 

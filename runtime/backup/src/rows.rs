@@ -63,6 +63,21 @@ pub fn encode_row(out: &mut Vec<u8>, family: Family, key: &[u8], value: &[u8]) {
     out.extend_from_slice(value);
 }
 
+/// Returns the checksum that ends a read response. It also covers `request`, the encoded ranges, so that it detects
+/// corruption in both directions. The checksum inside a row does not cover the row's key.
+pub fn page_checksum(request: &[u8], page: &[u8]) -> [u8; 4] {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(request);
+    hasher.update(page);
+    hasher.finalize().to_be_bytes()
+}
+
+/// Removes the [`page_checksum`] from a read response. Returns `None` if the checksum is wrong.
+pub fn strip_page_checksum(request: &[u8], mut page: Bytes) -> Option<Bytes> {
+    let checksum = page.split_off(page.len().checked_sub(4)?);
+    (checksum[..] == page_checksum(request, &page)).then_some(page)
+}
+
 /// Adds a row's value to the digest of a range. Keys are not hashed, because they contain channel numbers, which differ
 /// between nodes.
 pub fn digest_value(digest: &mut Sha256, value: &[u8]) {

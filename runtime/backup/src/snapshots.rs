@@ -18,6 +18,7 @@ use wukong_util::sync::lock;
 
 const SNAPSHOT_CLOSED: &str =
     "the snapshot for this backup is closed: the node was restarted, or the snapshot timed out";
+const INVALID_RANGES: &str = "ranges is invalid: expected the encoding that `wukongim backup` sends";
 
 /// The node RPC methods for backups.
 #[derive(Debug, Serialize, Deserialize)]
@@ -77,7 +78,8 @@ impl BackupSnapshots {
         Self { storage, active: Mutex::default(), threads: Mutex::default() }
     }
 
-    /// Executes `request` on this node. Returns the encoded rows for a read, and no bytes for other requests.
+    /// Executes `request` on this node. For a read, returns the encoded rows and their checksum. Returns no bytes for
+    /// other requests.
     ///
     /// # Errors
     /// Fails if the snapshot is closed, if too many snapshots or reads are pending, if the ranges are invalid, or if
@@ -90,14 +92,12 @@ impl BackupSnapshots {
                 // Postcard encodes the length first, so the limit can be checked before decoding the ranges.
                 let is_within_limit =
                     |bytes: &Vec<u8>| postcard::from_bytes::<usize>(bytes).is_ok_and(|n| n <= limits::RANGES_MAX);
-                let ranges =
-                    ranges.decode().filter(is_within_limit).and_then(|bytes| postcard::from_bytes(&bytes).ok());
-                return self
-                    .read(
-                        &snapshot,
-                        ranges.ok_or("ranges is invalid: expected the encoding that `wukongim backup` sends")?,
-                    )
-                    .await;
+                let request = ranges.decode().filter(is_within_limit).ok_or(INVALID_RANGES)?;
+                let ranges = postcard::from_bytes(&request).map_err(|_| INVALID_RANGES)?;
+                let mut page = self.read(&snapshot, ranges).await?;
+                let checksum = rows::page_checksum(&request, &page);
+                page.extend(checksum);
+                return Ok(page);
             }
             SnapshotRequest::Close(snapshot) => lock(&self.active).retain(|(name, _)| *name != snapshot),
         }

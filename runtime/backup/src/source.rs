@@ -1,9 +1,9 @@
 //! The client for the server's `/backup` HTTP routes, used by `wukongim backup`.
 
 use crate::cluster_snapshot::{SnapshotInfo, VERSION};
-use crate::rows::{END_OF_RANGE, KeyRange, Row};
+use crate::retry::{Failure, Retry};
+use crate::rows::{self, END_OF_RANGE, KeyRange, Row};
 use crate::snapshots::ReadRequest;
-use crate::workers::with_retry;
 use crate::{Result, limits};
 use bytes::{Buf, Bytes};
 use serde::Serialize;
@@ -23,10 +23,21 @@ pub struct ServerClient<'a> {
 }
 
 impl ServerClient<'_> {
-    fn post(&self, path: &str, body: &impl Serialize) -> Result<Bytes> {
-        let attempt = || self.api.post_for_bytes(path, body);
-        with_retry(attempt, |outcome| !matches!(outcome, Err(ApiError::Unreachable(_) | ApiError::Status(503, _))))
-            .map_err(|e| (self.format_error)(&e))
+    /// Sends a request with retries, and returns the result of `decode` for the response. `decode` returns `None` if
+    /// the checksum of the response is wrong.
+    fn post<T>(&self, path: &str, body: &impl Serialize, decode: impl Fn(Bytes) -> Option<T>) -> Result<T> {
+        Retry::new(limits::SERVER_RETRY_TIMEOUT).run(|| match self.api.post_for_bytes(path, body) {
+            Ok(response) => decode(response).ok_or_else(|| {
+                Failure::Transient(format!(
+                    "the response to {path} has a wrong or missing checksum. Check the network, and create the backup \
+                     with the same binary that the server runs"
+                ))
+            }),
+            Err(e @ (ApiError::Unreachable(_) | ApiError::Status(503, _))) => {
+                Err(Failure::Transient((self.format_error)(&e)))
+            }
+            Err(e) => Err(Failure::Permanent((self.format_error)(&e))),
+        })
     }
 }
 
@@ -38,9 +49,13 @@ pub struct Source<'a> {
 
 impl<'a> Source<'a> {
     pub fn open(server: &'a ServerClient<'a>) -> Result<Self> {
-        let info = serde_json::from_slice(&server.post("/backup/begin", &json!({}))?).ok();
-        let source = info.map(|info| Self { server, info }).filter(|source| source.info.version == VERSION);
-        source.ok_or_else(|| {
+        let decode = |response: Bytes| {
+            serde_json::from_slice(&response)
+                .ok()
+                .filter(|info: &SnapshotInfo| info.checksum == info.compute_checksum())
+        };
+        let source = Self { server, info: server.post("/backup/begin", &json!({}), decode)? };
+        Some(source).filter(|source| source.info.version == VERSION).ok_or_else(|| {
             format!(
                 "the server's version is not {VERSION}. Create the backup with the same binary that the server runs"
             )
@@ -82,9 +97,11 @@ impl RangeReader<'_> {
         let (ranges, page) = self.nodes.entry(node_id).or_default();
         if page.is_empty() {
             let batch = Vec::from_iter(ranges.iter().take(limits::RANGES_MAX));
-            let ranges = Base64Bytes::encode(&postcard::to_allocvec(&batch).map_err(|e| e.to_string())?);
+            let ranges = postcard::to_allocvec(&batch).map_err(|e| e.to_string())?;
             let Source { server, info } = self.source;
-            *page = server.post("/backup/read", &ReadRequest { snapshot: info.snapshot.clone(), node_id, ranges })?;
+            let request =
+                ReadRequest { snapshot: info.snapshot.clone(), node_id, ranges: Base64Bytes::encode(&ranges) };
+            *page = server.post("/backup/read", &request, |page| rows::strip_page_checksum(&ranges, page))?;
         }
         if page.first() == Some(&END_OF_RANGE) {
             page.advance(1);

@@ -4,8 +4,9 @@
 use crate::Result;
 use crate::adopt::restored_from;
 use crate::expand::{expand_slot, is_superseded};
-use crate::repository::{Manifest, Repository};
+use crate::repository::{FileCheck, Manifest, Repository};
 use crate::workers::for_each_slot;
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 use wukong_api::ids::SlotId;
@@ -14,7 +15,8 @@ use wukong_storage::{BulkDb, PLUGINS_FILE, file};
 
 /// Verifies a backup and, if `dir` is given, compares the restored directory with it.
 ///
-/// Returns the problems found: at most one per slot, and one for the plugin records. An empty list means success.
+/// Returns the problems found: each missing or corrupt file, and at most one other problem per slot. An empty list
+/// means success. If the backup is encrypted and the repository has no identity, only the files' checksums are checked.
 ///
 /// # Errors
 /// Fails if the check cannot run, for example because `dir` is locked or is not a freshly restored directory.
@@ -30,18 +32,67 @@ pub fn verify(repository: &Repository, manifest: &Manifest, dir: Option<&Path>) 
     }
     let _lock = dir.map(BulkDb::lock).transpose()?;
     let db = dir.map(BulkDb::open_read_only).transpose()?;
-    let problems = for_each_slot("verify", |slot| {
-        let result = match &db {
+    let can_read_rows = repository.can_read_rows(manifest);
+    let slots = for_each_slot("verify", |slot| {
+        let rows = match &db {
             // If several index rows have the same key, a restore keeps only one, and the others are *superseded*. Few
             // slots have superseded rows, and detecting them costs one read per row. So detect them only if the first
             // comparison fails.
             Some(db) => compare_slot(repository, manifest, slot, db, false)
                 .or_else(|_| compare_slot(repository, manifest, slot, db, true)),
-            None => expand_slot(repository, manifest, slot, &mut |_, _, _| Ok(())),
+            None if can_read_rows => expand_slot(repository, manifest, slot, &mut |_, _, _| Ok(())),
+            None => Ok(()),
         };
-        Ok(result.err().map(|reason| format!("slot {slot}: {reason}")))
+        // This reads only the files that the check of the rows has not read. It fails if the store is unavailable, so
+        // an outage is not reported as a problem of the backup.
+        Ok(merge_problems(repository.check_slot(manifest, slot)?, rows.map_err(|e| format!("slot {slot}: {e}"))))
     })?;
-    Ok(problems.into_iter().flatten().chain(verify_plugins(repository, manifest, dir).err()).collect())
+    let plugins = if can_read_rows { verify_plugins(repository, manifest, dir) } else { Ok(()) };
+    let mut problems = BTreeSet::from_iter(slots.into_iter().flatten());
+    problems.extend(merge_problems(repository.check_objects(&manifest.plugins)?, plugins));
+    problems.extend(repository.check_manifest(&manifest.name)?.faults);
+    Ok(problems.into_iter().collect())
+}
+
+/// Combines the check of some files with the check of their rows. If data is lost, the error of the rows is left out,
+/// because it only repeats a fault.
+fn merge_problems(files: FileCheck, rows: Result<()>) -> Vec<String> {
+    files.faults.into_iter().chain(rows.err().filter(|_| !files.is_data_lost)).collect()
+}
+
+/// Checks the files of all backups, and returns sentences that say which backups can be restored and what to do.
+///
+/// # Errors
+/// Fails if the repository cannot be read.
+pub fn diagnose(repository: &Repository) -> Result<String> {
+    let (mut intact, mut affected) = (Vec::new(), Vec::new());
+    for name in repository.backup_names()? {
+        let list = if is_restorable(repository, &name)? { &mut intact } else { &mut affected };
+        list.push(name);
+    }
+    let mut lines = Vec::new();
+    if affected.is_empty() {
+        lines.push("Every backup can still be restored, because each of these files has an intact copy.".to_owned());
+    } else {
+        lines.push(format!("Affected backups: {}.", affected.join(", ")));
+        lines.push(match intact.last() {
+            Some(newest) => format!("Intact backups: {}. Select one with `--backup {newest}`.", intact.join(", ")),
+            None => "No backup is intact.".to_owned(),
+        });
+        lines.push(
+            "`wukongim restore --salvage` restores the readable data of a backup whose manifest is intact.".to_owned(),
+        );
+    }
+    lines.push(repository.request_repair());
+    Ok(lines.join("\n"))
+}
+
+/// Returns whether the manifest and each object of the backup `name` have an intact file.
+fn is_restorable(repository: &Repository, name: &str) -> Result<bool> {
+    let Some(manifest) = repository.try_read_manifest(name)? else { return Ok(false) };
+    let mut checks = for_each_slot("check backups", |slot| repository.check_slot(&manifest, slot))?;
+    checks.push(repository.check_objects(&manifest.plugins)?);
+    Ok(!checks.iter().any(|check| check.is_data_lost))
 }
 
 /// Checks that it is safe to delete the backups that `old` names and to keep `newest`.
@@ -54,16 +105,18 @@ pub fn verify(repository: &Repository, manifest: &Manifest, dir: Option<&Path>) 
 /// while an old backup has some.
 pub fn check_safe_to_prune(repository: &Repository, newest: &Manifest, old: &[String]) -> Result<()> {
     let differs = |old: &Manifest| old.cluster != newest.cluster || (newest.messages == 0 && old.messages > 0);
-    if let Some(other) = old.iter().filter_map(|name| repository.read_manifest(name).ok()).find(differs) {
+    // A backup whose manifest is corrupt cannot be restored, so it may be deleted. Any other error stops the prune.
+    let old = old.iter().map(|name| repository.try_read_manifest(name)).collect::<Result<Vec<_>>>()?;
+    if let Some(other) = old.into_iter().flatten().find(differs) {
         return Err(format!(
             "backup {} ({} messages) appears to be from a different server than backup {} ({} messages). If the \
              older backup is no longer needed, for example after a restore, run `wukongim backup prune` with --force",
             newest.name, newest.messages, other.name, other.messages
         ));
     }
-    verify(repository, newest, None)?
-        .pop()
-        .map_or(Ok(()), |reason| Err(format!("the newest backup failed verification: {reason}")))
+    verify(repository, newest, None)?.pop().map_or(Ok(()), |reason| {
+        Err(format!("the newest backup failed verification: {reason}. {}", repository.request_repair()))
+    })
 }
 
 fn verify_plugins(repository: &Repository, manifest: &Manifest, dir: Option<&Path>) -> Result<()> {

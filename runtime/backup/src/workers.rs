@@ -1,14 +1,16 @@
-//! Helpers for the backup commands: parallel processing of slots with a progress bar, and retries with backoff.
+//! Helpers for the backup commands: parallel processing of slots with a progress bar.
 
 use crate::{Result, limits};
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use std::io::Write;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::{LazyLock, Mutex};
 use std::time::Instant;
 use wukong_api::ids::SlotId;
 use wukong_util::limits::SLOTS;
 use wukong_util::sync::lock;
+
+static PROGRESS: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
 
 /// Runs `work` for every slot on several threads and returns the results in slot order.
 ///
@@ -16,6 +18,7 @@ use wukong_util::sync::lock;
 pub fn for_each_slot<T: Send>(operation: &'static str, work: impl Fn(SlotId) -> Result<T> + Sync) -> Result<Vec<T>> {
     let style = ProgressStyle::with_template("{msg} {wide_bar} {pos} of {len} slots, {eta} left");
     let bar = ProgressBar::new(SLOTS.into()).with_style(style.map_err(|e| e.to_string())?).with_message(operation);
+    let bar = PROGRESS.add(bar);
     bar.tick();
     let (next, results, last_report) = (AtomicU16::new(0), Mutex::new(Vec::new()), Mutex::new(Instant::now()));
     let worker = || {
@@ -44,15 +47,8 @@ pub fn for_each_slot<T: Send>(operation: &'static str, work: impl Fn(SlotId) -> 
     results.into_iter().map(|(_, result)| result).collect()
 }
 
-/// Calls `attempt` until `is_final` accepts the outcome, at most `ATTEMPTS_MAX` times, with exponential backoff between
-/// the calls. Returns the last outcome.
-pub fn with_retry<T>(attempt: impl Fn() -> T, is_final: impl Fn(&T) -> bool) -> T {
-    for retries in 0..limits::ATTEMPTS_MAX - 1 {
-        let outcome = attempt();
-        if is_final(&outcome) {
-            return outcome;
-        }
-        std::thread::sleep(limits::RETRY_BACKOFF * (1 << retries));
-    }
-    attempt()
+/// Prints a line to stderr, above the progress bar if there is one.
+pub fn print_notice(line: &str) {
+    // Ignore errors: the reader may have closed the pipe.
+    let _ = PROGRESS.suspend(|| writeln!(std::io::stderr(), "{line}"));
 }

@@ -75,6 +75,8 @@ macro_rules! metric_names {
 
 metric_names! {
     AppendedEntries = "wukongim_appended_entries_total",
+    ClockJumpSeconds = "wukongim_clock_jump_seconds",
+    ClockOffsetSeconds = "wukongim_clock_offset_seconds",
     ClusterSlotsLeaderless = "wukongim_cluster_slots_leaderless",
     Connections = "wukongim_connections",
     ConnectionsLagging = "wukongim_connections_lagging",

@@ -76,6 +76,8 @@ pub struct ProcessInfo {
     pub uptime: String,
     /// Number of client connections, over all shards.
     pub connections: u64,
+    /// The status of the node's clock.
+    pub clock: wukong_api::clock::ClockStatus,
     /// The reason why the node is not ready. Empty if the node is ready.
     pub error: String,
 }

@@ -101,11 +101,12 @@ pub fn refusal_text(refusal: Refusal) -> String {
         Refusal::Busy => "the server is busy or still starting; try again in a moment".to_owned(),
         Refusal::Store(fault) => fault.to_string(),
         Refusal::StreamClosed => "stream closed: this event_key has ended and accepts no more events".to_owned(),
-        Refusal::StreamLost => {
-            "the accumulated deltas of this event_key were lost (after a restart, or 10 min without a delta): \
-             send stream.snapshot with the full content and then continue, or end the stream with payload.snapshot"
+        Refusal::MessageNotFound => {
+            "message not found: the channel has no stored message with this client_msg_no and from_uid (or \
+             message_id). Send the message first, without no_persist, and try again"
                 .to_owned()
         }
+        Refusal::MessageGone => "the message was deleted or has expired, and accepts no more events".to_owned(),
         Refusal::StreamFull => {
             "stream limit reached: a message can hold at most 512 KiB in 64 event_keys, and the server also limits \
              the number and total size of open streams"

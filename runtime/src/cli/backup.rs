@@ -8,14 +8,21 @@ use std::io::Write;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 use wukong_backup as backup;
-use wukong_backup::{Manifest, Repository, ServerClient};
+use wukong_backup::{Identities, Manifest, Recipients, Repository, ServerClient};
 use wukong_client::blocking::Api;
+
+/// The exit code of a salvage restore that succeeded but has lost data.
+const EXIT_DATA_LOST: u8 = 3;
+/// Maximum number of problems that a failed verification prints.
+const LISTED_PROBLEMS_MAX: usize = 100;
 
 /// Back up a running server or cluster to a directory or an S3 bucket
 ///
 ///   wukongim backup /mnt/backups --keep 7
 ///   wukongim backup s3://bucket/chat --http 10.0.0.2:5001
+///   wukongim backup /mnt/encrypted --recipient age1...
 ///   wukongim backup list /mnt/backups
 ///
 /// A backup contains everything that was acknowledged before it started. Backups are incremental:
@@ -43,6 +50,13 @@ pub struct BackupArgs {
     #[arg(long)]
     full: bool,
 
+    /// Encrypt the backup to this age public key; repeat the option for several keys
+    #[arg(long = "recipient", value_name = "KEY", env = "WK_BACKUP_RECIPIENTS", value_delimiter = ',')]
+    recipients: Vec<String>,
+
+    #[command(flatten)]
+    store: StoreOptions,
+
     /// HTTP API address of any node
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:5001")]
     http: String,
@@ -52,12 +66,27 @@ pub struct BackupArgs {
     manager_token: Option<String>,
 }
 
+#[derive(Clone, Debug, clap::Args)]
+struct StoreOptions {
+    /// Time for which a failing S3 request is retried
+    #[arg(long, value_name = "SECONDS", default_value_t = 120, value_parser = clap::value_parser!(u64).range(..=3_600))]
+    retry_timeout: u64,
+}
+
+impl StoreOptions {
+    fn open(&self, location: &str, identities: Option<Identities>) -> Result<Repository, String> {
+        Repository::open(location, Duration::from_secs(self.retry_timeout), identities)
+    }
+}
+
 #[derive(Clone, Debug, clap::Subcommand)]
 enum Action {
     /// List the backups in a repository
     List {
         /// Backup repository: a directory or s3://BUCKET/PREFIX
         repository: String,
+        #[command(flatten)]
+        store: StoreOptions,
     },
     /// Delete old backups and the data that no other backup uses
     Prune {
@@ -69,6 +98,8 @@ enum Action {
         /// Skip the check that the newest backup is valid and from the same server as the old ones
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        store: StoreOptions,
     },
 }
 
@@ -80,12 +111,24 @@ struct BackupSelector {
     /// Name or number of the backup, as shown by `wukongim backup list` [default: the newest]
     #[arg(long, value_name = "NAME")]
     backup: Option<String>,
+
+    /// File with the age secret key of an encrypted backup
+    #[arg(long, value_name = "FILE", env = "WK_BACKUP_IDENTITY")]
+    identity: Option<PathBuf>,
+
+    #[command(flatten)]
+    store: StoreOptions,
 }
 
 impl BackupSelector {
     fn open(&self) -> Result<(Manifest, Repository), String> {
-        let repository = Repository::open(&self.repository)?;
-        Ok((repository.find(self.backup.as_deref())?, repository))
+        let identities = self.identity.as_deref().map(Identities::read).transpose()?;
+        let repository = self.store.open(&self.repository, identities)?;
+        let name = repository.find(self.backup.as_deref())?;
+        let manifest = repository.try_read_manifest(&name)?.ok_or_else(|| {
+            diagnose(&repository, &format!("{}/backups/{name} is corrupt", self.repository.trim_end_matches('/')))
+        })?;
+        repository.check_identity(&manifest).map(|()| (manifest, repository))
     }
 }
 
@@ -97,7 +140,7 @@ impl BackupSelector {
 /// To restore a cluster of any size, restore the same backup for every node and start the nodes as a
 /// new cluster. To resume an interrupted restore, run the command again.
 ///
-/// Exit codes: 0 success, 1 failure, 2 invalid options.
+/// Exit codes: 0 success, 1 failure, 2 invalid options, 3 restored with --salvage, but data is lost.
 #[derive(Clone, Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct RestoreArgs {
@@ -107,6 +150,16 @@ pub struct RestoreArgs {
     /// Target directory; must be empty or not exist
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
+
+    /// Skip missing and corrupt files, restore the rest, and list the lost data
+    #[arg(long)]
+    salvage: bool,
+
+    /// Number of seqs that each channel skips, so that clients that saw messages after the backup still get new ones.
+    /// Use the same value for all nodes, and 0 only if nothing was sent after the backup
+    #[arg(long, value_name = "N", default_value_t = backup::SEQ_SKIP_DEFAULT,
+        value_parser = clap::value_parser!(u64).range(..=backup::SEQ_SKIP_MAX))]
+    seq_skip: u64,
 }
 
 /// Read a whole backup and check its integrity
@@ -133,26 +186,41 @@ fn print_line(line: &str) {
 
 fn describe_backup(manifest: &Manifest) -> String {
     let plural = if manifest.messages == 1 { "" } else { "s" };
-    format!("Backup {} ({} message{plural}, {})", manifest.name, manifest.messages, HumanBytes(manifest.bytes))
+    let (size, encrypted) = (HumanBytes(manifest.bytes), if manifest.is_encrypted() { ", encrypted" } else { "" });
+    format!("Backup {} ({} message{plural}, {size}{encrypted})", manifest.name, manifest.messages)
 }
 
 /// Prints the error, if any, and returns the matching exit code.
 pub fn exit_code(result: Result<(), String>) -> ExitCode {
     let Err(error) = result else { return ExitCode::SUCCESS };
-    let _ = writeln!(std::io::stderr(), "wukongim: {error}{}", if error.ends_with(['.', '?']) { "" } else { "." });
+    print_error(&error);
     ExitCode::FAILURE
+}
+
+fn print_error(error: &str) {
+    let _ = writeln!(std::io::stderr(), "wukongim: {error}{}", if error.ends_with(['.', '?']) { "" } else { "." });
+}
+
+/// Prints `error`, which is about missing or corrupt files, and returns a message that names the affected and the
+/// intact backups. The error is printed first, because the check of all backups can take a long time.
+fn diagnose(repository: &Repository, error: &str) -> String {
+    print_error(error);
+    backup::diagnose(repository).unwrap_or_else(|reason| format!("cannot check the other backups: {reason}"))
 }
 
 /// Runs `wukongim backup` or one of its subcommands.
 pub fn backup(args: &BackupArgs) -> Result<(), String> {
     let repository = match &args.action {
-        Some(Action::List { repository }) => return list(&Repository::open(repository)?),
-        Some(Action::Prune { repository, keep, force }) => return prune(&Repository::open(repository)?, *keep, *force),
-        None => Repository::open(args.repository.as_deref().unwrap_or_default())?,
+        Some(Action::List { repository, store }) => return list(&store.open(repository, None)?),
+        Some(Action::Prune { repository, keep, force, store }) => {
+            return prune(&store.open(repository, None)?, *keep, *force);
+        }
+        None => args.store.open(args.repository.as_deref().unwrap_or_default(), None)?,
     };
+    let recipients = Recipients::parse(&args.recipients)?;
     let api = Api::new(&args.http).with_manager_token(args.manager_token.as_deref().unwrap_or_default());
     let server = ServerClient { api, format_error: &|error| format_api_error(error, &args.http) };
-    let (manifest, written) = backup::create_backup(&server, &repository, args.full)?;
+    let (manifest, written) = backup::create_backup(&server, &repository, args.full, recipients)?;
     print_line(&format!("{} created; {} written.", describe_backup(&manifest), HumanBytes(written)));
     args.keep.map_or(Ok(()), |keep| prune(&repository, keep, false))
 }
@@ -180,17 +248,42 @@ fn prune(repository: &Repository, keep: NonZeroUsize, force: bool) -> Result<(),
 }
 
 /// Runs `wukongim restore`.
-pub fn restore(args: &RestoreArgs) -> Result<(), String> {
-    let (manifest, repository) = args.selector.open()?;
-    if let slots @ 1.. = backup::restore(&repository, &manifest, &args.data_dir)? {
-        print_line(&format!("Resumed an interrupted restore; {slots} slot(s) were already restored."));
+pub fn restore(args: &RestoreArgs) -> ExitCode {
+    try_restore(args).unwrap_or_else(|error| exit_code(Err(error)))
+}
+
+fn try_restore(args: &RestoreArgs) -> Result<ExitCode, String> {
+    let (mut manifest, repository) = args.selector.open()?;
+    let mut loss = None;
+    if args.salvage {
+        let (salvaged, report) = backup::salvage(&repository, &manifest, &args.data_dir)?;
+        (manifest, loss) = (salvaged, Some(report).filter(backup::LossReport::has_loss));
+        // Print the losses before the restore, so that no directory can be complete without them having been reported.
+        loss.iter().for_each(|loss| print_line(&loss.to_text()));
     }
-    let dir = args.data_dir.display();
-    print_line(&format!(
-        "{} restored. Start a node with --data-dir {dir}, standalone or in a new cluster.",
-        describe_backup(&manifest)
-    ));
-    Ok(())
+    let skipped_slots = backup::restore(&repository, &manifest, &args.data_dir, args.seq_skip).map_err(|error| {
+        if args.salvage || repository.faults().is_empty() {
+            return error;
+        }
+        let advice = format!("Empty {} before you restore another backup", args.data_dir.display());
+        format!("{}\n{advice}", diagnose(&repository, &error))
+    })?;
+    if skipped_slots > 0 {
+        print_line(&format!("Resumed an interrupted restore; {skipped_slots} slot(s) were already restored."));
+    }
+    if let faults @ [first, ..] = &repository.faults()[..] {
+        let advice = repository.request_repair();
+        print_line(&format!("Skipped {} missing or corrupt file(s); {first}. {advice}", faults.len()));
+    }
+    let (backup, dir) = (describe_backup(&manifest), args.data_dir.display());
+    let next_step = format!("Start a node with --data-dir {dir}, standalone or in a new cluster.");
+    let Some(loss) = loss else {
+        print_line(&format!("{backup} restored. {next_step}"));
+        return Ok(ExitCode::SUCCESS);
+    };
+    let report = loss.write(&args.data_dir)?;
+    print_line(&format!("{backup} restored WITH DATA LOSS; see {}. {next_step}", report.display()));
+    Ok(ExitCode::from(EXIT_DATA_LOST))
 }
 
 /// Runs `wukongim verify`.
@@ -198,7 +291,9 @@ pub fn verify(args: &VerifyArgs) -> Result<(), String> {
     let (manifest, repository) = args.selector.open()?;
     let problems = backup::verify(&repository, &manifest, args.data_dir.as_deref())?;
     if !problems.is_empty() {
-        return Err(format!("verification of backup {} failed:\n  {}", manifest.name, problems.join(".\n  ")));
+        let (count, listed) = (problems.len(), problems[..problems.len().min(LISTED_PROBLEMS_MAX)].join(".\n  "));
+        let error = format!("verification of backup {} failed with {count} problem(s):\n  {listed}", manifest.name);
+        return Err(if repository.faults().is_empty() { error } else { diagnose(&repository, &error) });
     }
     let match_note = args.data_dir.as_ref().map(|dir| format!(", and {} matches it", dir.display()));
     print_line(&format!("{} is valid{}.", describe_backup(&manifest), match_note.unwrap_or_default()));

@@ -87,19 +87,9 @@ pub fn print_startup(config: &NodeConfig, node: &Node) {
     for line in config.webhooks.summary() {
         let _ = writeln!(text, "Backend     {line}");
     }
-    if !config.token_auth && config.access.allowed_origins.0.is_empty() {
-        text += "Note        without --token-auth, any web page in a browser can log in through the WebSocket port.\n\
-                 \x20           Set --allowed-origins to accept only your own pages.\n";
-    }
     print_line(&text);
-    if !config.token_auth
-        && let Some(exposure) = client_port_exposure(addrs)
-    {
-        warn(&format!(
-            "client ports {exposure} without token authentication.\n\
-             \x20           Anyone who can reach them can log in as any user.\n\
-             \x20           Set --token-auth, or bind --tcp-addr and --ws-addr to 127.0.0.1."
-        ));
+    if let Some(warning) = token_auth_warning(config, addrs) {
+        print_line(&warning);
     }
     config.webhooks.warnings().for_each(|warning| warn(&warning));
     if let Some(address) =
@@ -115,6 +105,23 @@ pub fn print_startup(config: &NodeConfig, node: &Node) {
             "the HTTP API is reachable from the network without authentication.\n\
              \x20           Anyone who can reach it has full access. Set --manager-token, or use a firewall.",
         );
+    }
+}
+
+/// Returns the one banner entry about logins without a token, or `None` if no other host or web page can use them.
+fn token_auth_warning(config: &NodeConfig, addrs: ListenAddrs) -> Option<String> {
+    match client_port_exposure(addrs) {
+        _ if config.token_auth => None,
+        Some(exposure) => Some(format!(
+            "warning     client ports {exposure} without token authentication.\n\
+             \x20           Anyone who can reach them, and any web page in a browser, can log in as any user.\n\
+             \x20           Set --token-auth, or bind --tcp-addr and --ws-addr to 127.0.0.1 and set --allowed-origins."
+        )),
+        None => config.access.allowed_origins.0.is_empty().then(|| {
+            "Note        without --token-auth, any web page in a browser can log in through the WebSocket port.\n\
+             \x20           Set --allowed-origins to accept only your own pages."
+                .to_owned()
+        }),
     }
 }
 

@@ -4,18 +4,21 @@ use super::hooks::{format_api_error, format_cell, format_table, get_json};
 use serde_json::{Value, json};
 use std::io::Write as _;
 use std::process::ExitCode;
+use std::time::Duration;
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
 use wukong_util::limits::SLOTS;
+use wukong_util::time_format::format_duration;
 
 /// Exit code of `status` if a node is not ready or a slot has no leader.
 const EXIT_DEGRADED: u8 = 3;
 
-/// Show the nodes and slot leaders of a cluster, or transfer a slot
+/// Show the nodes, clocks and slot leaders, transfer a slot, or confirm the clock
 ///
 ///   wukongim cluster status
 ///   wukongim cluster nodes --http 10.0.0.2:5001
 ///   wukongim cluster transfer 17 --to 1002
+///   wukongim cluster confirm-clock
 ///
 /// The output is the view of the node at --http.
 ///
@@ -53,6 +56,8 @@ enum Action {
         #[arg(long, value_name = "NODE")]
         to: u16,
     },
+    /// Confirm that the date is right after the clock has jumped ahead; deletion by age then resumes
+    ConfirmClock,
 }
 
 /// Runs `wukongim cluster` and prints the result.
@@ -75,6 +80,14 @@ fn execute(api: &Api, action: Action) -> Result<(String, u8), ApiError> {
         Action::Status => Ok(format_status(&fetch_status()?)),
         Action::Nodes => list("nodes", "id state slots_led tcp_addr ws_addr api_addr peer_addr version"),
         Action::Slots => list("slots", "id leader_id"),
+        Action::ConfirmClock => {
+            let response = api.post("/cluster/confirm_clock", &json!({}))?;
+            let text = match response["confirmed_jump_ms"].as_u64().unwrap_or(0) {
+                0 => "The clock has not jumped. There is nothing to confirm.".to_owned(),
+                ms => format!("Confirmed a jump of {}.", format_duration(Duration::from_millis(ms))),
+            };
+            Ok((text, 0))
+        }
         Action::Transfer { slot, to } => {
             api.post("/cluster/transfer", &json!({"slot": slot, "node_id": to}))?;
             Ok((format!("Transferred slot {slot} to node {to}."), 0))
@@ -110,9 +123,16 @@ fn format_status(state: &Value) -> (String, u8) {
     let (nodes, slots) =
         (count_healthy("nodes", |n| n["state"] == "ready"), count_healthy("slots", |s| s["leader_id"] != 0));
     let stored = state.get("cluster_slot").map(format_cluster_slot).unwrap_or_default();
-    let rows = format_table(&state["nodes"], "id state slots_led connections uptime error").unwrap_or_default();
+    let (mut node_rows, mut clock_problems) = (state["nodes"].clone(), String::new());
+    for row in node_rows.as_array_mut().into_iter().flatten() {
+        if let Some(problem) = row["clock"]["problem"].as_str().filter(|problem| !problem.is_empty()) {
+            clock_problems += &format!("\nNode {}: {problem}", row["id"]);
+        }
+        row["clock_offset"] = row["clock"]["offset_ms"].as_f64().map(|ms| format!("{:+.3}s", ms / 1e3)).into();
+    }
+    let rows = format_table(&node_rows, "id state slots_led connections uptime clock_offset error").unwrap_or_default();
     (
-        format!("{heading}: {nodes} are ready, {slots} have a leader.\n{stored}\n{rows}"),
+        format!("{heading}: {nodes} are ready, {slots} have a leader.\n{stored}\n{rows}{clock_problems}"),
         if state["healthy"] == true { 0 } else { EXIT_DEGRADED },
     )
 }

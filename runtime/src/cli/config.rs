@@ -22,6 +22,7 @@ use wukong_api::ids::NodeId;
 use wukong_api::ids::channel::{MANAGER_UID, check_uid};
 use wukong_api::limits;
 use wukong_http::api::{BenchSettings, Settings};
+use wukong_http::auth::SecretHash;
 use wukong_http::retention::RetentionOptions;
 use wukong_storage::{ClusterId, FaultInjection, StorageOptions};
 use wukong_util::access::{AccessConfig, Host, Origin, Origins, Subnet, TrustedProxies};
@@ -131,10 +132,14 @@ pub struct RunArgs {
           value_parser = BoolishValueParser::new(), help_heading = ACCESS)]
     token_auth: bool,
 
-    /// Secret that all HTTP API requests except health probes must send in the `token` header. The user --manager-uid
-    /// also logs in with this secret.
+    /// Secret that all HTTP API requests except health probes must send, as `Authorization: Bearer SECRET` or in the
+    /// `token` header. The user --manager-uid also logs in with this secret.
     #[arg(long, env = "WK_MANAGERTOKEN", value_name = "SECRET", hide_env_values = true, help_heading = ACCESS)]
     manager_token: Option<String>,
+
+    /// Secret that allows only `/metrics`, so that a monitoring system does not need the manager token.
+    #[arg(long, env = "WK_METRICSTOKEN", value_name = "SECRET", hide_env_values = true, help_heading = ACCESS)]
+    metrics_token: Option<String>,
 
     /// The uid that logs in with the manager token.
     #[arg(long, env = "WK_MANAGERUID", value_name = "UID", default_value = MANAGER_UID, value_parser = parse_uid,
@@ -271,6 +276,12 @@ pub struct RunArgs {
           value_parser = BoolishValueParser::new(), help_heading = MESSAGING)]
     person_whitelist_off: bool,
 
+    /// Show a channel's messages only to its members. If false, your backend must check that login_uid may read them.
+    #[arg(long, env = "WK_MEMBERSHIPCHECK", value_name = "BOOL", num_args = 0..=1, require_equals = true,
+          default_value = "true", default_missing_value = "true", value_parser = BoolishValueParser::new(),
+          help_heading = MESSAGING)]
+    membership_check: bool,
+
     /// Make POST /message/sync always return an empty result.
     #[arg(long, env = "WK_DISABLECMDMESSAGESYNC", value_name = "BOOL", num_args = 0..=1, require_equals = true,
           default_value = "false", default_missing_value = "true", hide_default_value = true,
@@ -369,6 +380,10 @@ impl RunArgs {
         let peers = members.options(self.peer_listen, self.peer_addr.as_ref(), self.cluster_secret.as_deref())?;
         // An empty token would protect nothing, so treat it as not set.
         let manager_token = self.manager_token.clone().filter(|token| !token.is_empty());
+        let metrics_token = self.metrics_token.as_ref().filter(|token| !token.is_empty());
+        if metrics_token.is_some() && metrics_token == manager_token.as_ref() {
+            return Err("metricsToken equals managerToken, so it would grant full access. Use another secret.".into());
+        }
         let http_ip = if manager_token.is_some() { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
         let shards = self.shards.unwrap_or_else(default_shards);
         Ok(NodeConfig {
@@ -388,6 +403,7 @@ impl RunArgs {
             },
             token_auth: self.token_auth || self.webhooks.checks_tokens(),
             person_whitelist: !self.person_whitelist_off,
+            membership_check: self.membership_check,
             search: self.search,
             retention: RetentionOptions { interval: self.retention_interval, prune_delay: self.retention_prune_delay },
             manager_uid: self.manager_uid.clone(),
@@ -416,6 +432,7 @@ impl RunArgs {
             monitor: self.monitor.settings()?,
             http_settings: Settings {
                 manager_uid: self.manager_uid.clone(),
+                metrics_token: metrics_token.map(SecretHash::new),
                 command_sync: !self.disable_cmd_message_sync,
                 bench: self.bench_api_enable.then(|| BenchSettings { token: self.bench_api_token.clone() }),
                 ..Settings::default()

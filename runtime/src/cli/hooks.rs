@@ -160,8 +160,8 @@ fn list(api: &Api, limit: u16, after: Option<DeadLetterId>) -> Result<String, Ap
 fn update_dead_letters(api: &Api, path: &str, selector: &DeadLetterSelector) -> Result<u64, ApiError> {
     let (mut count, mut after) = (0, String::new());
     loop {
-        let response =
-            api.post(path, &json!({"id": selector.id.map(|id| id.to_string()), "all": selector.all, "after": after}))?;
+        let id = selector.id.map(|id| id.to_string()).unwrap_or_default();
+        let response = api.post(path, &json!({"id": id, "all": selector.all, "after": after}))?;
         count += response["count"].as_u64().unwrap_or(0);
         after = format_cell(&response["next"]);
         if after.is_empty() {

@@ -90,9 +90,11 @@ const SUPPORTED_KEYS: &[Key] = &[
     option("httpAddr", "http_addr", "127.0.0.1:5001, or 0.0.0.0:5001 if managerToken is set"),
     option("tokenAuthOn", "token_auth", ""),
     option("whitelistOffOfPerson", "person_whitelist_off", ""),
+    option("membershipCheck", "membership_check", ""),
     option("disableCMDMessageSync", "disable_cmd_message_sync", ""),
     option("managerUID", "manager_uid", ""),
     secret("managerToken", "manager_token"),
+    secret("metricsToken", "metrics_token"),
     list("allowedOrigins", "allowed_origins", "no cross-origin API requests"),
     list("allowedHosts", "allowed_hosts", "IP addresses, host names without a dot, and external.*"),
     list("trustedProxies", "trusted_proxies", "this host and private networks"),
@@ -110,6 +112,7 @@ const SUPPORTED_KEYS: &[Key] = &[
     option("external.wsAddr", "external_ws_addr", "external.ip and the port of wsAddr"),
     option("external.wssAddr", "external_wss_addr", "external.ip and the port of wssAddr, if wssAddr is set"),
     option("external.apiUrl", "external_api_url", "the host of the chat page and the port of httpAddr"),
+    option("external.managerAddr", "external_manager_addr", "none"),
     option("intranet.tcpAddr", "intranet_tcp_addr", "none"),
     url("webhook.httpAddr", "webhook_http_addr"),
     option("webhook.grpcAddr", "webhook_grpc_addr", "none"),
@@ -190,7 +193,6 @@ const IGNORED_KEYS: &[(&str, &[&str])] = &[
     (
         "the console needs no external service, and only auth.users controls who can sign in",
         &[
-            "external.managerAddr",
             "auth.on",
             "auth.kind",
             "auth.superToken",

@@ -113,6 +113,8 @@ impl ConfigLayers {
             match keys::find_by_env_var(name) {
                 // These variables have no key. `read` and `merge_into_args` look them up directly.
                 None if ENV_ONLY_OPTIONS.iter().any(|(known, _)| known == name) => {}
+                // These variables belong to the backup commands.
+                None if name.starts_with("WK_BACKUP_") => {}
                 None if CONTAINER_ENV_PATTERNS.iter().any(|part| name.contains(part)) => {}
                 None => {
                     let nearest = keys::find(keys::nearest(&name["WK_".len()..].replace('_', ".")));

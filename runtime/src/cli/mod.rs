@@ -83,7 +83,7 @@ pub fn main() -> ExitCode {
             Command::Cluster(args) => cluster::run(&args),
             Command::Hooks(args) => hooks::run(&args),
             Command::Backup(args) => backup::exit_code(backup::backup(&args)),
-            Command::Restore(args) => backup::exit_code(backup::restore(&args)),
+            Command::Restore(args) => backup::restore(&args),
             Command::Verify(args) => backup::exit_code(backup::verify(&args)),
             Command::CheckData(args) => check_data::run(&args),
             Command::Chat(args) => chat::run(&args),

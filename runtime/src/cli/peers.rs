@@ -37,8 +37,9 @@ pub fn parse_seed(text: &str) -> Result<SeedArg, String> {
 /// Parses `HOST` or `HOST:PORT` and returns `HOST:PORT`. The port defaults to 11110.
 pub fn parse_peer_addr(text: &str) -> Result<String, String> {
     let addr = text.strip_prefix("tcp://").unwrap_or(text);
-    // If the last colon is part of `::`, as in `[::1]`, it belongs to an IPv6 address and no port follows.
-    let port = addr.rsplit_once(':').filter(|(host, _)| !host.ends_with(':')).map(|(_, port)| port.parse::<u16>());
+    // In `[fd00::1:2]` and in `::1`, the last colon belongs to the IPv6 address, and no port follows.
+    let port = addr.rsplit_once(':').filter(|(host, _)| !host.ends_with(':') && !addr.ends_with(']'));
+    let port = port.map(|(_, port)| port.parse::<u16>());
     match port {
         _ if addr.is_empty() || addr.starts_with(':') => Err("the address has no host".to_owned()),
         Some(Ok(1..)) => Ok(addr.to_owned()),
@@ -143,6 +144,7 @@ mod tests {
         let parsed = |text: &str| parse_peer(text).map(|(id, addr)| format!("{id} {addr}"));
         assert_eq!(parsed("1002=10.0.0.2:7").as_deref(), Ok("1002 10.0.0.2:7"));
         assert_eq!(parsed("2=[::1]:7").as_deref(), Ok("2 [::1]:7"));
+        assert_eq!(parsed("2=[fd00::1:2]").as_deref(), Ok("2 [fd00::1:2]:11110"));
         assert_eq!(parsed("3@wk-node3").as_deref(), Ok("3 wk-node3:11110"));
         for bad in ["", "1002", "0=a:1", "1024=a:1", "x=a:1", "1=", "1=:7", "1=a:0", "1=a:70000", "1=a:b"] {
             assert!(parse_peer(bad).is_err(), "{bad}");

@@ -20,7 +20,7 @@ use wukong_api::bootstrap::{
     Bootstrap, BootstrapPlan, BootstrapState, ClusterIdentity, ClusterJoinError, Member, NodeInfo, SharedSettings,
 };
 use wukong_api::store::cluster::ClusterState;
-use wukong_backup::restored_from;
+use wukong_backup::{RestoreInfo, restored_from};
 use wukong_http::api as http;
 use wukong_net::cluster::ClusterRpc;
 use wukong_net::peers::{IncomingRpcs, RpcTransport, RpcTransportError};
@@ -42,6 +42,8 @@ const REVISION_KEY: &str = "cluster.settingsRevision";
 /// cluster must start from the same backup, or all without one. The key is present only until the cluster is
 /// bootstrapped.
 const BACKUP_KEY: &str = "backup";
+/// The key under which nodes compare the number of seqs that new channels skip.
+const SKIPPED_SEQS_KEY: &str = "restore.skippedSeqs";
 
 /// The results of bootstrap that the rest of the startup needs.
 pub(super) struct BootstrapResult {
@@ -129,7 +131,10 @@ pub(super) async fn run(
         (None, None) => advertise::reachable_addr(bound).to_string(),
     };
     let member = Member { node: config.node_id, store: dir.identity().store, addr };
-    let settings = shared_settings(config, &options.secret);
+    let mut settings = shared_settings(config, &options.secret);
+    // All replicas of a new channel must start its log at the same seq.
+    let skipped_seqs = RestoreInfo::read(dir.path()).map_err(StartError::Restore)?.history().skipped_seqs;
+    settings.insert(SKIPPED_SEQS_KEY.to_owned(), skipped_seqs.to_string());
     let mut info = NodeInfo::new(member, options.plan.clone(), settings.clone(), dir.bootstrap_state().clone());
     // Two nodes open a link only if their settings are equal. The revision is added to these settings, so all linked
     // nodes have the same revision. The cluster therefore stores the same revision whichever node is the leader.
@@ -320,14 +325,20 @@ impl BootstrapDriver<'_> {
     }
 }
 
-/// Converts `error` to a `StartError`. Two setting mismatches get their own messages: a different backup and an old
-/// settings revision.
+/// Converts `error` to a `StartError`. Three setting mismatches get their own messages: a different backup, a different
+/// number of skipped seqs and an old settings revision.
 fn to_start_error(error: ClusterJoinError) -> StartError {
     match error {
         ClusterJoinError::SettingMismatch { node, key, local, remote } if key == BACKUP_KEY => {
             StartError::Restore(format!(
                 "this node begins with {local}, and node {node} with {remote}. Restore the same backup into an empty \
                  data directory for every node of the new cluster."
+            ))
+        }
+        ClusterJoinError::SettingMismatch { node, key, local, remote } if key == SKIPPED_SEQS_KEY => {
+            StartError::Restore(format!(
+                "the number of skipped seqs is {local} on this node, and {remote} on node {node}. Restore the backup \
+                 with the same --seq-skip for every node of the new cluster."
             ))
         }
         other => detect_old_revision(other).into(),

@@ -4,9 +4,17 @@ use super::NodeConfig;
 use super::start::StartError;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
+use wukong_http::auth::Revocations;
 use wukong_http::console::{Console, DEFAULT_ADDR};
 use wukong_net::reactor::listen::bind;
 use wukong_net::tls::{Credentials, HttpPort, Tls};
+
+/// Loads the list of console sessions that were signed out. A cluster node needs the list even if it has no console,
+/// because the consoles of the other nodes store each sign-out on a majority.
+pub(super) fn open_revocations(config: &NodeConfig) -> Result<Option<Arc<Revocations>>, StartError> {
+    let is_needed = config.console.is_some() || config.peers.is_some();
+    is_needed.then(|| Revocations::open(&config.data_dir)).transpose().map_err(StartError::Console)
+}
 
 /// The web console with its port, which is bound but not served yet.
 pub(super) struct ConsolePort {
@@ -17,12 +25,16 @@ pub(super) struct ConsolePort {
 }
 
 impl ConsolePort {
-    /// Binds the console's port and loads the console's stored state.
+    /// Binds the console's port. `revocations` is the result of [`open_revocations`].
     ///
     /// Returns `None` if the console is disabled. Also returns `None` if no address is configured and the default port
     /// cannot be bound, so that a second server can start on the same host.
-    pub fn open(config: &NodeConfig, tls: &Tls) -> Result<Option<Self>, StartError> {
-        let Some(options) = &config.console else { return Ok(None) };
+    pub fn open(
+        config: &NodeConfig,
+        tls: &Tls,
+        revocations: Option<Arc<Revocations>>,
+    ) -> Result<Option<Self>, StartError> {
+        let (Some(options), Some(revocations)) = (&config.console, revocations) else { return Ok(None) };
         let addr = options.addr.unwrap_or(DEFAULT_ADDR);
         let (mut listeners, addr) = match bind::listeners(addr, 1) {
             Ok(bound) => bound,
@@ -31,12 +43,13 @@ impl ConsolePort {
                 return Err(StartError::Listen { purpose: "the console", option: "--manager-addr", addr, error });
             }
         };
-        let console = Console::open(options, &config.data_dir, &config.manager_uid, config.manager_token.as_deref());
+        let cluster_secret = config.peers.as_ref().map(|peers| peers.secret.as_str());
+        let manager_token = config.manager_token.as_deref();
         Ok(Some(Self {
             listener: listeners.remove(0),
             addr,
             tls: tls.https_credentials(HttpPort::Manager),
-            console: console.map_err(StartError::Console)?,
+            console: Console::new(options, revocations, cluster_secret, &config.manager_uid, manager_token),
         }))
     }
 }

@@ -63,6 +63,12 @@ pub(super) fn dropped_log_lines_metric() -> Metric {
     Metric::counter("wukongim_log_lines_dropped", help).with_value("", logging::dropped_lines() as f64)
 }
 
+/// Returns the gauge of the restore epoch.
+pub(super) fn restore_epoch_metric(epoch: u64) -> Metric {
+    let help = "The restore epoch, which increases each time the data is restored from a backup; 0 if it never was.";
+    Metric::gauge("wukongim_restore_epoch", help).with_value("", epoch as f64)
+}
+
 /// Converts `sample` to a Prometheus histogram. The upper bound of bucket n of `sample` is 2^n µs, except that the last
 /// bucket has no upper bound.
 fn latency_histogram(name: &str, help: &'static str, sample: &LatencySample) -> Metric {

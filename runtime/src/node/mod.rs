@@ -76,6 +76,8 @@ pub struct NodeConfig {
     pub token_auth: bool,
     /// If `true`, a sender in a person channel must be on the recipient's allow list.
     pub person_whitelist: bool,
+    /// If `true`, a user on whose behalf a channel is read must be on its member list.
+    pub membership_check: bool,
     /// If `true`, messages are indexed for full-text search.
     pub search: bool,
     /// The interval between message retention passes, and the delay before deleted messages are pruned (removed from

@@ -5,7 +5,7 @@
 
 use super::bootstrap::{self, BootstrapResult};
 use super::chat_page;
-use super::console::ConsolePort;
+use super::console::{ConsolePort, open_revocations};
 use super::file_budget::{FileBudget, FileLimitError};
 use super::tls_ports::TlsPorts;
 use super::{
@@ -175,21 +175,6 @@ struct ShardResources {
     on_halt: OnHalt,
 }
 
-/// Waits until the wall clock has passed the timestamps of all message IDs that this node reserved before its restart.
-///
-/// A message ID contains a timestamp, and shards reserve IDs in blocks that cover a range of time. After a restart, new
-/// IDs begin above the reserved range. If that range were still in the future, messages from this node would sort after
-/// later messages from other nodes, and conversations would be in the wrong order.
-async fn wait_until_reserved_ids_pass(dir: &DataDir) {
-    // A shard reserves a new block when half of the previous block is left. The reserved range therefore ends at most
-    // 1.5 blocks after the last write to the database.
-    let reserved_span = Duration::from_millis(limits::ID_BLOCK_MS * 3 / 2);
-    tokio::time::sleep(
-        dir.time_since_last_write().map_or(Duration::ZERO, |elapsed| reserved_span.saturating_sub(elapsed)),
-    )
-    .await;
-}
-
 /// Runs the startup sequence for [`Node::start`].
 pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartError> {
     // A node that starts with `--join` does not know the size of the cluster yet, so assume the maximum.
@@ -206,8 +191,8 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     let mut dir = DataDir::open(&config.data_dir, config.node_id, config.cluster)?;
     bootstrap::check_directory(&dir, config.peers.is_some())?;
     let index = config.search.then(|| Index::new(&dir));
-    if config.peers.is_some() {
-        wait_until_reserved_ids_pass(&dir).await;
+    if index.is_none() {
+        Index::delete(&dir);
     }
 
     let shard_count = usize::from(config.shards);
@@ -227,7 +212,8 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
         Some(peers) => Some(listen("peer connections", "--peer-listen", peers.listen, 1)?),
         None => None,
     };
-    let console_port = ConsolePort::open(&config, &tls)?;
+    let revocations = open_revocations(&config)?;
+    let console_port = ConsolePort::open(&config, &tls, revocations.clone())?;
     let console_addr = console_port.as_ref().map(|console_port| console_port.addr);
     let listen_addrs = ListenAddrs {
         tcp,
@@ -251,7 +237,9 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     let expected_state = membership.as_ref().map(|(_, _, bootstrapped)| bootstrapped.state.clone());
     let cluster_identity = expected_state.as_ref().map(|state| &state.identity);
     // If the directory was restored from a backup, assign it to this node and its cluster.
-    backup::adopt(&dir, cluster_identity, PluginRecords::adapt_after_restore).map_err(StartError::Restore)?;
+    let restore_info =
+        backup::adopt(&dir, cluster_identity, PluginRecords::adapt_after_restore).map_err(StartError::Restore)?;
+    let restore_history = restore_info.history();
     let (identity, incarnation) = (dir.identity(), dir.incarnation());
 
     let inboxes: Vec<Arc<Inbox>> = (0..shard_count).map(|_| Arc::default()).collect();
@@ -348,6 +336,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
             slots: SLOTS,
             token_auth: config.token_auth,
             person_whitelist: config.person_whitelist,
+            membership_check: config.membership_check,
             manager_uid: Text::from(config.manager_uid.as_str()),
             manager_token: config.manager_token.as_deref().map(Text::from),
             address_limits: limits.address,
@@ -359,6 +348,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
             replicas: replicas.clone(),
             cluster: cluster_identity.map_or(0, |cluster_identity| cluster_identity.cluster),
             state: expected_state.clone(),
+            seq_skip: restore_info.new_channel_skip(),
             ..ShardConfig::default()
         };
         let seed = Seed { keys: random_seed()?, jitter: random_seed()? };
@@ -402,6 +392,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
             let mut metrics = metrics::storage_metrics(&storage);
             metrics.extend(peers.iter().flat_map(metrics::peer_metrics));
             metrics.push(metrics::dropped_log_lines_metric());
+            metrics.push(metrics::restore_epoch_metric(restore_history.epoch));
             metrics
         })
     };
@@ -412,9 +403,12 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     let http_settings = http::Settings {
         head_timeout: timeouts.http_head,
         send_wait_timeout: timeouts.http_send,
+        data_id: format!("{:x}", replicas.iter().map(|r| r.store.0).reduce(|a, b| a ^ b).unwrap_or(identity.store.0)),
+        restore_history,
         ..config.http_settings.clone()
     };
-    let api = Api::new(shards_handle, config.manager_token.clone(), node_id, addresses.clone(), extra_metrics)
+    let auth = http_settings.authenticator(config.manager_token.as_deref(), config.access.proxies.clone());
+    let api = Api::new(shards_handle, auth, node_id, addresses.clone(), extra_metrics)
         .with_settings(http_settings)
         .with_cluster(cluster.clone())
         .with_search(search)
@@ -425,6 +419,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
         .with_plugins(plugins.clone())
         .with_inspector(Inspector::new(storage.clone(), inboxes.clone()))
         .with_manager_addr(console_addr)
+        .with_revocations(revocations)
         .with_cross_origin_policy(cross_origin_policy(&config))
         .with_health_warnings(health_warnings);
     let (http_shutdown, shutdown) = watch::channel(false);
@@ -570,13 +565,13 @@ fn serve_http(
                 tokio::spawn(http::serve_node_rpc(api.clone(), cluster, incoming_rpcs));
             }
             let head_timeout = api.settings.head_timeout;
-            let (router, mut connections) = (http::router(api), connections);
+            let (router, mut connections) = (http::router(api.clone()), connections);
             if let Some(ConsolePort { listener, tls, console, .. }) = console_port {
                 listener.set_nonblocking(true)?;
                 let listener = tokio::net::TcpListener::from_std(listener)?;
                 let console_connections = (connections / 4).min(wukong_http::console::limits::CONNECTIONS_MAX);
                 connections -= console_connections;
-                let router = console.router(router.clone());
+                let router = console.router(api, router.clone());
                 tokio::spawn(http::serve(listener, tls, router, console_connections, head_timeout, shutdown.clone()));
             }
             http::serve(listener, tls, router, connections, head_timeout, shutdown).await;

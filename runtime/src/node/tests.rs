@@ -54,6 +54,7 @@ fn config(dir: &Path, shards: u8) -> NodeConfig {
         external: ExternalAddrs::default(),
         token_auth: false,
         person_whitelist: false,
+        membership_check: true,
         search: false,
         retention: wukong_http::retention::RetentionOptions {
             interval: Duration::from_secs(3_600),

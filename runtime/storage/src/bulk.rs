@@ -79,7 +79,7 @@ impl<'a> DbSnapshot<'a> {
 
 /// Offline access to the database of a data directory. The caller must hold the directory lock.
 ///
-/// Writes bypass the WAL. Each write is durable when its call returns.
+/// Each write is durable when its call returns.
 pub struct BulkDb {
     rocks: Rocks,
     dir: PathBuf,
@@ -164,6 +164,17 @@ impl BulkDb {
             self.rocks.db().ingest_external_file_cf_opts(self.rocks.cf_handle(family), &ingest_options, vec![&path])
         };
         write().map_err(|e| self.write_error(e))
+    }
+
+    /// Writes `rows`, which may belong to several column families, atomically.
+    ///
+    /// # Errors
+    /// Fails if the database cannot be written.
+    pub fn write<'r>(&self, rows: impl Iterator<Item = (Family, &'r [u8], &'r [u8])>) -> Result<(), String> {
+        let (mut batch, mut options) = (rocksdb::WriteBatch::default(), rocksdb::WriteOptions::default());
+        rows.for_each(|(family, key, value)| batch.put_cf(self.rocks.cf_handle(family), key, value));
+        options.set_sync(true);
+        self.rocks.db().write_opt(batch, &options).map_err(|e| self.write_error(e))
     }
 
     /// Deletes all rows of `slot` from all column families.

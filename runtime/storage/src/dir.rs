@@ -10,6 +10,7 @@
 //! PLUGINS        plugin configuration and bindings, if there are any
 //! RESTORING      names the backup that is being restored (docs/operations/backup.md)
 //! RESTORED       replaces RESTORING when the restore is complete; removed at the first start
+//! RESTORE_INFO   the restore epoch and the skipped seqs, if the data was ever restored
 //! db/            RocksDB
 //! search/        the search index, if search is enabled (docs/guide/search.md)
 //! ```
@@ -43,14 +44,18 @@ pub const PLUGINS_FILE: &str = "PLUGINS";
 pub const RESTORING_FILE: &str = "RESTORING";
 /// The name of the marker file that exists from the end of a restore until the first server start.
 pub const RESTORED_FILE: &str = "RESTORED";
+/// The name of the file that stores the restore epoch and the skipped seqs of restored data.
+pub const RESTORE_INFO_FILE: &str = "RESTORE_INFO";
+/// The number of random bits at the end of a store id. The bits above them hold the creation time.
+const STORE_RANDOM_BITS: u32 = 80;
 pub(crate) const DB_DIR: &str = "db";
 const SEARCH_DIR: &str = "search";
 pub(crate) const SYNCED_SEQ_FILE: &str = "floor";
 /// The database directories of upstream WuKongIM v2, relative to its data directory.
 const UPSTREAM_DB_DIRS: [&str; 2] = ["db/wukongimdb", "cluster/logdb"];
 /// The top-level files that the server creates in a data directory.
-const OWN_FILES: [&str; 6] =
-    ["LOCK", IDENTITY_FILE, IDENTITY_COPY_FILE, INCARNATION_FILE, SYNCED_SEQ_FILE, PLUGINS_FILE];
+const OWN_FILES: [&str; 7] =
+    ["LOCK", IDENTITY_FILE, IDENTITY_COPY_FILE, INCARNATION_FILE, SYNCED_SEQ_FILE, PLUGINS_FILE, RESTORE_INFO_FILE];
 
 /// The ids that identify the owner of a data directory. They are written when the directory is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +65,7 @@ pub struct Identity {
     pub cluster: ClusterId,
     /// The only node that may open the directory.
     pub node: NodeId,
-    /// A random id that distinguishes this directory from any other directory with the same node id.
+    /// An id that distinguishes this directory from any other directory with the same node id.
     pub store: StoreId,
 }
 
@@ -167,15 +172,6 @@ impl DataDir {
     #[must_use]
     pub fn has_database(&self) -> bool {
         self.db_path().exists()
-    }
-
-    /// Returns the wall-clock time since a database file was last modified.
-    ///
-    /// Returns `None` if there are no database files, or if the modification time is in the future.
-    #[must_use]
-    pub fn time_since_last_write(&self) -> Option<Duration> {
-        let files = std::fs::read_dir(self.db_path()).ok()?;
-        files.filter_map(|file| file.ok()?.metadata().ok()?.modified().ok()).max()?.elapsed().ok()
     }
 
     /// Returns the incarnation, which increases by at least one each time the directory is opened.
@@ -399,11 +395,20 @@ fn create_identity(path: &Path, node: NodeId, cluster: Option<ClusterId>) -> Res
         Some(cluster) => cluster,
         None => ClusterId(random_id()?),
     };
-    let identity = Identity { cluster, node, store: StoreId(random_id()?) };
+    let random_bits = random_id()? >> (u128::BITS - STORE_RANDOM_BITS);
+    let store = StoreId(u128::from(clock_ms().unwrap_or(0)) << STORE_RANDOM_BITS | random_bits);
+    let identity = Identity { cluster, node, store };
     // Write the identity last, because it marks the directory as initialized.
     write_incarnation(path, 0)?;
     write_identity(path, identity, &BootstrapState::Free)?;
     Ok(identity)
+}
+
+/// Returns the time at which `store` was generated, in Unix milliseconds, or 0 if the system clock was not set. The
+/// result is meaningless for ids that older versions generated.
+#[must_use]
+pub const fn store_created_ms(store: StoreId) -> u64 {
+    (store.0 >> STORE_RANDOM_BITS) as u64
 }
 
 fn write_identity(path: &Path, identity: Identity, bootstrap_state: &BootstrapState) -> Result<(), OpenError> {
@@ -458,7 +463,10 @@ fn read_identity(dir: &Path, name: &str) -> Result<Option<(Identity, BootstrapSt
     let node = field("node")?;
     let node = NodeId(node.parse().map_err(|_| bad_file(format!("\"{node}\" is not a valid node id")))?);
     let store = StoreId(parse_id(field("store")?)?);
-    let bootstrap_state = field("standing").map_or(Ok(BootstrapState::Free), |text| serde_json::from_str(&text));
+    // A cluster node that lost this line must not start as a node that was never bootstrapped.
+    let is_standalone = format.parse() == Ok(STANDALONE_FORMAT);
+    let standing = if is_standalone { field("standing").ok() } else { Some(field("standing")?) };
+    let bootstrap_state = standing.map_or(Ok(BootstrapState::Free), |text| serde_json::from_str(&text));
     let bootstrap_state = bootstrap_state.map_err(|e| bad_file(format!("its bootstrap state is invalid: {e}")))?;
     Ok(Some((Identity { cluster, node, store }, bootstrap_state)))
 }

@@ -41,7 +41,7 @@ mod tests;
 pub use bulk::{BulkDb, DbSnapshot};
 pub use cluster_id::ClusterId;
 pub use dir::{DataDir, Identity};
-pub use dir::{PLUGINS_FILE, RESTORED_FILE, RESTORING_FILE};
+pub use dir::{PLUGINS_FILE, RESTORE_INFO_FILE, RESTORED_FILE, RESTORING_FILE, store_created_ms};
 pub use engine::compact::CompactionSummary;
 pub use engine::shard::ShardStore;
 pub use engine::{CompletionSink, Storage};

@@ -1,7 +1,10 @@
 //! Reads the monotonic clock and the wall clock for the server's core logic, which does no I/O and cannot read clocks
-//! itself.
+//! itself. Also describes clock problems for operators.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use crate::time_format::format_duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use wukong_api::clock::{ClockState, ClockStatus};
+use wukong_api::limits::CLOCK_OFFSET_MAX_MS;
 use wukong_api::time::{Instant, Now, WallTime};
 
 /// A source of monotonic time and wall time. All shards of a node share one clock, so their instants are comparable.
@@ -23,6 +26,37 @@ impl Clock {
     pub fn now(&self) -> Now {
         Now { mono: Instant(Tick::read().nanos_since(self.start)), wall: WallTime(wall_ms()) }
     }
+}
+
+/// The remedy for a clock that differs from those of the other nodes.
+pub const SKEW_REMEDY: &str = "Synchronize the clocks of all nodes, for example with NTP. No restart is needed.";
+/// The remedy for a forward jump of the clock.
+pub const JUMP_REMEDY: &str = "If the date is wrong, correct it. If it is right, run `wukongim cluster confirm-clock`.";
+
+/// Describes a clock that differs from those of the other nodes by `seconds`.
+#[must_use]
+pub fn describe_skew(seconds: u64) -> String {
+    let offset = format_duration(Duration::from_secs(seconds));
+    format!("the clock differs from that of other nodes by {offset}, so deletion by age is suspended")
+}
+
+/// Describes a forward jump of the clock by `seconds`.
+#[must_use]
+pub fn describe_jump(seconds: u64) -> String {
+    let jump = format_duration(Duration::from_secs(seconds));
+    format!("the clock has jumped ahead by {jump}, so deletion by age is suspended")
+}
+
+/// Returns the reason why a node deletes no messages by age, and the remedy. Returns `None` if it trusts its clock.
+#[must_use]
+pub fn describe_problem(status: ClockStatus) -> Option<String> {
+    let offset_ms = status.offset_ms.unsigned_abs();
+    Some(match status.state {
+        ClockState::Trusted => return None,
+        ClockState::Jumped => format!("{}. {JUMP_REMEDY}", describe_jump(status.jump_ms / 1_000)),
+        _ if offset_ms > CLOCK_OFFSET_MAX_MS => format!("{}. {SKEW_REMEDY}", describe_skew((offset_ms + 500) / 1_000)),
+        _ => "no majority has confirmed the clock, so deletion by age is suspended. Start the other nodes.".into(),
+    })
 }
 
 /// Returns the wall time in milliseconds since the Unix epoch, or 0 if the system clock is set before it.

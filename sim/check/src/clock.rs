@@ -24,13 +24,15 @@ pub struct Clock {
     drift_ppm: i64,
     /// Sum of all wall-clock jumps, in milliseconds.
     offset_ms: i64,
+    /// The lowest and the highest value that `offset_ms` has had.
+    offset_range_ms: (i64, i64),
 }
 
 impl Clock {
     /// Creates clocks that run `drift_ppm` parts per million faster than simulation time (slower if negative).
     #[must_use]
     pub const fn new(drift_ppm: i64) -> Self {
-        Self { started: 0, drift_ppm, offset_ms: 0 }
+        Self { started: 0, drift_ppm, offset_ms: 0, offset_range_ms: (0, 0) }
     }
 
     /// Resets the monotonic clock to 0 for a process that starts at simulation time `at`. The wall clock is not
@@ -40,8 +42,15 @@ impl Clock {
     }
 
     /// Moves the wall clock by `ms` milliseconds (backward if negative).
-    pub const fn jump(&mut self, ms: i64) {
+    pub fn jump(&mut self, ms: i64) {
         self.offset_ms += ms;
+        self.offset_range_ms = (self.offset_range_ms.0.min(self.offset_ms), self.offset_range_ms.1.max(self.offset_ms));
+    }
+
+    /// Returns the lowest and the highest value that [`Self::offset_ms`] has had.
+    #[must_use]
+    pub const fn offset_range_ms(&self) -> (i64, i64) {
+        self.offset_range_ms
     }
 
     /// Returns the sum of all wall-clock jumps, in milliseconds.

@@ -49,7 +49,7 @@ pub struct WorkloadFlags {
     /// Add hook receivers and interceptors to every scenario, not only to some
     #[arg(long)]
     hooks: bool,
-    /// Replace most users with a backend that deletes messages
+    /// Replace most users with a backend that streams and deletes messages, and add hook receivers
     #[arg(long, conflicts_with = "hooks")]
     retention: bool,
 }

@@ -157,8 +157,12 @@ impl SearchState {
                 node.disk.queue.clear();
             }
             let voters = (0..REPLICAS).map(|n| replica(n, 0)).collect();
-            let create =
-                AssignCommand::Create { voters, leader: replica(0, 0), incarnation: cluster.nodes[0].incarnation() };
+            let create = AssignCommand::Create {
+                voters,
+                leader: replica(0, 0),
+                incarnation: cluster.nodes[0].incarnation(),
+                skipped: 0,
+            };
             cluster.nodes[SLOT_LEADER].controllers_active = true;
             cluster.commands.push((group, create));
         }

@@ -306,7 +306,7 @@ impl Cluster {
                 self.propose_command(
                     n,
                     g,
-                    AssignCommand::Create { voters: config.voters.clone(), leader, incarnation },
+                    AssignCommand::Create { voters: config.voters.clone(), leader, incarnation, skipped: 0 },
                 );
             }
         }

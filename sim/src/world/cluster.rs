@@ -229,12 +229,4 @@ impl<M: SimStateMachine> World<M> {
     pub(crate) const fn is_workload_paused(&self) -> bool {
         self.idle_faults > 0
     }
-
-    /// Returns the earliest and the latest wall clock time of all nodes, in Unix milliseconds. Checks of message expiry
-    /// need this range, because any node may be the one that decides whether a message has expired.
-    pub(crate) fn wall_clock_range(&self) -> (u64, u64) {
-        (0..self.nodes.len())
-            .map(|n| self.wall_ms(n))
-            .fold((u64::MAX, 0), |(low, high), at| (low.min(at), high.max(at)))
-    }
 }

@@ -12,6 +12,7 @@
 //! `World::nodes`.
 
 pub mod client;
+mod clocks;
 pub mod cluster;
 mod cluster_state;
 pub mod deferred_inputs;

@@ -152,6 +152,10 @@ impl<M> Default for Process<M> {
 pub struct Node<M> {
     /// The host's monotonic and wall clocks.
     pub clock: Clock,
+    /// Whether the node has measured ages with its steady clock alone, after some clock had jumped.
+    pub(super) has_ignored_wall_clock: bool,
+    /// Whether the node's clock has ever been in the state `Unconfirmed`, even if no clock had jumped.
+    pub(super) has_been_unconfirmed: bool,
     /// The host's disk and storage thread.
     pub storage: Storage,
     /// The running process, or the previous one while the node is down.
@@ -174,6 +178,8 @@ impl<M> Node<M> {
     pub fn new(drift: i64) -> Self {
         Self {
             clock: Clock::new(drift),
+            has_ignored_wall_clock: false,
+            has_been_unconfirmed: false,
             storage: Storage::default(),
             process: Process::default(),
             armed_crash: None,
@@ -315,6 +321,7 @@ impl<M: SimStateMachine> World<M> {
                     self.coverage.hit("snapshot installed at boot");
                 }
             }
+            Observation::ClockChanged { from, status } => self.on_clock_changed(n, *from, *status),
             Observation::SlotStopped { slot, reason } => {
                 self.report_violation("SLOT", format!("n{n} stopped slot {}: {reason}", slot.0));
             }

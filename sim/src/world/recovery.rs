@@ -366,6 +366,7 @@ impl<M: SimStateMachine> World<M> {
                 }
                 self.sync_messages(reader, channel, query(start, SYNC_MESSAGES_MAX, true), false);
             }
+            self.sync_as_backend(channel, last_seq);
         }
     }
 

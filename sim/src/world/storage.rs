@@ -122,6 +122,7 @@ impl<M: SimStateMachine> World<M> {
         self.observe_batch(n, batch, batch_no);
         self.check_applied_rows(n, batch);
         self.check_retention_batch(n, batch);
+        self.check_stored_times(n, batch);
         Ok(batch_no)
     }
 

@@ -70,8 +70,22 @@ pub const P0_ROUTES: &[CompatEntry] = &[
         "permissions::message_with_audience_reaches_only_audience \
          permissions::hidden_message_is_excluded_from_pages_and_unread_count \
          permissions::events_respect_audience_without_is_stream \
-         permissions::events_go_to_first_message_with_same_client_msg_no \
-         permissions::reads_and_cursor_updates_do_not_require_membership",
+         permissions::messages_with_same_client_msg_no_keep_their_audiences \
+         permissions::removed_member_reads_only_own_notice",
+    ),
+    entry(
+        "4 to 7",
+        "Reads, cursor changes and deletions on behalf of a user require access to the channel",
+        Better(""),
+        "tests/e2e/access/matrix.rs::every_route_applies_access_rule_to_every_channel_type_and_role \
+         tests/e2e/access/mod.rs::client_msg_no_selects_messages_of_one_sender mutant:NonMemberReads",
+    ),
+    entry(
+        "2.6",
+        "Message ids are accepted and returned as strings",
+        Better(""),
+        "tests/e2e/message_ids.rs::every_input_accepts_id_as_string_and_rejects_inexact_number \
+         tests/e2e/message_ids.rs::hook_bodies_and_dead_letters_have_ids_as_strings",
     ),
     entry(
         "4.1",
@@ -99,6 +113,25 @@ pub const P0_ROUTES: &[CompatEntry] = &[
         "messages::messagesync_supports_all_five_range_modes \
          messages::messagesync_limit_defaults_to_100 \
          messages::messagesync_clamps_start_to_last_seq",
+    ),
+    entry(
+        "4.8",
+        "With both bounds, `/channel/messagesync` returns a placeholder for each seq that has no message for the user",
+        Better(""),
+        "tests/e2e/gaps/mod.rs::phones_repair_gaps_behind_every_kind_of_missing_seq \
+         tests/e2e/gaps/mod.rs::placeholder_reveals_only_its_seq",
+    ),
+    entry(
+        "7.1",
+        "`/conversation/sync` ignores a seq in `last_msg_seqs` that is beyond the end of the channel",
+        Better(""),
+        "tests/e2e/gaps/mod.rs::conversation_sync_ignores_client_seq_beyond_channel_end",
+    ),
+    entry(
+        "21.7",
+        "`GET /restore` and the header `X-Restore-Epoch`",
+        Better(""),
+        "tests/e2e/gaps/restore.rs::epoch_increases_with_every_restore_and_skips_add_up",
     ),
     entry(
         "4.9",
@@ -293,7 +326,7 @@ pub const OTHER_ROUTES: &[CompatEntry] = &[
         Better(""),
         "tests/e2e/search.rs::filters_paging_and_highlights_match_upstream_plugin \
          tests/e2e/search.rs::user_finds_only_currently_readable_messages \
-         tests/e2e/search.rs::results_are_newest_first_regardless_of_message_ids",
+         tests/e2e/search.rs::results_are_newest_first",
     ),
     entry(
         "13.6",

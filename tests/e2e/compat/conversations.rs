@@ -44,6 +44,7 @@ fn conversation_fields_match_upstream() {
         "timestamp",
         "unread",
         "version",
+        "version_str",
     ];
     assert_eq!(field_names(&row), expected);
     assert_eq!(pluck_u64(&row["recents"], "message_seq"), [3, 2, 1], "recents are ordered newest first");
@@ -182,10 +183,9 @@ fn clear_unread_marks_all_messages_as_read() {
     w.wait_for_conversation("bob", "ann", |row| row["unread"] == json!(3));
     w.post_ok("/conversations/clearUnread", conversation_body("bob", "ann", 1, json!({"message_seq": 1})));
     w.wait_for_conversation("bob", "ann", |row| (&row["unread"], &row["readed_to_msg_seq"]) == (&json!(0), &json!(3)));
-    // `clearUnread` creates the conversation if it does not exist.
-    w.create_group("g", &["ann"]);
-    w.api_send_many("ann", "g", 2, 2);
-    w.post_ok("/conversations/clearUnread", conversation_body("eve", "g", 2, json!({})));
+    // `clearUnread` creates the conversation if it does not exist and the user has access, as in an info channel.
+    w.api_send_many("ann", "g", 6, 2);
+    w.post_ok("/conversations/clearUnread", conversation_body("eve", "g", 6, json!({})));
     w.wait_for_conversation("eve", "g", |row| row["unread"] == json!(0));
     assert_missing_fields_fail(&w, "/conversations/clearUnread");
 }

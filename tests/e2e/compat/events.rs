@@ -1,8 +1,8 @@
 //! Tests for message events, which stream the content of a message after it was sent (http-api 5).
 //!
 //! Each event belongs to one *lane* of its message, named by `event_key`. A *delta* event appends a text fragment to
-//! the lane. The accumulated content of a lane is its *snapshot*. Deltas are kept only in memory until the lane is
-//! closed, so they are lost if the leader crashes. The last test covers that case.
+//! the lane. The accumulated content of a lane is its *snapshot*. Deltas are kept in memory until the lane is
+//! closed or the server stops, so they are lost if the leader crashes. The last test covers that case.
 //!
 //! With `WUKONGIM_TEST_NODES=3+kill`, one cluster node (`w.server.victim`) is killed repeatedly. A test that depends on
 //! deltas pauses the kills with `suspend_kills`. `kill` kills the node and ends the pause. In the other test modes,
@@ -85,6 +85,8 @@ fn stream_session_is_found_from_any_shard() {
     // 0x02 is the stream bit of `setting`.
     assert_eq!(sync_first_message(&w, json!({}))["setting"].as_u64().map(|s| s & 2), Some(2));
     // Without a stream session, the sender is the system account.
+    w.post_err("/message/event", delta_body("other", "e1", "x"));
+    w.api_send("", "bob", 1, json!({"client_msg_no": "other"}));
     assert_eq!(add_event(&w, delta_body("other", "e1", "x"))["from_uid"], json!("____system"));
     // A `client_msg_no` is scoped to its channel, so another channel can reuse it.
     w.api_send("bot", "cid", 1, json!({"client_msg_no": "m1", "is_stream": 1}));
@@ -137,7 +139,7 @@ fn events_are_pushed_live_and_stored_when_stream_closes() {
             other => panic!("{other:?}"),
         }
         if id == "e3" {
-            assert_eq!(data["payload"], json!({"end_reason": "3", "snapshot": {"kind": "text", "text": "hello"}}));
+            assert_eq!(data["payload"], json!({"end_reason": "3"}), "the text must not be pushed again");
             assert_eq!((&data["msg_event_seq"], &data["stream_status"]), (&json!(1), &json!("closed")));
         }
     }
@@ -173,6 +175,7 @@ fn events_are_pushed_live_and_stored_when_stream_closes() {
 #[test]
 fn invalid_event_requests_are_rejected() {
     let w = World::start();
+    start_stream(&w, "m1");
     let valid = event_body("m1", "e1", "stream.delta", json!({"payload": 1}));
     for field in ["channel_id", "client_msg_no", "event_id", "event_type"] {
         let mut body = valid.clone();
@@ -269,13 +272,13 @@ fn snapshots_survive_crash_and_lost_deltas_are_reported() {
     w.server.kill9();
     w.server.launch();
     w.api = w.server.api();
-    // The crash lost the delta, so closing the stream must fail. If it succeeded, the server would store an empty text
-    // as the complete content.
-    for event_type in ["stream.close", "stream.finish"] {
-        let response = w.api.post("/message/event", &event_body("m1", "e3", event_type, json!({})));
-        assert_eq!(response.status, 400);
-        assert!(response.json()["msg"].as_str().is_some_and(|m| m.contains("stream.snapshot")), "{response:?}");
-    }
+    // The crash lost the delta. Readers and the backend must learn that the text has a hole.
+    assert_eq!(add_event(&w, delta_body("m1", "e3", " lost"))["incomplete"], true);
+    let message = sync_first_message(&w, json!({}));
+    assert_eq!(
+        (&message["incomplete"], &message["event_meta"]["events"][1]["incomplete"]),
+        (&json!(true), &json!(true))
+    );
     // The backend recovers by sending the text so far as a snapshot.
     add_event(&w, event_body("m1", "e4", "stream.snapshot", json!({"payload": {"kind": "text", "text": "half"}})));
     add_event(&w, delta_body("m1", "e5", " and whole"));
@@ -283,6 +286,7 @@ fn snapshots_survive_crash_and_lost_deltas_are_reported() {
     assert_eq!((&finish["event_key"], &finish["stream_status"]), (&json!("__finish__"), &json!("closed")));
     let message = sync_first_message(&w, json!({}));
     assert_eq!((&message["end"], &message["stream_data"]), (&json!(1), &json!(base64(b"half and whole"))));
+    assert_eq!((message.get("incomplete"), finish.get("incomplete")), (None, None));
     let meta = &message["event_meta"];
     assert_eq!(
         (&meta["completed"], &meta["event_count"], meta.get("open_event_count")),

@@ -72,8 +72,8 @@ fn message_with_audience_reaches_only_audience() {
         "payload": {"kind": "text", "delta": "secret"},
     });
     w.post("/message/event", channel_body("g", 2, delta));
-    // Events are looked up by `client_msg_no`. A user outside the audience must not gain access to the events by
-    // sending a message with the same `client_msg_no`.
+    // A user outside the audience must not gain access to the events by sending a message with the same
+    // `client_msg_no`.
     w.api_send("bob", "g", 2, json!({"client_msg_no": "n", "is_stream": 1}));
     assert_eq!([&mut ann, &mut bob, &mut non_member].map(|client| client.recv_message().message_seq), [1, 2, 1]);
     let event = ann.conn.recv(TIMEOUT);
@@ -93,14 +93,13 @@ fn message_with_audience_reaches_only_audience() {
     }
     // The largest audience together with the largest payload is accepted.
     w.api_send("", "g", 2, json!({"subscribers": uids[1..], "payload": base64(&vec![b'x'; 700 * 1024])}));
-    assert_eq!((w.message_seqs(&uids[0], "g", 2), w.message_seqs(&uids[1_000], "g", 2)), (vec![2], vec![2, 3]));
+    assert_eq!((w.message_seqs(&uids[0], "g", 2), w.message_seqs(&uids[1_000], "g", 2)), (vec![], vec![3]));
 }
 
 /// Posts a text delta (an event that appends `text`) for the message `msg_no` in the group `g`. `event` holds
 /// additional request fields that identify the message, such as `from_uid` or `message_id`.
 ///
-/// Returns `true` if the server accepts the delta, and `false` if the server rejects it because another message has the
-/// same `client_msg_no`.
+/// Returns `true` if the server accepts the delta, and `false` if the request identifies no stored message or several.
 fn try_add_delta(w: &World, msg_no: &str, text: &str, mut event: Value) -> bool {
     let payload = json!({"kind": "text", "delta": text});
     merge_fields(
@@ -108,7 +107,7 @@ fn try_add_delta(w: &World, msg_no: &str, text: &str, mut event: Value) -> bool 
         json!({"client_msg_no": msg_no, "event_id": text, "event_type": "stream.delta", "payload": payload}),
     );
     let response = w.api.post("/message/event", &channel_body("g", 2, event));
-    assert!(response.status == 200 || response.body.contains("a unique client_msg_no"), "{response:?}");
+    assert!(response.status == 200 || response.body.contains("this client_msg_no"), "{response:?}");
     response.status == 200
 }
 
@@ -135,7 +134,7 @@ fn events_respect_audience_without_is_stream() {
 }
 
 #[test]
-fn events_go_to_first_message_with_same_client_msg_no() {
+fn messages_with_same_client_msg_no_keep_their_audiences() {
     let w = World::start();
     w.create_group("g", &["ann", "eve"]);
     let stream_fields =
@@ -145,54 +144,39 @@ fn events_go_to_first_message_with_same_client_msg_no() {
         w.server.victim.suspend_kills();
         let first = w.api_send("bot", "g", 2, stream_fields(msg_no, audience))["message_id"].take();
         let second = w.api_send("other", "g", 2, stream_fields(msg_no, &["ann"]))["message_id"].take();
-        for selector in [json!({"from_uid": "other"}), json!({"message_id": second}), json!({})] {
-            assert!(!try_add_delta(&w, msg_no, "secret", selector), "{msg_no}");
-        }
-        assert!(
-            try_add_delta(&w, msg_no, msg_no, json!({"from_uid": "bot"}))
-                && try_add_delta(&w, msg_no, "!", json!({"message_id": first}))
-        );
-        assert!(can_read_text(&w, "eve", &format!("{msg_no}!")));
+        assert!(!try_add_delta(&w, msg_no, "secret", json!({})), "an ambiguous event must be rejected");
+        let deltas = [
+            ("secret", json!({"from_uid": "other"})),
+            (msg_no, json!({"from_uid": "bot"})),
+            (msg_no, json!({"message_id": second})),
+            ("!", json!({"message_id": first})),
+        ];
+        deltas.into_iter().for_each(|(text, selector)| assert!(try_add_delta(&w, msg_no, text, selector), "{text}"));
+        assert!(can_read_text(&w, "eve", &format!("{msg_no}!")) && !can_read_text(&w, "eve", "secret"));
+        assert!(can_read_text(&w, "ann", &format!("secret{msg_no}")));
         w.server.victim.kill();
     }
-    w.server.victim.suspend_kills();
-    // `no_persist` messages are not deduplicated, so one sender can have two messages with the same `client_msg_no`.
-    let send_no_persist = |recipient| {
-        w.api_send("bot", "g", 2, json!({"subscribers": [recipient], "client_msg_no": "twice", "no_persist": 1}))
-    };
-    let selectors = ["eve", "ann"]
-        .map(|recipient| json!({"from_uid": "bot", "message_id": send_no_persist(recipient)["message_id"]}));
-    assert_eq!(selectors.map(|selector| try_add_delta(&w, "twice", "x", selector)), [true, false]);
-    // In the last case, the first of the two messages is sent without `is_stream` and without an audience. It therefore
-    // has no stream session (a stored row with its sender and id). Messages that clients send have no stream session
-    // either.
-    w.api_send("eve", "g", 2, json!({"client_msg_no": "plain"}));
-    assert!(try_add_delta(&w, "plain", "x", json!({"from_uid": "eve"})));
-    w.api_send("bot", "g", 2, stream_fields("plain", &["ann"]));
-    assert!(!try_add_delta(&w, "plain", "secret", json!({"from_uid": "bot"})));
-    assert!(!can_read_text(&w, "eve", "secret"));
+    // A message that is not stored has no audience that its events could use.
+    w.api_send("bot", "g", 2, json!({"subscribers": ["ann"], "client_msg_no": "transient", "no_persist": 1}));
+    assert!(!try_add_delta(&w, "transient", "secret", json!({"from_uid": "bot"})));
 }
 
-/// Covers the warning about reads in docs/operations/security.md, and the example of a removed member (Clara) in
-/// docs/guide/messenger.md.
+/// Covers the example of a removed member (Clara) in docs/guide/messenger.md.
 #[test]
-fn reads_and_cursor_updates_do_not_require_membership() {
+fn removed_member_reads_only_own_notice() {
     let w = World::start();
     w.create_group("g", &["ann", "clara"]);
     w.post_ok("/channel/subscriber_remove", channel_body("g", 2, json!({"subscribers": ["clara"]})));
     w.api_send("ann", "g", 2, json!({}));
     w.api_send("", "g", 2, json!({"subscribers": ["clara"]}));
-    assert_eq!(w.message_seqs("clara", "g", 2), [1, 2]);
+    assert_eq!(w.message_seqs("clara", "g", 2), [2]);
     let calls = [("clara", "clearUnread"), ("dan", "clearUnread"), ("eve", "setUnread"), ("fay", "delete")];
     for (uid, route) in calls {
         assert!(w.sync_conversations(uid, json!({})).is_empty());
         w.post_ok(&format!("/conversations/{route}"), channel_body("g", 2, json!({"uid": uid, "unread": 1})));
     }
     w.api_send("ann", "g", 2, json!({}));
-    let recent_seqs = calls
-        .map(|(uid, _)| w.sync_conversations(uid, json!({})).pop().map(|c| pluck_u64(&c["recents"], "message_seq")));
-    // Only the conversations of dan and eve appear, and they omit message 2, whose audience is clara.
-    assert_eq!(recent_seqs, [None, Some(vec![3, 1]), Some(vec![3, 1]), None]);
+    assert!(calls.iter().all(|(uid, _)| w.sync_conversations(uid, json!({})).is_empty()));
 }
 
 #[test]

@@ -7,13 +7,13 @@ use wukong_tests::support::pages::with_console;
 use wukong_tests::support::{Api, HttpResponse, Options, Server, TIMEOUT, wait_for};
 
 /// Two accounts in the form `name:password:permissions`. The password of ann, `a,b:c`, contains separator characters.
-const ACCOUNTS: &str = "ann:a,b:c:* rita:reads:[*:r,slotMigrate:w]";
+pub(super) const ACCOUNTS: &str = "ann:a,b:c:* rita:reads:[*:r,slotMigrate:w]";
 
 fn console_addr(server: &Server) -> String {
     server.ready_info()["manager"].as_str().expect("the console is enabled").to_owned()
 }
 
-fn console_api(server: &Server) -> Api {
+pub(super) fn console_api(server: &Server) -> Api {
     Api::new(&console_addr(server))
 }
 
@@ -21,11 +21,11 @@ fn login(server: &Server, username: &str, password: &str) -> HttpResponse {
     console_api(server).post("/manager/login", &json!({"username": username, "password": password}))
 }
 
-fn new_session(server: &Server, username: &str, password: &str) -> String {
+pub(super) fn new_session(server: &Server, username: &str, password: &str) -> String {
     login(server, username, password).json()["token"].as_str().expect("the login returns a token").to_owned()
 }
 
-fn request_status(server: &Server, session: &str, method: &str, path: &str) -> u16 {
+pub(super) fn request_status(server: &Server, session: &str, method: &str, path: &str) -> u16 {
     console_api(server).request(method, path, &[("Authorization", &format!("Bearer {session}"))], "").status
 }
 
@@ -55,6 +55,11 @@ fn console_without_accounts_accepts_only_local_same_origin_requests() {
         let response = console.send_raw(&format!("GET /varz HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"));
         assert!(response.status == 403 && response.body.contains("auth.users"), "{host}: {response:?}");
     }
+    assert_eq!(console.send_raw("GET /varz HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n").status, 403, "nginx sends this");
+    let proxied_page = [("Origin", "http://console.example"), ("X-Wukongim-Console", "1")];
+    assert_eq!(console.request("GET", "/varz", &proxied_page, "").status, 403);
+    assert_eq!(console.get("/web").header("location"), Some("./"));
+    assert_eq!(console.get("/web/").header("location"), Some("../"));
     for (name, password) in [("admin", "admin"), ("", ""), ("____manager", "")] {
         assert_eq!(login(&server, name, password).status, 400);
     }
@@ -129,15 +134,53 @@ fn logout_flood_does_not_end_sessions_of_other_accounts() {
 #[test]
 fn manager_token_protects_console_and_guesses_are_rate_limited() {
     let server = Server::start(with_console().arg("--manager-token=the token"));
-    let status_with_token = |token| console_api(&server).request("GET", "/metrics", &[("token", token)], "").status;
+    let status_with_token =
+        |token: &str| console_api(&server).request("GET", "/metrics", &[("token", token)], "").status;
     assert_eq!((console_api(&server).get("/metrics").status, status_with_token("the token")), (401, 200));
     let manager = new_session(&server, "____manager", "the token");
-    // Each iteration fails twice, so the loop reaches `FAILED_LOGINS_MAX` (10).
-    for _ in 0..5 {
-        assert_eq!((status_with_token("a guess"), login(&server, "____manager", "a guess").status), (401, 400));
+    // Each iteration fails twice, so the loop reaches `CLIENT_GUESSES_MAX` (10).
+    for n in 0..5 {
+        let (token, password) = (format!("token {n}"), format!("password {n}"));
+        assert_eq!((status_with_token(&token), login(&server, "____manager", &password).status), (401, 400));
     }
     assert_eq!((status_with_token("the token"), login(&server, "____manager", "the token").status), (429, 429));
     assert_eq!(request_status(&server, &manager, "GET", "/users"), 200, "existing sessions must stay valid");
+}
+
+#[test]
+fn own_page_may_sign_in_through_proxy_that_rewrites_host() {
+    let options = with_console().env("WK_AUTH_USERS", ACCOUNTS).env("WK_ALLOWEDORIGINS", "http://chat.example");
+    let server = Server::start(options.env("WK_EXTERNAL_MANAGERADDR", "console.example:8080"));
+    let (console, body) = (console_api(&server), r#"{"username":"rita","password":"reads"}"#);
+    let page = ("X-Wukongim-Console", "1");
+    for (headers, expected) in [
+        (&[("Origin", "http://console.example:8080")][..], 200),
+        (&[("Origin", "http://other.example"), page], 200),
+        (&[("Origin", "http://other.example")], 403),
+        (&[("Origin", "http://chat.example")], 403),
+        (&[("Origin", "null"), page], 403),
+        (&[("Origin", "http://console.example:8080"), page, ("Sec-Fetch-Site", "cross-site")], 403),
+    ] {
+        assert_eq!(console.request("POST", "/manager/login", headers, body).status, expected, "{headers:?}");
+    }
+    let preflight = [("Origin", "http://other.example"), ("Access-Control-Request-Headers", page.0)];
+    let response = console.request("OPTIONS", "/manager/login", &preflight, "");
+    assert_eq!((response.status, response.header("access-control-allow-headers")), (403, None));
+}
+
+#[test]
+fn wrong_passwords_block_only_their_account_and_address() {
+    let server = Server::start(with_console().env("WK_AUTH_USERS", ACCOUNTS));
+    let status = |client: &str, username: &str, password: &str| {
+        let body = json!({"username": username, "password": password}).to_string();
+        console_api(&server).request("POST", "/manager/login", &[("X-Forwarded-For", client)], &body).status
+    };
+    for name in ["rita", "unknown"] {
+        let statuses: Vec<u16> = (0..11).map(|n| status("203.0.113.1", name, &n.to_string())).collect();
+        assert_eq!(statuses[9..], [400, 429], "the status must not reveal whether {name} exists");
+    }
+    assert_eq!(status("203.0.113.1", "rita", "reads"), 429);
+    assert_eq!((status("203.0.113.2", "rita", "reads"), status("203.0.113.1", "ann", "a,b:c")), (200, 200));
 }
 
 #[test]

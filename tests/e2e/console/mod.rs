@@ -2,4 +2,6 @@
 //! console's pages are tested in `tests/external/browser`.
 
 mod access;
+mod permissions;
 mod routes;
+mod sessions;

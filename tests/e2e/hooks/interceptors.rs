@@ -48,7 +48,10 @@ fn before_send_allows_rejects_or_modifies_message() {
             "header": {"no_persist": 0, "red_dot": 1, "sync_once": 0}, "setting": 0, "message_id": stored[0].id,
             "message_idstr": stored[0].id.to_string(), "client_msg_no": "fine", "from_uid": "ann", "channel_id": "bob",
             "channel_type": 1, "topic": "", "payload": base64("fine"),
-            "device": {"conn_id": conn["id"], "device_id": conn["device_id"], "device_flag": 1, "device_level": 0},
+            "device": {
+                "conn_id": conn["id"], "conn_id_str": conn["id_str"], "device_id": conn["device_id"], "device_flag": 1,
+                "device_level": 0,
+            },
         });
         let requests = w.wait_for_items(BEFORE_SEND, 0);
         assert_eq!((requests.len(), &requests[0], &requests[7]["device"]), (8, &expected, &Value::Null));

@@ -125,6 +125,6 @@ fn misconfiguration_is_logged() {
     for _ in 0..2 {
         assert!(matches!(w.hooks("list"), (1, output) if output.contains("WK_MANAGERTOKEN")));
     }
-    assert_eq!(w.server.log().matches("rejected an unauthenticated request peer=127.0.0.1").count(), 1);
+    assert_eq!(w.server.log().matches("without the manager token client=127.0.0.1").count(), 1);
     assert!(matches!(w.hooks("--manager-token m"), (0, output) if output.contains(STATUS)));
 }

@@ -1,7 +1,10 @@
 //! A read-only fake of the WuKongIM v2 HTTP API (http-api 4.8, 8.5, 16), used as the source of imports.
 //!
-//! It reproduces upstream's quirks: empty lists are `null`, listings omit some users and groups, and conversations are
-//! not paginated.
+//! It reproduces what WuKongIM v2.2.5 was observed to do:
+//! - Empty lists are `null`, listings omit some users and groups, and conversations are not paginated.
+//! - The first message of every page has a zeroed header.
+//! - Only `/conversation/sync` reveals that a conversation was deleted.
+//! - Routes that have an ID in their path return 404 if the ID contains `/`.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
@@ -37,6 +40,15 @@ pub struct SourceData {
     pub devices: Vec<(String, u8, &'static str)>,
     /// The read positions, as `(uid, channel ID, channel type, seq)`.
     pub read_positions: Vec<(&'static str, &'static str, u8, u64)>,
+    /// The seq up to which each deleted conversation is deleted, by uid and channel ID.
+    pub deleted_to: BTreeMap<(&'static str, &'static str), u64>,
+    /// The setting `conversation.userMaxCount`: the number of conversations that a sync covers. `None` is unlimited.
+    pub conversations_max: Option<usize>,
+    /// If `true`, `/conversation/sync` returns status 400, as it does in a cluster that has a manager token.
+    pub rejects_sync: bool,
+    /// The number of further `/conversation/sync` responses that are empty, as they are while the user's channels have
+    /// no leader.
+    pub empty_syncs: usize,
     /// If `true`, node 2 is reported as offline.
     pub node_offline: bool,
     /// The URL path, query and body of each request received so far.
@@ -57,7 +69,7 @@ impl SourceData {
         self.last_id += 1;
         let (n, messages) = (self.last_id, &mut self.channel(id, kind).messages);
         messages.push(json!({
-            "header": {"no_persist": 0, "red_dot": n % 2, "sync_once": 0}, "setting": 0, "expire": 0,
+            "header": {"no_persist": 0, "red_dot": u8::from(n % 7 != 0), "sync_once": 0}, "setting": 0, "expire": 0,
             "message_id": 1_700_000_000_000_000_000 + n, "message_seq": messages.last().map_or(0, seq) + 1,
             "client_msg_no": format!("n{n}"), "from_uid": from, "timestamp": 1_700_000_000 + n,
             "channel_type": kind, "payload": BASE64_STANDARD.encode(text),
@@ -65,20 +77,62 @@ impl SourceData {
         messages.last_mut().expect("the message was just added")
     }
 
-    fn sync_messages(&self, body: &Value) -> Option<Value> {
-        let (viewer, id) = (body["login_uid"].as_str().filter(|uid| !uid.is_empty())?, body["channel_id"].as_str()?);
-        let kind = body["channel_type"].as_u64().filter(|_| body["pull_mode"] == 1)? as u8;
+    /// Returns the channel that `viewer` means by the `channel_id` and `channel_type` of a request.
+    fn find_channel(&self, viewer: &str, body: &Value) -> Option<&SourceChannel> {
+        let (id, kind) = (body["channel_id"].as_str()?, body["channel_type"].as_u64()? as u8);
         let names =
             if kind == 1 { vec![format!("{viewer}@{id}"), format!("{id}@{viewer}")] } else { vec![id.to_owned()] };
-        let channel = names.into_iter().find_map(|id| self.channels.get(&(id, kind)));
-        let messages = channel.filter(|c| !c.unreadable).map_or(&[][..], |c| &c.messages);
+        names.into_iter().find_map(|id| self.channels.get(&(id, kind)))
+    }
+
+    fn sync_messages(&self, body: &Value) -> Option<Value> {
+        let viewer = body["login_uid"].as_str().filter(|uid| !uid.is_empty() && body["pull_mode"] == 1)?;
+        let messages = self.find_channel(viewer, body).filter(|c| !c.unreadable).map_or(&[][..], |c| &c.messages);
         let (start, limit) = (body["start_message_seq"].as_u64()?, body["limit"].as_u64()? as usize);
-        let page: Vec<_> = messages.iter().filter(|m| seq(m) >= start).take(limit).collect();
+        let mut page: Vec<_> = messages.iter().filter(|m| seq(m) >= start).take(limit).cloned().collect();
+        if let Some(first) = page.first_mut() {
+            first["header"]["red_dot"] = json!(0);
+        }
         Some(json!({"more": u8::from(page.len() == limit), "messages": page}))
     }
 
+    /// Returns one event per lane. A lane is private if its key starts with `private`.
+    fn sync_events(&self, body: &Value) -> Option<Value> {
+        let messages = &self.find_channel(body["from_uid"].as_str()?, body)?.messages;
+        let message = messages.iter().find(|message| message["client_msg_no"] == body["client_msg_no"])?;
+        let keys = message["event_meta"]["events"].as_array()?.iter().filter_map(|lane| lane["event_key"].as_str());
+        let events = keys
+            .map(|key| (key, if key.starts_with("private") { "private" } else { "" }))
+            .filter(|(_, visibility)| visibility.is_empty() || body["include_private"] == 1)
+            .map(|(key, visibility)| json!({"event_key": key, "visibility": visibility}));
+        Some(json!({"status": 200, "data": {"events": events.collect::<Value>()}}))
+    }
+
+    /// Returns the channels that the conversation routes cover for the user of a request.
+    fn conversation_channels(&self, body: &Value) -> impl Iterator<Item = (&'static str, &'static str, u8)> {
+        let rows = self.read_positions.iter().filter(move |p| body["uid"] == p.0);
+        rows.map(|p| (p.0, p.1, p.2)).take(self.conversations_max.unwrap_or(usize::MAX))
+    }
+
+    fn sync_conversations(&mut self, body: &Value) -> Value {
+        if self.empty_syncs > 0 {
+            self.empty_syncs -= 1;
+            return json!([]);
+        }
+        let row = |(uid, id, kind): (&'static str, &'static str, u8)| {
+            let deleted_to = self.deleted_to.get(&(uid, id)).copied().unwrap_or(0);
+            let messages = self.channels.get(&(id.to_owned(), kind))?.messages.iter().rev();
+            let recents: Vec<_> =
+                messages.take(body["msg_count"].as_u64()? as usize).filter(|m| seq(m) > deleted_to).collect();
+            let name = if kind == 1 { id.split('@').find(|part| *part != uid)? } else { id };
+            (!recents.is_empty() && name != "____system")
+                .then(|| json!({"channel_id": name, "channel_type": kind, "recents": recents}))
+        };
+        self.conversation_channels(body).filter_map(row).collect()
+    }
+
     /// Returns the response body for a request, or `None` if the route is unknown or the request is invalid.
-    fn respond(&self, target: &str, body: &Value) -> Option<Value> {
+    fn respond(&mut self, target: &str, body: &Value) -> Option<Value> {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let param = |name: &str| query.split('&').find_map(|p| p.strip_prefix(name)?.strip_prefix('=')).map(url_decode);
         let number = |name| param(name).and_then(|text| text.parse().ok()).unwrap_or(0);
@@ -92,6 +146,18 @@ impl SourceData {
             ["health"] => json!({"status": "ok"}),
             ["user", "systemuids"] => json!(["robot"]),
             ["channel", "messagesync"] => self.sync_messages(body)?,
+            ["message", "eventsync"] => self.sync_events(body)?,
+            ["conversation", "sync"] => self.sync_conversations(body),
+            ["conversation", "channels"] => {
+                self.conversation_channels(body).map(|c| json!({"channel_id": c.1, "channel_type": c.2})).collect()
+            }
+            ["channel", "whitelist"] => {
+                let channel = self.channels.get(&(param("channel_id")?, number("channel_type") as u8));
+                let uids = channel.and_then(|c| c.lists.get("allowlist"));
+                json!(uids.map(|uids| {
+                    uids.iter().map(|uid| json!({"uid": uid, "created_at": "2026-01-02T03:04:05Z"})).collect::<Value>()
+                }))
+            }
             ["cluster", "nodes"] if self.node_offline => json!({"data": [{"id": 1, "online": 1}, {"id": 2}]}),
             ["cluster", "nodes"] => json!({"data": [{"id": 1, "online": 1}, {"id": 2, "online": 1}]}),
             ["cluster", "nodes", node, "channels"] => {
@@ -203,7 +269,9 @@ impl FakeSource {
             data.has_held_request |= is_held;
             (!is_held).then_some(())
         });
+        let is_rejected = target == "/conversation/sync" && self.data().rejects_sync;
         let (code, text) = match self.data().respond(target, &body) {
+            _ if is_rejected => (400, r#"{"msg":"failed","status":400}"#.to_owned()),
             _ if header("token: ") != Some(TOKEN) => (401, String::new()),
             Some(value) => (200, value.to_string()),
             None => (404, "404 page not found".to_owned()),

@@ -4,6 +4,7 @@
 //! 0 on success, 1 on an error, and 3 if it finished but reported differences or skipped data.
 
 mod fake_source;
+mod live_source;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use fake_source::{FakeSource, SourceData};
@@ -115,14 +116,18 @@ fn send(api: &Api, from: &str, to: &str, kind: u8) -> (u64, u64) {
 
 fn assert_same_messages(source: &FakeSource, api: &Api) {
     for ((id, kind), channel) in &source.data().channels {
-        let reader = id.split_once('@').map_or("ann", |(first, _)| first);
+        let reader = id.split_once('@').map_or("____system", |(first, _)| first);
         let body = json!({"login_uid": reader, "channel_id": id, "channel_type": kind, "limit": 10_000});
         let page = api.post("/channel/messagesync", &body).json();
         let expected = if id.ends_with("____cmd") { &[][..] } else { &channel.messages };
-        assert_eq!(page["messages"].as_array().map(Vec::len), Some(expected.len()), "{id}");
+        let copies: Vec<_> =
+            page["messages"].as_array().expect("a list").iter().filter(|m| m["is_deleted"] != 1).collect();
+        assert_eq!(copies.len(), expected.len(), "{id}");
         for (index, message) in expected.iter().enumerate() {
-            for (name, value) in message.as_object().expect("an object").iter().filter(|m| m.0 != "event_meta") {
-                assert_eq!(page["messages"][index][name], *value, "{name} of message {index} of {id}");
+            // The source does not reveal the header of a channel's first message.
+            let is_comparable = |name: &str| name != "event_meta" && (name != "header" || index > 0);
+            for (name, value) in message.as_object().expect("an object").iter().filter(|m| is_comparable(m.0)) {
+                assert_eq!(copies[index][name], *value, "{name} of message {index} of {id}");
             }
         }
     }
@@ -160,16 +165,15 @@ fn import_is_exactly_once_when_importer_and_server_are_killed() {
     let (source, dir, mut server) = (start_sample_source(2_100), TempDir::new(), Server::start(options()));
     let to = server.http();
     // Kill the importer at three points. Before each kill, check that a second importer cannot use the same state file.
-    for pattern in ["/cluster/channels?limit", "conversations?uid=cid", "\"start_message_seq\":501"] {
+    for pattern in ["/cluster/channels?limit", "conversations?uid=cid", "\"start_message_seq\":500"] {
         source.hold_requests(Some(pattern));
         let _killed = ImportProcess::start(&source, &to, &dir, &[]);
         source.wait_for_held_request();
         ImportProcess::start(&source, &to, &dir, &[]).assert_exit(1, &["another import has it open"]);
     }
-    ImportProcess::start(&source, &format!("http://{to}"), &dir, &[]).assert_exit(1, &["pass a different --state"]);
 
     source.data().requests.clear();
-    source.hold_requests(Some("\"start_message_seq\":1001"));
+    source.hold_requests(Some("\"start_message_seq\":1000"));
     let retrying = ImportProcess::start(&source, &to, &dir, &[]);
     source.wait_for_held_request();
     server.kill9();
@@ -178,11 +182,11 @@ fn import_is_exactly_once_when_importer_and_server_are_killed() {
     source.wait_for_held_request();
     drop(retrying);
     assert_eq!(send(&server.api(), "eve", "ann", 1), (19, 0), "bans must be imported before tokens");
-    // The resumed import must not list the users again, nor read `team` from its first message.
-    let is_repeated = |r: &&String| r.contains("/cluster/users") || r.contains("\"team\"") && r.contains("_seq\":1}");
+    // The resumed import must not read `team` from its first message.
+    let is_repeated = |r: &&String| r.contains("\"team\"") && r.contains("_seq\":1}");
     assert_eq!(source.data().requests.iter().find(is_repeated), None);
 
-    source.hold_requests(Some("\"start_message_seq\":1501"));
+    source.hold_requests(Some("\"start_message_seq\":2100"));
     let without_retries = ImportProcess::start(&source, &to, &dir, &["--retry-timeout", "0"]);
     source.wait_for_held_request();
     server.kill9();
@@ -190,7 +194,7 @@ fn import_is_exactly_once_when_importer_and_server_are_killed() {
     without_retries.assert_exit(1, &["--to", "run the same command again"]);
     server.launch();
     ImportProcess::start(&source, &to, &dir, &[])
-        .assert_exit(0, &["Resuming the import", "7 users, 6 channels, 2111 messages. No differences."]);
+        .assert_exit(0, &["Skipping the data", "7 users, 6 channels, 2111 messages. No differences."]);
     assert_sample_imported(&source, &server);
     server.sigterm();
     let check_output =
@@ -202,7 +206,7 @@ fn import_is_exactly_once_when_importer_and_server_are_killed() {
 fn import_is_exactly_once_when_cluster_leader_is_killed() {
     let (source, dir, mut cluster) = (start_sample_source(3_100), TempDir::new(), Cluster::start(&options()));
     cluster.operator(2).lead_all_slots();
-    source.hold_requests(Some("\"start_message_seq\":2501"));
+    source.hold_requests(Some("\"start_message_seq\":2500"));
     let import = ImportProcess::start(&source, &cluster.nodes[0].http(), &dir, &[]);
     let last_seq = || cluster.nodes[2].api().get("/channel/max_message_seq?channel_id=team&channel_type=2").json();
     wait_for("the first messages", IMPORT_TIMEOUT, || last_seq()["message_seq"].as_u64().filter(|seq| *seq > 0));
@@ -223,10 +227,7 @@ fn second_run_imports_changes_and_keeps_bans() {
     source.data().add_message("closed", 2, "eve", "late");
     source.data().channel("team", 2).lists.insert("subscribers", vec!["ann", "bob", "dan", "gus"]);
     source.hold_requests(None);
-    first.assert_exit(
-        3,
-        &["new messages after seq 5; run the import again", "\"gus\" is in its subscribers on only one"],
-    );
+    first.assert_exit(3, &["stored new messages during this pass, for example in channel \"closed\""]);
 
     source.data().devices[2].2 = "";
     source.data().channel("team", 2).record = Some((0, 1));
@@ -241,8 +242,13 @@ fn second_run_imports_changes_and_keeps_bans() {
 
     source.data().channel("eve", 1).record = Some((0, 0));
     source.data().channel("team", 2).messages[3]["payload"] = json!("eA==");
-    ImportProcess::start(&source, &to, &dir, &[])
-        .assert_exit(3, &["\"eve\": ban is 1 on the target server but 0 on the source", "message 4 differs"]);
+    let ban = "\"eve\": ban is 1 on the target server but 0 on the source";
+    ImportProcess::start(&source, &to, &dir, &[]).assert_exit(3, &[ban, "above): 1."]);
+    // A difference that the full comparison has found is reported by every later pass.
+    for args in [&["--full"][..], &[]] {
+        ImportProcess::start(&source, &to, &dir, args)
+            .assert_exit(3, &[ban, "message 4 differs between the servers in payload"]);
+    }
 }
 
 #[test]
@@ -255,8 +261,7 @@ fn resumed_run_imports_changes_made_since_it_was_killed() {
     source.hold_requests(None);
     source.data().add_message("created later", 2, "ann", "hello");
     source.data().devices[2].2 = "";
-    ImportProcess::start(&source, &server.http(), &dir, &[])
-        .assert_exit(0, &["Resuming the import", "No differences."]);
+    ImportProcess::start(&source, &server.http(), &dir, &[]).assert_exit(0, &["Skipping the data", "No differences."]);
     assert_same_messages(&source, &server.api());
     assert!(login_refusal(&server, "bob", 0, "b0").is_some());
 }
@@ -271,8 +276,9 @@ fn each_run_updates_all_stream_lanes() {
         source.data().channel("g", 2).messages[0]["event_meta"] =
             json!({"completed": completed, "events": [main, tool]});
         ImportProcess::start(&source, &server.http(), &dir, &[]).assert_exit(0, &["No differences."]);
-        let request =
-            json!({"login_uid": "ann", "channel_id": "g", "channel_type": 2, "limit": 1, "event_summary_mode": "full"});
+        let request = json!({
+            "login_uid": "____system", "channel_id": "g", "channel_type": 2, "limit": 1, "event_summary_mode": "full",
+        });
         let meta = &server.api().post("/channel/messagesync", &request).json()["messages"][0]["event_meta"];
         assert_eq!(json!([meta["completed"], meta["events"][1]["snapshot"]["text"]]), json!([completed, text]));
     }

@@ -3,3 +3,4 @@
 
 mod cross_origin;
 mod http_limits;
+mod tokens;

@@ -4,3 +4,4 @@
 mod cluster;
 mod ports;
 mod reload;
+mod self_signed;

@@ -21,8 +21,9 @@ use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::MetadataExt;
 use std::process::{Command, Stdio};
+use wukong_tests::support::backup::Repository;
 use wukong_tests::support::plugins::{World, probe_script, require_python, text};
-use wukong_tests::support::{Options, wait_until};
+use wukong_tests::support::{Options, Server, wait_until};
 use wukong_tests::workspace_root;
 
 /// Waits until probe `a` has recorded at least `count` items under `key`, and returns the items sorted.
@@ -197,11 +198,33 @@ fn plugin_receives_http_requests_without_server_secrets() {
         json!(["PUT", "/x y/z", {"q": "1"}, "body"])
     );
     assert_eq!(json!(["X-Two", "Host", "Token"].map(|name| &echoed["headers"][name])), json!(["1", null, null]));
+    let authorization = |headers: &[(&str, &str)]| {
+        w.api.request("GET", "/plugins/a/x", headers, "").json()["headers"]["Authorization"].take()
+    };
+    let (bearer, own) = (("Authorization", "Bearer secret"), ("Authorization", "Bearer own"));
+    let received = [&[bearer][..], &[bearer, ("token", "secret")], &[own, ("token", "secret")]].map(authorization);
+    assert_eq!(json!(received), json!([null, null, "Bearer own"]));
     let names = request("GET", "/plugins/a/seen").json()["environment"].to_string();
     assert!(names.contains("FOR_PLUGINS") && !names.contains("\"WK_"), "{names}");
     let (unknown, timed_out) = (request("GET", "/plugins/b/"), request("GET", "/plugins/a/hang"));
     assert_eq!((unknown.status, unknown.json()), (400, json!({"msg": "plugin not found", "status": 404})));
     assert_eq!((timed_out.status, timed_out.body.as_str()), (500, "context deadline exceeded"));
+}
+
+#[test]
+#[ignore = "needs Python 3"]
+fn config_survives_backup_and_restore() {
+    let (old, repository) = (World::start(Options::default(), &[("a", 0)]), Repository::local());
+    let config = json!({"key": "hush-hush", "count": 2});
+    assert_eq!(old.configure("a", config.clone()), 200);
+    repository.back_up(&old.server);
+    let mut server = Server::new(old.server.options.clone());
+    repository.run_ok("restore", Some(&server.data_dir()));
+    server.launch();
+    let restored = World { api: server.api(), server };
+    restored.install("a", probe_script("a", 0));
+    restored.wait_until_running("a");
+    wait_until("the config to be restored", || restored.probe_observed("a", "config") == config);
 }
 
 #[test]

@@ -113,3 +113,19 @@ tests:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 25m
         exp_samples: [{labels: '{alertname="WuKongIMFileDescriptorsLow",instance="unhealthy"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'wukongim_clock_offset_seconds{instance="healthy"}', values: 1.5x30}
+      - {series: 'wukongim_clock_offset_seconds{instance="unhealthy"}', values: -3600x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="WuKongIMClockSkew",instance="unhealthy"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'wukongim_clock_jump_seconds{instance="healthy"}', values: 0x30}
+      - {series: 'wukongim_clock_jump_seconds{instance="unhealthy"}', values: 86400x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="WuKongIMClockJumped",instance="unhealthy"}', value: 1}]

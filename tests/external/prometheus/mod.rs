@@ -1,11 +1,14 @@
-//! Uses `promtool` to check the metrics of a real node, the Grafana dashboard and the alert rules.
+//! Uses `promtool` to check the metrics of a real node, the Grafana dashboard and the alert rules. Also runs Prometheus
+//! with the packaged configuration.
 
+use crate::programs::{Daemon, addr, locate, packaged};
 use serde_json::{Value, json};
 use std::fs::{self, File};
 use std::path::Path;
-use std::process::{Command, Stdio};
-use wukong_tests::support::TempDir;
+use std::process::Command;
 use wukong_tests::support::monitor::{SAMPLE_METRICS, series};
+use wukong_tests::support::ports::Port;
+use wukong_tests::support::{Api, Cluster, Options, TempDir, wait_until};
 use wukong_tests::workspace_root;
 
 fn read_workspace_file(path: &str) -> String {
@@ -14,9 +17,7 @@ fn read_workspace_file(path: &str) -> String {
 
 /// Returns a command that runs `promtool`. `scripts/promtool.sh` provides the binary and prints its path.
 fn promtool() -> Command {
-    let output = Command::new(workspace_root().join("scripts/promtool.sh")).stderr(Stdio::inherit()).output().unwrap();
-    assert!(output.status.success(), "scripts/promtool.sh failed");
-    Command::new(String::from_utf8(output.stdout).unwrap().trim())
+    Command::new(locate("promtool.sh", &[]))
 }
 
 fn assert_rule_tests_pass(tests: &Path) {
@@ -64,13 +65,36 @@ fn every_dashboard_query_returns_value() {
 
 #[test]
 #[ignore = "needs promtool"]
-fn every_alert_fires() {
+fn every_alert_fires_only_for_unhealthy_instance() {
     let (rules, tests) =
         (read_workspace_file("packaging/alerts.yml"), read_workspace_file("tests/external/prometheus/alerts.yml"));
     assert_rule_tests_pass(&workspace_root().join("tests/external/prometheus/alerts.yml"));
-    for word in rules.split(|c: char| !c.is_alphanumeric() && c != '_') {
-        if word.starts_with("WuKongIM") {
-            assert!(tests.contains(&format!("\"{word}\"")), "the alert {word} has no test");
-        }
+    // A case expects exactly one sample, so it also shows that the alert does not fire for the healthy instance.
+    for alert in rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
+        let case = tests.split("- interval:").find(|case| case.contains(&format!("alertname=\"{alert}\"")));
+        let case = case.unwrap_or_else(|| panic!("the alert {alert} has no test"));
+        assert!(case.contains("instance=\"healthy\""), "the test of {alert} has no healthy instance");
     }
+}
+
+#[test]
+#[ignore = "needs Prometheus"]
+fn prometheus_scrapes_every_node_with_metrics_token() {
+    let cluster = Cluster::start(&Options::default().env("WK_MANAGERTOKEN", "boss").env("WK_METRICSTOKEN", "scraper"));
+    let (dir, port) = (TempDir::new(), Port::claim());
+    let targets = (1..).zip(&cluster.nodes).map(|(n, node)| (format!("10.0.0.{n}:5001"), node.http()));
+    let replacements: Vec<_> = targets.chain([("15s".to_owned(), "2s".to_owned())]).collect();
+    let rules = packaged("alerts.yml", &[]);
+    fs::write(dir.path().join("prometheus.yml"), packaged("prometheus.yml", &replacements)).unwrap();
+    fs::write(dir.path().join("alerts.yml"), &rules).unwrap();
+    fs::write(dir.path().join("wukongim-token"), "scraper\n").unwrap();
+    let mut command = Command::new(locate("debian.sh", &["prometheus", "usr/bin/prometheus"]));
+    command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data", "--web.listen-address", &addr(&port)]);
+    let _prometheus = Daemon::start(&mut command, dir.path(), &port);
+    // Prometheus responds to HTTP/1.0 without chunked encoding.
+    let get = |path: &str| Api::new(&addr(&port)).send_raw(&format!("GET /api/v1/{path} HTTP/1.0\r\n\r\n")).body;
+    wait_until("the metrics of three nodes", || get("query?query=count(wukongim_build_info)").contains(",\"3\"]"));
+    wait_until("all rules to be evaluated without an error", || {
+        get("rules").matches("\"health\":\"ok\"").count() == rules.matches("- alert: ").count()
+    });
 }

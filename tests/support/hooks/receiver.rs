@@ -147,7 +147,7 @@ async fn serve(request: Request<Incoming>, connection: usize, state: SharedState
         (read_field(1, &mut rest), read_field(2, &mut rest))
     } else {
         let event = head.uri.query().and_then(|q| q.split('&').find_map(|pair| pair.strip_prefix("event=")));
-        (event.unwrap_or_default().to_owned(), String::from_utf8(bytes.into()).unwrap())
+        (event.unwrap_or_default().to_owned(), String::from_utf8_lossy(&bytes).into_owned())
     };
     let call =
         Call { head, connection, event, body: serde_json::from_str(&text).unwrap_or_default(), text, accepted: false };

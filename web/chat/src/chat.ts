@@ -139,10 +139,10 @@ export class Chat {
     if (message?.stream !== "open" || message.payload.type !== TEXT) return;
 
     if (data.event_key === "main") {
-      // Lost events are not redelivered, but the last event carries the full text.
+      // Lost events are not redelivered. A snapshot or the next load of the history repairs the text.
       const fullText = type === "stream.snapshot" ? data.payload?.text : data.payload?.snapshot?.text;
       message.payload = text(String(fullText ?? message.payload.content + (data.payload?.delta ?? "")));
-      if (data.stream_status !== "open") message.stream = "ended";
+      if (["closed", "error", "cancelled"].includes(data.stream_status)) message.stream = "ended";
     }
     if (type === "stream.finish") message.stream = "ended";
   }

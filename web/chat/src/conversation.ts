@@ -81,7 +81,10 @@ export class Conversation implements Channel {
         from === message.from && clientMsgNo === message.clientMsgNo && (!seq || !message.seq || seq === message.seq),
     );
     if (!existing) this.messages.push(message);
-    else if (existing.stream !== "ended") Object.assign(existing, message, { failure: undefined });
+    else if (existing.stream !== "ended" || message.stream === "ended") {
+      // An ended stream accepts only the final stored text, which includes the events that this page has missed.
+      Object.assign(existing, message, { failure: undefined });
+    }
     const sortKey = ({ seq }: Message) => seq ?? Number.MAX_SAFE_INTEGER;
     this.messages.sort((a, b) => sortKey(a) - sortKey(b));
     return !existing;

@@ -29,7 +29,8 @@ export function withQuery(path: string, query: Query = {}): string {
 // The session token is not a cookie, because browsers would also send a cookie to every other port of the same host.
 async function call<T>(path: string, request: RequestInit): Promise<T> {
   const token = sessionStorage.getItem("session");
-  const headers: HeadersInit = token ? { Authorization: `Bearer ${token}` } : {};
+  // Pages of other origins cannot send a custom header, so it identifies this page even if a proxy rewrites `Host`.
+  const headers = { "X-WuKongIM-Console": "1", ...(token && { Authorization: `Bearer ${token}` }) };
   const response = await fetch(`.${path}`, { ...request, headers, signal: AbortSignal.timeout(TIMEOUT_MS) }).catch(
     () => {
       throw new ApiError(0, t("The server is not responding."));
@@ -49,7 +50,11 @@ export async function signIn(username: string, password: string) {
   sessionStorage.setItem("session", (await post<{ token: string }>("/manager/login", { username, password })).token);
 }
 
-export const signOut = () => post("/manager/logout").then(clearSession);
+/** Ends the session. If the server cannot confirm that, shows the reason, and still removes the token from this tab. */
+export const signOut = () =>
+  post("/manager/logout")
+    .catch((error) => alert(error.message))
+    .then(clearSession);
 
 /** Removes the session token and reloads the page, so that no data from the session remains in memory. */
 function clearSession() {

@@ -62,9 +62,9 @@ function diagnoseFromMembership({
   if (message.from_uid === uid) return ["plain", t("{0} is the sender.", uid)];
   const { subscriber, position, subscribed_at_ms } = membership ?? {};
   if (!isParticipant && !subscriber && !position) return ["bad", t("{0} is not a member of this channel.", uid)];
-  if (!visible) return ["bad", t("This message has a restricted audience that does not include {0}.", uid)];
   if (!isParticipant && !subscriber && !position?.live)
     return ["warn", t("{0} is no longer a member of this channel.", uid)];
+  if (!visible) return ["bad", t("This message has a restricted audience that does not include {0}.", uid)];
   // The message's timestamp has a resolution of one second, so prefer the time from the timeline.
   const storedBy = timeline.steps.find((s) => s.step === "stored")?.at_ms ?? (message.timestamp + 1) * 1000;
   if ((subscribed_at_ms ?? 0) > storedBy)

@@ -4,7 +4,7 @@ import "@picocss/pico/css/pico.indigo.min.css";
 import "uplot/dist/uPlot.min.css";
 import "./style.css";
 import { type FunctionComponent, render } from "preact";
-import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import { useContext, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { ApiError, signOut, useGet } from "./api";
 import { isChinese, locale, switchLanguage, t } from "./i18n";
 import { ChannelPage, Channels, Messages } from "./pages/channels";
@@ -17,31 +17,48 @@ import { Plugins } from "./pages/plugins";
 import { Search } from "./pages/search";
 import { Overview } from "./pages/overview";
 import { type PageProps, go, href, useRoute } from "./route";
-import { Heading, InlineForm, Loaded, Permissions } from "./ui";
+import { Heading, InlineForm, Loaded, Note, Permissions } from "./ui";
 
-/** Each entry links to the first of its `pages`. `icon` is an SVG path in a 24×24 view box. */
-const MENU: { title: string; icon: string; pages: Record<string, FunctionComponent<PageProps>> }[] = [
-  { title: t("Overview"), icon: "M3 13h4l3-8 4 14 3-6h4", pages: { overview: Overview } },
-  {
-    title: t("Delivery"),
-    icon: "M4 10a6 6 0 1 0 12 0 6 6 0 1 0-12 0m11 5 5 5",
-    pages: { search: Search, message: MessagePage },
-  },
-  { title: t("Cluster"), icon: "M4 4h16v6H4zm0 10h16v6H4zm4-7h1m-1 10h1", pages: { cluster: Cluster } },
-  {
-    title: t("Channels"),
-    icon: "M10 4 8 20m8-16-2 16M5 9h15M4 15h15",
-    pages: { channels: Channels, channel: ChannelPage },
-  },
-  {
-    title: t("Users"),
-    icon: "M8 8a4 4 0 1 0 8 0 4 4 0 1 0-8 0M4 21c1-8 15-8 16 0",
-    pages: { users: Users, user: UserPage },
-  },
-  { title: t("Messages"), icon: "M4 5h16v11H9l-5 4z", pages: { messages: Messages } },
-  { title: t("Hooks"), icon: "M4 8h15l-4-4m5 12H5l4 4", pages: { hooks: Hooks } },
-  { title: t("Plugins"), icon: "M9 3v5m6-5v5M6 8h12v3a6 6 0 0 1-12 0zm6 9v4", pages: { plugins: Plugins } },
-];
+/**
+ * Each entry links to the first of its `pages`. `icon` is an SVG path in a 24×24 view box.
+ * An account without `permission` does not see the entry.
+ */
+const MENU: { title: string; permission: string; icon: string; pages: Record<string, FunctionComponent<PageProps>> }[] =
+  [
+    { title: t("Overview"), permission: "cluster:r", icon: "M3 13h4l3-8 4 14 3-6h4", pages: { overview: Overview } },
+    {
+      title: t("Delivery"),
+      permission: "messages:r",
+      icon: "M4 10a6 6 0 1 0 12 0 6 6 0 1 0-12 0m11 5 5 5",
+      pages: { search: Search, message: MessagePage },
+    },
+    {
+      title: t("Cluster"),
+      permission: "cluster:r",
+      icon: "M4 4h16v6H4zm0 10h16v6H4zm4-7h1m-1 10h1",
+      pages: { cluster: Cluster },
+    },
+    {
+      title: t("Channels"),
+      permission: "channels:r",
+      icon: "M10 4 8 20m8-16-2 16M5 9h15M4 15h15",
+      pages: { channels: Channels, channel: ChannelPage },
+    },
+    {
+      title: t("Users"),
+      permission: "users:r",
+      icon: "M8 8a4 4 0 1 0 8 0 4 4 0 1 0-8 0M4 21c1-8 15-8 16 0",
+      pages: { users: Users, user: UserPage },
+    },
+    { title: t("Messages"), permission: "messages:r", icon: "M4 5h16v11H9l-5 4z", pages: { messages: Messages } },
+    { title: t("Hooks"), permission: "hooks:r", icon: "M4 8h15l-4-4m5 12H5l4 4", pages: { hooks: Hooks } },
+    {
+      title: t("Plugins"),
+      permission: "plugins:r",
+      icon: "M9 3v5m6-5v5M6 8h12v3a6 6 0 0 1-12 0zm6 9v4",
+      pages: { plugins: Plugins },
+    },
+  ];
 
 function Preferences() {
   const system = matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light";
@@ -66,8 +83,10 @@ function Preferences() {
 
 function Layout({ username }: { username: string }) {
   const { page, query } = useRoute();
-  const entry = MENU.find(({ pages }) => Object.hasOwn(pages, page));
-  const Page = entry?.pages[page] ?? Overview;
+  const granted = useContext(Permissions);
+  const menu = MENU.filter(({ permission }) => granted.includes(permission));
+  const entry = MENU.find(({ pages }) => Object.hasOwn(pages, page)) ?? menu[0] ?? MENU[0];
+  const Page = Object.hasOwn(entry.pages, page) ? entry.pages[page] : Object.values(entry.pages)[0];
   const main = useRef<HTMLElement>(null);
   // On navigation, move the focus to the top of the new page for keyboard and screen reader users.
   useLayoutEffect(
@@ -86,24 +105,26 @@ function Layout({ username }: { username: string }) {
         <a class="brand" href="#/">
           WuKongIM
         </a>
-        <InlineForm
-          id="search"
-          label={t("UID, channel, message ID or client_msg_no")}
-          button={t("Search")}
-          value={query.q}
-          onSubmit={(q) => go("search", { q })}
-        />
+        {granted.includes("messages:r") && (
+          <InlineForm
+            id="search"
+            label={t("UID, channel, message ID or client_msg_no")}
+            button={t("Search")}
+            value={query.q}
+            onSubmit={(q) => go("search", { q })}
+          />
+        )}
         <div class="tools">
           <Preferences />
           {username && (
-            <button class="outline" onClick={() => signOut().catch((error) => alert(error.message))}>
+            <button class="outline" onClick={signOut}>
               {t("Sign out ({0})", username)}
             </button>
           )}
         </div>
       </header>
       <nav>
-        {MENU.map((item) => (
+        {menu.map((item) => (
           <a href={href(Object.keys(item.pages)[0])} aria-current={item === entry ? "page" : undefined}>
             <svg viewBox="0 0 24 24" aria-hidden="true">
               <path d={item.icon} />
@@ -113,7 +134,16 @@ function Layout({ username }: { username: string }) {
         ))}
       </nav>
       <main ref={main} tabIndex={-1}>
-        <Page query={query} />
+        {menu.includes(entry) ? (
+          <Page query={query} />
+        ) : (
+          <>
+            <Heading title={entry.title} />
+            <Note>
+              {t("This page requires the permission {0}. An operator can grant it in auth.users.", entry.permission)}
+            </Note>
+          </>
+        )}
       </main>
       <footer>
         <a href="licenses.txt">{t("Licenses")}</a>
@@ -123,24 +153,23 @@ function Layout({ username }: { username: string }) {
 }
 
 function App() {
-  const session = useGet<{ username: string; permissions: string }>("/manager/session");
+  const session = useGet<{ username: string; granted: string[] }>("/manager/session");
   if (session.data)
     return (
-      <Permissions.Provider value={session.data.permissions}>
+      <Permissions.Provider value={session.data.granted}>
         <Layout username={session.data.username} />
       </Permissions.Provider>
     );
   if (!session.error) return null;
+  const status = session.error instanceof ApiError ? session.error.status : 0;
   return (
     <main class="login">
       <Heading title={t("Console")}>
         <Preferences />
       </Heading>
-      {session.error instanceof ApiError && session.error.status === 401 ? (
-        <Login onDone={session.reload} />
-      ) : (
-        <Loaded from={session}>{() => null}</Loaded>
-      )}
+      {status !== 401 && <Loaded from={session}>{() => null}</Loaded>}
+      {/* With status 503, the node is cut off from the cluster and accepts only a new login. */}
+      {(status === 401 || status === 503) && <Login onDone={session.reload} />}
     </main>
   );
 }

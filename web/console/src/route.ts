@@ -18,5 +18,5 @@ export function useRoute(): PageProps & { page: string } {
     return () => removeEventListener("hashchange", onHashChange);
   }, []);
   const [page, query] = hash.slice(2).split("?");
-  return { page: page || "overview", query: Object.fromEntries(new URLSearchParams(query)) };
+  return { page, query: Object.fromEntries(new URLSearchParams(query)) };
 }

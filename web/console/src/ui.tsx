@@ -2,7 +2,7 @@
 
 import { type ComponentChildren as Children, createContext } from "preact";
 import { useContext, useLayoutEffect, useState } from "preact/hooks";
-import { type LoadState, type Query, useGet } from "./api";
+import { ApiError, type LoadState, type Query, useGet } from "./api";
 import { channelName, userName } from "./format";
 import { t } from "./i18n";
 import { type Channel, type ClusterStatus, type Flags, type Page, SYSTEM, channelKey } from "./model";
@@ -11,8 +11,9 @@ import { href } from "./route";
 export const PAGE_SIZE = 25;
 export type Tone = "good" | "warn" | "bad" | "plain";
 
-/** The session's permissions, in the form `resource:actions,...`. */
-export const Permissions = createContext("");
+/** The session's permissions, such as `hooks:r` and `hooks:w`. */
+export const Permissions = createContext<string[]>([]);
+export const usePermission = (permission: string) => useContext(Permissions).includes(permission);
 
 export function Heading({ title, children }: { title: string; children?: Children }) {
   useLayoutEffect(() => void (document.title = `${title} · WuKongIM`), [title]);
@@ -72,6 +73,8 @@ export function FlagBadges({ flags }: { flags: Flags }) {
 
 /** Renders the loaded data, a loading indicator, or the error with a retry button. */
 export function Loaded<T>({ from, children }: { from: LoadState<T>; children: (data: T) => Children }) {
+  // Retrying cannot help with a missing permission, which the message names.
+  if (from.error instanceof ApiError && from.error.status === 403) return <Note>{from.error.message}</Note>;
   if (from.error) {
     return (
       <div class="banner bad" role="alert">
@@ -270,10 +273,7 @@ export function Action({
   children: Children;
 }) {
   const [state, setState] = useState<{ busy?: boolean; message?: string | void; failed?: boolean }>({});
-  const grants = useContext(Permissions)
-    .split(",")
-    .map((grant) => grant.split(":"));
-  if (!grants.some(([on, actions]) => [resource, "*"].includes(on) && /[w*]/.test(actions))) return null;
+  if (!usePermission(`${resource}:w`)) return null;
   async function act() {
     if (state.busy || (confirm && !window.confirm(confirm))) return;
     setState({ busy: true });

@@ -21,6 +21,11 @@ export const zh = {
   master: "主设备",
   slave: "从设备",
   "{0} (commands)": "{0}（命令）",
+  "A channel marked (commands) stores command messages: instructions for the app that users do not see.":
+    "标有（命令）的频道用于存储命令消息，即发给应用、用户看不到的指令。",
+  "This page requires the permission {0}. An operator can grant it in auth.users.":
+    "此页面需要 {0} 权限。运维人员可在 auth.users 中授予该权限。",
+  "The output requires the permission messages:r.": "查看输出需要 messages:r 权限。",
   Person: "单聊",
   Group: "群聊",
   "Customer service": "客服",
@@ -211,6 +216,10 @@ export const zh = {
   "Node {0}: {1} messages failed to send.": "节点 {0} 有 {1} 条消息发送失败。",
   "Node {0}: an interceptor is failing.": "节点 {0} 的拦截器调用失败。",
   "Node {0}: hook delivery is failing, {1} events pending.": "节点 {0} 的回调投递失败，{1} 个事件待投递。",
+  "Node {0}: the clock differs from other nodes by {1} s. Deletion by age is suspended.":
+    "节点 {0} 的时钟与其他节点相差 {1} 秒，已暂停按时间删除消息。",
+  "Node {0}: the clock has jumped ahead by {1} s. Deletion by age is suspended.":
+    "节点 {0} 的时钟向前跳变了 {1} 秒，已暂停按时间删除消息。",
   "Node {0}: only {1} MiB of disk space left.": "节点 {0} 磁盘仅剩 {1} MiB。",
   "Node {0}: high latency, P99 is {1} ms.": "节点 {0} 响应缓慢：P99 为 {1} 毫秒。",
   "Messages per second": "每秒消息数",

@@ -27,7 +27,12 @@ impl ApiRequest {
     pub fn serving_slot(&self, slots: u16) -> Option<SlotId> {
         match self {
             Self::CloseConn { .. } | Self::Hooks(HookRequest::State { .. }) => None,
-            Self::Retention(request) if matches!(**request, RetentionRequest::LocalStatus { .. }) => None,
+            Self::Retention(request)
+                if matches!(**request, RetentionRequest::LocalStatus { .. } | RetentionRequest::TruncateLog { .. }) =>
+            {
+                None
+            }
+            Self::Retention(request) if matches!(**request, RetentionRequest::Clock { .. }) => None,
             // The receiving shard splits these requests among several leaders. If it forwarded the whole request first,
             // each part would be forwarded twice.
             Self::OnlineStatus { .. } | Self::SendBatch { .. } => None,
@@ -63,6 +68,7 @@ impl ApiRequest {
     pub(crate) fn reads_slot(&self) -> bool {
         match self {
             Self::Send(send) => send.check,
+            Self::AppendEvent(event) => event.needs_session(),
             Self::SystemUids
             | Self::ReadList { .. }
             | Self::ReadChannel { .. }
@@ -73,8 +79,6 @@ impl ApiRequest {
             | Self::ReadableChannels { .. }
             | Self::CommandSync { .. }
             | Self::CommandAck { .. }
-            | Self::AppendEvent(_)
-            | Self::EventSync(_)
             | Self::TransferSlot { .. }
             | Self::Retention(_)
             | Self::Hooks(_) => true,
@@ -89,8 +93,10 @@ impl ApiRequest {
             | Self::Disband { .. }
             | Self::ChangeList { .. }
             | Self::MessageSync(_)
+            | Self::EventSync(_)
             | Self::FindMessages { .. }
             | Self::LastMessage { .. }
+            | Self::CheckAccess { .. }
             | Self::MoveCursor { .. }
             | Self::DeleteChannel { .. } => false,
         }

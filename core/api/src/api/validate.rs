@@ -81,7 +81,10 @@ impl ApiRequest {
             {
                 invalid("login_uid must be at most 120 bytes")
             }
-            Self::EventSync(query) if query.from_uid.len() > limits::UID_MAX => {
+            Self::EventSync(query) if query.from_uid.len().max(query.login_uid.len()) > limits::UID_MAX => {
+                invalid("from_uid and login_uid must be at most 120 bytes")
+            }
+            Self::FindMessages { from_uid, .. } if from_uid.len() > limits::UID_MAX => {
                 invalid("from_uid must be at most 120 bytes")
             }
             Self::FindMessages { client_msg_nos, .. }

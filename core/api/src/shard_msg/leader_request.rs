@@ -136,12 +136,15 @@ impl ShardRequest {
     }
 
     /// Returns whether the request reads the slot's tables or the slot's in-memory list of connections. The leader must
-    /// confirm its leadership before it serves such a request. Returns `false` for a read of a channel's messages,
-    /// because the channel's own Raft group confirms that read.
+    /// confirm its leadership before it serves such a request. A read of a channel's messages needs this only for
+    /// its lookup in the member list, because the channel's own Raft group confirms the read of the log.
     pub fn reads_slot(&self) -> bool {
         match self {
             Self::SendBan { .. } | Self::ContactCheck(_) | Self::Online { .. } => true,
+            // A delta is accepted without a log entry, so a deposed leader would accept it and lose it.
+            Self::Event(_) => true,
             Self::Call { request, .. } => request.reads_slot(),
+            Self::Read(job) => job.access.needs_member_list(),
             _ => false,
         }
     }

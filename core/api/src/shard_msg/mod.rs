@@ -27,8 +27,8 @@ pub use leader_request::{LeaderRequest, LeaderResponse, RejectReason, RequestId}
 pub use notification::{Notification, PresenceResync, ResyncEntry};
 pub use push::{PushAck, PushId, PushOutcome, SlotPush, SlotRecipients};
 pub use request::{
-    ContactCheckRequest, EventJob, InterceptJob, Invalidation, MembershipsRequest, OutboxPartId, ReadJob, ReadKind,
-    ReadResponse, Reader, ShardRequest,
+    ContactCheckRequest, EventJob, InterceptJob, Invalidation, MembershipsRequest, MessageQuery, OutboxPartId, ReadJob,
+    ReadKind, ReadResponse, Reader, ShardRequest,
 };
 pub use response::{ConnectVerdict, ContactMetadata, OfflineRecipients, QuiescedEnd, ShardResponse};
 pub use work::{ConnectEvent, Deliveries, Delivery, Push, SendEvent, Work, WorkClass};

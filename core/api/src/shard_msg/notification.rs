@@ -9,6 +9,7 @@
 //! one hook receiver.
 
 use crate::api::hooks::HookItem;
+use crate::clock::ClockMsg;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -164,6 +165,8 @@ pub enum Notification {
         /// and accepts no transfers.
         links: Option<u16>,
     },
+    /// Measures the clock of another node, or passes the node's clock between its shards.
+    Clock(Box<ClockMsg>),
 }
 
 /// One page of the list of an owner's connections, limited to the users of one slot. The slot's leader rebuilds its

@@ -19,11 +19,11 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::error::Refusal;
+use wukong_base::ids::access::Access;
 use wukong_base::ids::{Address, CallId, ChannelKey, ConnId, Epoch, Feed, ShardAddr, SlotId};
 use wukong_base::time::Instant;
 use wukong_proto::Text;
 use wukong_store::Record;
-use wukong_store::events::StreamSession;
 use wukong_store::lists::MembershipChange;
 use wukong_store::tables::Command;
 
@@ -194,6 +194,8 @@ pub enum Invalidation {
     /// The target shard has nothing to remove, and only acknowledges the request. A former leader learns of its
     /// successor before the request arrives, and stops using its cache at that point.
     FormerLeader,
+    /// The ids of deleted messages, which push queues and queues of RECV retries may still hold.
+    Messages(Vec<i64>),
 }
 
 /// Selects the messages that a read returns.
@@ -260,12 +262,38 @@ pub enum ReadKind {
         ids: Vec<i64>,
         /// The `client_msg_no` values to look up.
         client_msg_nos: Vec<Text>,
+        /// Only messages of this sender are returned. Empty means any sender.
+        from_uid: Text,
     },
+    /// The one message that a query identifies. The read fails with [`Refusal::MessageGone`] if that message is deleted
+    /// or has expired, and with [`Refusal::Invalid`] if the query is ambiguous. [`ReadJob::events`] also returns the
+    /// private lanes.
+    Message(Box<MessageQuery>),
+}
+
+/// Identifies a message by the fields of an event request.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct MessageQuery {
+    /// The `client_msg_no` of the message.
+    pub client_msg_no: Text,
+    /// The sender of the message, or empty.
+    pub from_uid: Text,
+    /// The id of the message, or 0.
+    pub message_id: i64,
+    /// If `true`, a `from_uid` selects the message and takes precedence over `message_id`. If `false`, `message_id`
+    /// takes precedence, and `from_uid` only chooses among several messages with the `client_msg_no`.
+    pub is_exact: bool,
 }
 
 impl ReadKind {
     /// A read that returns no messages, only the channel's last seq.
     pub const END: Self = Self::Unread { count: 0 };
+
+    /// Returns whether the read returns messages of `sender`. Only [`Self::Find`] can exclude senders.
+    #[must_use]
+    pub fn selects_sender(&self, sender: &Text) -> bool {
+        !matches!(self, Self::Find { from_uid, .. } if !from_uid.is_empty() && from_uid != sender)
+    }
 
     /// Returns the last seq that this read may see, given the generation and the last seq of the channel's log. The
     /// result is `last`, or 0 if the read expects a generation other than `log_generation`.
@@ -301,6 +329,11 @@ pub enum Reader {
         /// The lagging connection.
         conn: ConnId,
     },
+    /// Events that wait at the channel authority for the lookup of their message.
+    Event {
+        /// The id of the lookup.
+        lookup_id: u64,
+    },
 }
 
 /// A request to read a channel's messages.
@@ -317,13 +350,26 @@ pub struct ReadJob {
     /// The user for whom the channel is read. Messages whose audience excludes this user are omitted. If `viewer` is
     /// empty, no messages are omitted for this reason.
     pub viewer: Text,
+    /// The viewer's access to the channel. If it depends on the member list, the channel authority first replaces it
+    /// with [`Access::Granted`] or [`Access::Denied`]. The server's own reads use [`Access::Granted`].
+    pub access: Access,
 }
 
 impl ReadJob {
     /// Returns whether the viewer may see this message.
     #[must_use]
     pub fn is_visible(&self, record: &Record) -> bool {
+        if record.audience().is_empty() {
+            return !self.is_outsider();
+        }
         self.viewer.is_empty() || record.is_visible_to(&self.viewer)
+    }
+
+    /// Returns whether the viewer has no access to the channel, and may see only the messages whose audience includes
+    /// the viewer.
+    #[must_use]
+    pub fn is_outsider(&self) -> bool {
+        self.access != Access::Granted
     }
 }
 
@@ -336,8 +382,8 @@ pub struct ReadResponse {
     pub last: u64,
     /// The seq of the viewer's own last message. Set only for [`ReadKind::Newest`].
     pub own_last: u64,
-    /// The number of unread messages that are deleted or hidden from the viewer. Set only for [`ReadKind::Newest`] and
-    /// [`ReadKind::Unread`].
+    /// The number of unread messages that are deleted, expired or hidden from the viewer. Set only for
+    /// [`ReadKind::Newest`] and [`ReadKind::Unread`].
     pub hidden: u64,
     /// The messages, in ascending seq order. [`ReadKind::Find`] returns them in request order instead.
     pub records: Vec<Record>,
@@ -349,6 +395,8 @@ pub struct ReadResponse {
     pub deleted_to: u64,
     /// The events of the messages, if [`ReadJob::events`] was set.
     pub events: Events,
+    /// Whether the viewer has no access to the channel. The caller must then not reveal [`Self::last`].
+    pub is_outsider: bool,
 }
 
 impl ReadResponse {
@@ -356,7 +404,18 @@ impl ReadResponse {
     #[must_use]
     pub fn empty(result: Result<(), Refusal>) -> Self {
         let (records, events) = (Vec::new(), Events::new());
-        Self { result, last: 0, own_last: 0, hidden: 0, records, full: false, scanned: (0, 0), deleted_to: 0, events }
+        Self {
+            result,
+            last: 0,
+            own_last: 0,
+            hidden: 0,
+            records,
+            full: false,
+            scanned: (0, 0),
+            deleted_to: 0,
+            events,
+            is_outsider: false,
+        }
     }
 
     /// Returns the size of the messages and their events, in bytes.
@@ -379,9 +438,6 @@ pub struct EventJob {
     pub reply_to: Address<u64>,
     /// The message's channel, in stored form.
     pub channel: ChannelKey,
-    /// The event, with omitted fields already filled in.
+    /// The event, with `occurred_at` already filled in.
     pub event: EventRequest,
-    /// The sender, id and audience of the message that the event belongs to. It has the default value if the message
-    /// has no audience.
-    pub audience_session: StreamSession,
 }

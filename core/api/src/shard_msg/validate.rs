@@ -7,6 +7,7 @@
 //! The ids of slots, shards, connections and requests need no check, because every lookup handles a missing entry.
 
 use super::{EventJob, Notification, ReadJob, ReadKind, SendEvent, ShardMsg, ShardRequest, ShardResponse, Work};
+use crate::clock::ClockMsg;
 use wukong_base::ids::{ChannelKey, ShardAddr};
 use wukong_base::limits;
 use wukong_proto::Text;
@@ -55,6 +56,9 @@ impl ShardMsg {
             ) => false,
             Self::Notification(Notification::PresenceResync(resync)) => {
                 are_valid_names(resync.conns.iter().map(|entry| &entry.uid))
+            }
+            Self::Notification(Notification::Clock(msg)) => {
+                matches!(**msg, ClockMsg::Probe { .. } | ClockMsg::Reading { .. })
             }
             Self::Notification(_) => true,
             Self::Credit { count, .. } => *count as usize <= limits::SHARD_MSG_CREDIT_RETURN_MAX,
@@ -141,9 +145,12 @@ impl ReadJob {
             ReadKind::Window { limit, .. } => *limit > 0,
             // The range may be empty (`from == to + 1`), but not reversed any further.
             ReadKind::Log { from, to, .. } => from.saturating_sub(1) <= *to,
-            ReadKind::Find { ids, client_msg_nos, .. } => {
-                ids.len() + client_msg_nos.len() <= limits::FIND_MESSAGES_MAX && are_valid_names(client_msg_nos)
+            ReadKind::Find { ids, client_msg_nos, from_uid, .. } => {
+                ids.len() + client_msg_nos.len() <= limits::FIND_MESSAGES_MAX
+                    && are_valid_names(client_msg_nos)
+                    && are_valid_names([from_uid])
             }
+            ReadKind::Message(query) => are_valid_names([&query.client_msg_no, &query.from_uid]),
             ReadKind::Newest { .. } | ReadKind::Unread { .. } | ReadKind::Latest { .. } => true,
         };
         kind_is_valid && is_valid_channel(&self.channel) && are_valid_names([&self.viewer])
@@ -152,8 +159,6 @@ impl ReadJob {
 
 impl EventJob {
     fn is_valid(&self) -> bool {
-        self.event.check().is_ok()
-            && is_valid_channel(&self.channel)
-            && is_valid_audience(&self.audience_session.audience)
+        self.event.check().is_ok() && is_valid_channel(&self.channel)
     }
 }

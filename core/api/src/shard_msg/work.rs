@@ -177,8 +177,8 @@ impl SendEvent {
     #[must_use]
     pub fn take_record(&mut self, now: WallTime, steady_ms: u64) -> Record {
         use core::mem::take;
-        let drift_ms = steady_ms as i64 - now.0 as i64;
-        Record {
+        let drift_ms = (steady_ms as i64).wrapping_sub(now.0 as i64);
+        let mut record = Record {
             message_id: self.message_id,
             timestamp_ms: now.0,
             drift_ms: if drift_ms.unsigned_abs() > limits::CLOCK_ROUNDING_MS { drift_ms } else { 0 },
@@ -193,7 +193,12 @@ impl SendEvent {
             extras: self.extras.take(),
             payload: take(&mut self.payload),
             ..Record::default()
+        };
+        // The ids of a node stay ahead after its clock was ahead. Any drift keeps their time out of the order key.
+        if record.drift_ms == 0 && record.id_time_ms() > steady_ms.saturating_add(limits::CLOCK_ROUNDING_MS) {
+            record.drift_ms = 1;
         }
+        record
     }
 }
 

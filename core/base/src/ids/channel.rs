@@ -138,7 +138,8 @@ pub fn stored_key(from: &str, id: &str, kind: u8) -> Result<ChannelKey, ReasonCo
 /// Converts the channel id in a backend's read request to the stored key (http-api 2.6, 4.7, 4.8).
 ///
 /// Unlike [`stored_key`], this also accepts an id that is already in stored form, and the id of a command channel.
-/// `login_uid` is the user for whom the channel is read, and may be empty.
+/// `login_uid` is the user for whom the channel is read, and may be empty. This function does not check access: use
+/// [`super::access::resolve`] for a request that is made on behalf of a user.
 ///
 /// # Errors
 ///

@@ -76,14 +76,20 @@ pub const fn rules(kind: u8) -> ChannelRules {
 /// members (semantics 4.11.7).
 #[must_use]
 pub const fn supports_audience(kind: u8) -> bool {
-    !matches!(kind, t::PERSON | t::AGENT)
+    !is_two_party(kind)
+}
+
+/// Returns `true` for person and agent channels, whose stored id names their two participants.
+#[must_use]
+pub const fn is_two_party(kind: u8) -> bool {
+    matches!(kind, t::PERSON | t::AGENT)
 }
 
 /// Returns the two participants of a person or agent channel, or `None` for other types. These participants need not be
 /// on a member list.
 #[must_use]
 pub fn pair(key: &ChannelKey) -> Option<(&str, &str)> {
-    matches!(key.kind, t::PERSON | t::AGENT).then(|| channel::split(channel::base_id(&key.id))).flatten()
+    is_two_party(key.kind).then(|| channel::split(channel::base_id(&key.id))).flatten()
 }
 
 /// Returns the visitor of a customer service or visitors channel, or `None` if there is none. The visitor takes part in

@@ -2,6 +2,7 @@
 //!
 //! Each kind of id has its own type, so that ids cannot be mixed up.
 
+pub mod access;
 mod addr;
 pub mod channel;
 mod hook;
@@ -135,7 +136,7 @@ id!(
     Incarnation(u64)
 );
 id!(
-    /// The id of a data directory. It is generated randomly when the directory is created.
+    /// The id of a data directory. It consists of the directory's creation time and a random number.
     StoreId(u128)
 );
 

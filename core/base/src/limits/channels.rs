@@ -160,11 +160,23 @@ pub const PURGE_ROWS: u32 = 256;
 /// Maximum number of messages that one deletion step examines. The same limit applies to the rows that the step reads
 /// in one page.
 pub const DELETE_PAGE: usize = 1_024;
+/// Maximum number of ids of deleted messages that a shard remembers, to stop their pushes and RECV retries. The ids of
+/// the oldest messages are dropped first.
+pub const DELETED_IDS_MAX: usize = 65_536;
+/// Age above which a distributed message is assumed to be in no push queue and in no queue of RECV retries.
+pub const PUSH_AGE_MAX: Duration = Duration::from_secs(3_600);
+/// Maximum number of log rows that one read examines to find expired messages, in addition to the requested rows.
+pub const EXPIRY_SCAN_ROWS_MAX: u64 = 10_000;
 /// Maximum number of deleted seq ranges in one log, not counting a range at the start of the log. Above it, a deletion
 /// is rejected.
 ///
 /// The ranges are stored in one row, which takes about 300 KiB at the limit.
 pub const DELETED_RANGES_MAX: usize = 100_000;
+/// Maximum number of channels in one request for the states of their logs.
+pub const LOG_STATES_MAX: usize = 256;
+/// Maximum number of channels with deleted messages in one response to such a request. This limits the size of the
+/// response, because each of these channels can have [`DELETED_RANGES_MAX`] ranges.
+pub const LOG_STATES_WITH_DELETIONS_MAX: usize = 8;
 /// Maximum number of Raft inputs buffered for a replica that is still loading. Further inputs are dropped, and their
 /// sender retries.
 pub const EARLY_INPUTS_MAX: usize = 16;
@@ -201,18 +213,3 @@ pub const EVICT_SCAN_MAX: usize = 64;
 pub const CHANNELS_MAX: usize = 200_000;
 /// Default size in bytes of a shard's deduplication cache.
 pub const DEDUP_BYTES_MAX: usize = 64 * MIB;
-
-// Clocks and message ids
-
-/// Largest difference in milliseconds between the [steady clock](crate::time::SteadyClock) and the wall clock that
-/// counts as a rounding error. If the clocks differ by more, each new message stores the difference next to its
-/// timestamp.
-pub const CLOCK_ROUNDING_MS: u64 = 10;
-/// Maximum clock skew in milliseconds that is hidden in message timestamps.
-///
-/// If the wall clock is behind the timestamp of a channel's last message by at most this much, new messages reuse that
-/// timestamp. A larger difference means that one of the clocks was wrong, so timestamps are allowed to go backward.
-pub const CLOCK_SKEW_MAX_MS: u64 = 5 * 60 * 1_000;
-/// Time span in milliseconds that one reserved block of message ids covers. Message ids contain a timestamp (semantics
-/// 4.9.1).
-pub const ID_BLOCK_MS: u64 = 1_000;

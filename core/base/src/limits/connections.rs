@@ -219,6 +219,11 @@ pub const FAILED_LOGIN_INTERVAL: Duration = Duration::from_secs(1);
 pub const FAILED_LOGIN_BURST_WINDOW: Duration = Duration::from_secs(9);
 /// Maximum delay of the response to a failed login. Clients time out after 5 s.
 pub const FAILED_LOGIN_DELAY_MAX: Duration = Duration::from_secs(4);
+/// Number of failed logins as the manager that a shard allows an IP address in a burst. Beyond it, the shard rejects
+/// such logins without checking their token.
+pub const MANAGER_GUESS_BURST: u32 = 10;
+/// Rate limit for the failed logins as the manager of one IP address at a node: on average, one per this interval.
+pub const MANAGER_GUESS_INTERVAL: Duration = Duration::from_secs(6);
 /// Maximum number of IP addresses that a shard tracks. Idle entries are evicted as new ones are added. At the limit,
 /// new addresses are exempt from per-address limits.
 pub const ADDRESSES_MAX: usize = 65_536;

@@ -12,12 +12,14 @@
 //! another shard. docs/reference/glossary.md defines the other general terms.
 
 mod channels;
+mod clocks;
 mod cluster;
 mod connections;
 mod hooks;
 mod requests;
 
 pub use channels::*;
+pub use clocks::*;
 pub use cluster::*;
 pub use connections::*;
 pub use hooks::*;

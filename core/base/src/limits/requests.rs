@@ -67,18 +67,21 @@ pub const EVENT_SNAPSHOT_BYTES_MAX: usize = 512 * KIB;
 pub const EVENT_LANES_MAX: usize = 64;
 /// Number of recent event ids per message that are retained to detect duplicates (semantics 7.4.3).
 pub const EVENT_IDS_MAX: usize = 256;
-/// Number of recent delta ids per lane that are retained to detect duplicates. Deltas are held only in memory.
+/// Number of recent delta ids per lane that are retained to detect duplicates.
 pub const DELTA_IDS_MAX: usize = 64;
 /// Maximum number of messages per shard with stream text in memory. A delta that would start another stream is rejected
 /// (semantics 7.3.2).
 pub const STREAMS_MAX: usize = 50_000;
 /// Maximum number of bytes of stream text in memory per shard. Above it, deltas are rejected.
 pub const STREAM_BYTES_MAX: usize = 64 * MIB;
-/// Time without a delta after which stream text is dropped. A caller that later appends to the stream or ends it is
-/// asked to send the text again.
+/// Time without an event after which stream text is saved to the slot and removed from memory.
 pub const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Interval between two scans for idle streams.
 pub const STREAM_SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+/// Time that an event waits for its message to be stored. The event is then rejected with `MessageNotFound`.
+pub const STREAM_MESSAGE_WAIT: Duration = Duration::from_millis(200);
+/// Delay before the lookup of an event's message is repeated, or a rejected attempt to save stream text.
+pub const STREAM_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of events queued behind an event of the same message that is being stored. Further events are
 /// rejected with `Busy`.
 pub const STREAM_QUEUE_MAX: usize = 256;
@@ -93,6 +96,9 @@ pub const EVENTS_MAX: u32 = 2_000;
 
 /// Maximum number of messages in one sync response.
 pub const SYNC_MESSAGES_MAX: i64 = 10_000;
+/// Maximum number of placeholders in one sync response. They do not count toward the limit on messages, so one request
+/// can fill the gap that a restore with the default skip leaves.
+pub const PLACEHOLDERS_MAX: usize = 2_000;
 /// Number of messages in a sync response if the caller gives no limit.
 pub const SYNC_MESSAGES_DEFAULT: i64 = 100;
 /// Maximum size in bytes of one sync response. At the limit, the page ends early with `more` = 1.

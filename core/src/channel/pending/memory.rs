@@ -152,6 +152,7 @@ impl PendingPushes {
         });
         for record in records {
             let origin = origins.iter().find(|(seq, _)| *seq == record.seq).map(|(_, conn)| *conn);
+            let origin = origin.filter(|_| !record.is_tombstone());
             push.deliveries.push(Arc::new(Delivery::message(channel.clone(), record, origin)));
         }
         (push.seqs.end, push.in_memory_since) = (end, ctx.now.mono);

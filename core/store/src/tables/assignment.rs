@@ -11,12 +11,15 @@
 //! An assignment also stores the *incarnation* of its leader: a counter that increases each time the leader's node
 //! starts.
 
+use crate::keys;
+use crate::retention::Deletions;
 use crate::rows::{
-    Assignment, CorruptRow, REPLICAS_MAX, Replica, RowReader, get_replica, get_replicas, put_replica, put_replicas,
-    put_u64,
+    Assignment, CorruptRow, REPLICAS_MAX, Replica, RowFormat, RowReader, get_replica, get_replicas, put_replica,
+    put_replicas, put_u64,
 };
 use alloc::vec::Vec;
-use wukong_base::ids::{Epoch, Incarnation, Position};
+use bytes::Bytes;
+use wukong_base::ids::{ChannelKey, Epoch, Incarnation, Position, SlotId};
 
 /// A change of one channel's assignment.
 ///
@@ -32,6 +35,9 @@ pub enum AssignCommand {
         leader: Replica,
         /// The incarnation of the leader's process.
         incarnation: Incarnation,
+        /// The number of seqs that the channel leaves unused because the data was restored from a backup. The command
+        /// records the seqs `1..=skipped` as deleted.
+        skipped: u64,
     },
     /// Starts an election, for example because the leader has failed or cannot make progress. The command starts the
     /// next epoch, without a leader. The slot leader then *fences* the replicas, which makes them reject older epochs.
@@ -128,7 +134,7 @@ pub enum AssignCommand {
 /// command in the slot log.
 #[must_use]
 pub fn reduce(current: Option<&Assignment>, command: &AssignCommand, index: u64) -> Option<Assignment> {
-    if let AssignCommand::Create { voters, leader, incarnation } = command {
+    if let AssignCommand::Create { voters, leader, incarnation, skipped } = command {
         let last_seq = match current {
             Some(a) if !a.deleted => return None,
             Some(a) => a.last_seq,
@@ -141,6 +147,7 @@ pub fn reduce(current: Option<&Assignment>, command: &AssignCommand, index: u64)
             leader: Some((*leader, *incarnation)),
             voters: voters.clone(),
             last_seq,
+            has_deletions: *skipped > 0,
             ..Assignment::default()
         });
     }
@@ -209,10 +216,23 @@ pub fn reduce(current: Option<&Assignment>, command: &AssignCommand, index: u64)
 }
 
 impl AssignCommand {
+    /// Returns the key and the [`Deletions`] row of the seqs that a new channel skips, or `None` if there are none.
+    /// `index` is the position of the command in the slot log.
+    pub(super) fn skipped_seqs_row(
+        &self,
+        slot: SlotId,
+        channel: &ChannelKey,
+        index: u64,
+    ) -> Option<(Bytes, Option<Bytes>)> {
+        let &Self::Create { skipped: skipped @ 1.., .. } = self else { return None };
+        let seqs = core::iter::once(1..skipped.saturating_add(1)).collect();
+        Some((keys::deletions(slot, index), Some(Deletions { seqs, ..Deletions::empty(channel) }.to_bytes())))
+    }
+
     /// Appends `u8 kind | u64 generation | u64 epoch | remaining fields` (docs/internals/storage.md).
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         out.push(match self {
-            Self::Create { .. } => 1,
+            Self::Create { skipped: 0, .. } => 1,
             Self::Elect { .. } => 2,
             Self::SetLeader { .. } => 3,
             Self::Handover { .. } => 4,
@@ -222,14 +242,18 @@ impl AssignCommand {
             Self::LeaveJoint { .. } => 8,
             Self::SetRetentionFloor { .. } => 9,
             Self::Delete { .. } => 10,
+            Self::Create { .. } => 11,
         });
         put_u64(self.generation(), out);
         put_u64(self.epoch().unwrap_or_default().0, out);
         match self {
-            Self::Create { voters, leader, incarnation } => {
+            Self::Create { voters, leader, incarnation, skipped } => {
                 put_replicas(voters, out);
                 put_replica(*leader, out);
                 put_u64(incarnation.0, out);
+                if *skipped > 0 {
+                    put_u64(*skipped, out);
+                }
             }
             Self::SetLeader { leader, incarnation, .. } => {
                 put_replica(*leader, out);
@@ -253,7 +277,12 @@ impl AssignCommand {
     pub(super) fn get(r: &mut RowReader) -> Result<Self, CorruptRow> {
         let (kind, generation, epoch) = (r.u8()?, r.u64()?, Epoch(r.u64()?));
         let command = match kind {
-            1 => Self::Create { voters: get_replicas(r)?, leader: get_replica(r)?, incarnation: Incarnation(r.u64()?) },
+            1 | 11 => Self::Create {
+                voters: get_replicas(r)?,
+                leader: get_replica(r)?,
+                incarnation: Incarnation(r.u64()?),
+                skipped: if kind == 1 { 0 } else { Some(r.u64()?).filter(|count| *count > 0).ok_or(CorruptRow)? },
+            },
             2 => Self::Elect { generation, epoch },
             3 => Self::SetLeader { generation, epoch, leader: get_replica(r)?, incarnation: Incarnation(r.u64()?) },
             4 => Self::Handover {
@@ -320,7 +349,7 @@ mod tests {
 
     fn new_assignment() -> Assignment {
         let voters = alloc::vec![r(1), r(2), r(3)];
-        reduce(None, &AssignCommand::Create { voters, leader: r(1), incarnation: Incarnation(1) }, 9)
+        reduce(None, &AssignCommand::Create { voters, leader: r(1), incarnation: Incarnation(1), skipped: 0 }, 9)
             .expect("Create should apply")
     }
 
@@ -345,7 +374,8 @@ mod tests {
         let (generation, epoch, incarnation, end) =
             (9, Epoch(4), Incarnation(7), Position { epoch: Epoch(3), index: 11 });
         let all = [
-            AssignCommand::Create { voters: alloc::vec![r(1), r(2)], leader: r(1), incarnation },
+            AssignCommand::Create { voters: alloc::vec![r(1), r(2)], leader: r(1), incarnation, skipped: 0 },
+            AssignCommand::Create { voters: alloc::vec![r(1)], leader: r(1), incarnation, skipped: 1_000 },
             AssignCommand::Elect { generation, epoch },
             AssignCommand::SetLeader { generation, epoch, leader: r(2), incarnation },
             AssignCommand::Handover { generation, epoch, from: r(1), end, to: r(2), incarnation },
@@ -403,7 +433,8 @@ mod tests {
         let deleted = reduce(Some(&new_assignment()), &AssignCommand::Delete { generation: 9, last_seq: 5 }, 20)
             .expect("Delete should apply");
         assert_eq!(reduce(Some(&deleted), &AssignCommand::Elect { generation: 9, epoch: Epoch(1) }, 21), None);
-        let create = AssignCommand::Create { voters: alloc::vec![r(1)], leader: r(1), incarnation: Incarnation(2) };
+        let create =
+            AssignCommand::Create { voters: alloc::vec![r(1)], leader: r(1), incarnation: Incarnation(2), skipped: 0 };
         let recreated = reduce(Some(&deleted), &create, 22).expect("Create should apply");
         assert_eq!((recreated.generation, recreated.last_seq, recreated.epoch), (22, 5, Epoch(1)));
     }

@@ -17,6 +17,7 @@ use crate::hooks::{get_vec, put_vec};
 use crate::keys;
 use crate::lists::{ChannelRecord, MembershipChange, ObsoleteList, OutboxEntry};
 use crate::presence::{LoginSeq, PresenceWatermarks};
+use crate::retention::SeqSet;
 use crate::rows::{
     Assignment, ChannelMeta, CorruptRow, Device, Membership, Replica, RowFormat, RowReader, append_checksum,
     get_channel, get_replica, put_channel, put_replica, put_text, put_u64,
@@ -113,7 +114,7 @@ pub enum Command {
     /// Changes the devices, memberships or command cursors of users. A *command cursor* records how far a user has
     /// acknowledged the `sync_once` messages of a channel.
     User(UserCommand),
-    /// Stores a message event, or registers the sender of a message that can receive events.
+    /// Stores or removes message events, or registers the sender of a stream message.
     Events(EventCommand),
     /// Changes hook tasks and dead letters.
     Hooks(HookCommand),
@@ -197,14 +198,16 @@ pub enum AppliedChange {
     Cluster,
     /// These hook tasks changed, in this order.
     HookTasks(Vec<ChangedHookTask>),
+    /// Messages of this channel were marked as erased.
+    Erasure(ChannelKey),
     /// Messages of a channel log were deleted.
     Deletions {
         /// The channel that owns the log.
         channel: ChannelKey,
         /// The generation of the log.
         generation: u64,
-        /// The `client_msg_no` of each message whose events were deleted too.
-        client_msg_nos: Vec<Text>,
+        /// The seqs that the command deleted.
+        seqs: SeqSet,
     },
 }
 
@@ -341,8 +344,8 @@ impl Command {
             76 => Self::Cluster(Box::new(ClusterState::decode_body(r)?)),
             HookCommand::KIND => Self::Hooks(HookCommand::get(r)?),
             // The same type numbers appear in the `kind` method of each command enum.
-            kind @ 80..=82 => Self::Retention(RetentionCommand::get(kind, r)?),
-            kind @ (43 | 68 | 69) => Self::Events(EventCommand::get(kind, r)?),
+            kind @ 80..=83 => Self::Retention(RetentionCommand::get(kind, r)?),
+            kind @ (43 | 68 | 69 | 90 | 91) => Self::Events(EventCommand::get(kind, r)?),
             kind => match ListCommand::get(kind, r)? {
                 Some(command) => Self::Lists(command),
                 None => Self::User(UserCommand::get(kind, r)?.ok_or(CorruptRow)?),
@@ -425,7 +428,11 @@ impl Command {
                 let old = row.map(|r| Assignment::decode(&r)).transpose()?;
                 match reduce(old.as_ref(), command, index) {
                     None => assigned(channel, old, true),
-                    Some(a) => assigned(channel, Some(a), false),
+                    Some(a) => {
+                        let mut result = assigned(channel, Some(a), false);
+                        result.written.extend(command.skipped_seqs_row(slot, channel, index));
+                        result
+                    }
                 }
             }
             Self::ElectSole { channel, generation, epoch, leader, incarnation } => {
@@ -495,7 +502,12 @@ mod tests {
 
     fn create(incarnation: u64) -> Command {
         let voters = vec![local_replica()];
-        let command = AssignCommand::Create { voters, leader: local_replica(), incarnation: Incarnation(incarnation) };
+        let command = AssignCommand::Create {
+            voters,
+            leader: local_replica(),
+            incarnation: Incarnation(incarnation),
+            skipped: 0,
+        };
         Command::Assign { channel: channel(), command }
     }
 

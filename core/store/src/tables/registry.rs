@@ -15,8 +15,8 @@ use crate::lists::{ChannelRecord, CommandCursor, ListEntryRow, ObsoleteList, Out
 use crate::presence::PresenceWatermarks;
 use crate::retention::{Deletions, RetentionRule, SeqSet};
 use crate::rows::{
-    AppliedIndex, Assignment, ChannelHead, ChannelMeta, CommitHint, Counter, DedupRow, Device, EpochMarkerRow,
-    HardState, Membership, MessageLocation, RowFormat, SnapshotRow, SteadyTimeRow,
+    AppliedIndex, Assignment, ChannelHead, ChannelMeta, ClockRow, CommitHint, Counter, DedupRow, Device,
+    EpochMarkerRow, HardState, Membership, MessageLocation, RowFormat, SnapshotRow, SteadyTimeRow,
 };
 use crate::{Family, Record};
 use alloc::vec::Vec;
@@ -189,8 +189,8 @@ pub const TABLES: &[Table] = &[
         Meta,
         table::EVENTS,
         "message events",
-        "channel client_msg_no",
-        "MessageEvents",
+        "channel ff u64 seq",
+        "MessageEvents; older versions wrote the key `channel client_msg_no`",
         reencode_row::<MessageEvents>,
     ),
     slot_table(
@@ -209,6 +209,7 @@ pub const TABLES: &[Table] = &[
         "Deletions",
         reencode_row::<Deletions>,
     ),
+    slot_table(Meta, table::ERASED, "logs with erased messages", "u64 generation", "SeqSet", reencode_row::<SeqSet>),
     slot_table(
         Meta,
         table::RETENTION_RULE,
@@ -389,8 +390,17 @@ pub const TABLES: &[Table] = &[
         table::STEADY_TIME,
         "steady times",
         "",
-        "SteadyTimeRow: the monotonic time in ms that this process's shards share",
+        "SteadyTimeRow: written only by older versions",
         reencode_row::<SteadyTimeRow>,
+    )
+    .node_scoped(),
+    slot_table(
+        Raft,
+        table::CLOCK,
+        "clocks",
+        "",
+        "ClockRow: the last trusted time and the leases of message ids",
+        reencode_row::<ClockRow>,
     )
     .node_scoped(),
 ];

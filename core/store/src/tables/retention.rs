@@ -6,7 +6,7 @@
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows};
 use crate::hooks::{get_vec, put_vec};
 use crate::keys;
-use crate::retention::{Deletions, RetentionRule};
+use crate::retention::{Deletions, RetentionRule, SeqSet};
 use crate::rows::{Assignment, CorruptRow, RowFormat, RowReader, get_channel, put_channel, put_text, put_u64};
 use alloc::vec;
 use alloc::vec::Vec;
@@ -37,7 +37,8 @@ pub enum RetentionCommand {
         generation: u64,
         /// The deletions to merge into the channel's stored [`Deletions`] row.
         deletions: Deletions,
-        /// The `client_msg_no` (the id given by the sender) of each message whose events are deleted.
+        /// The `client_msg_no` of each [legacy event row](keys::legacy_events) to delete. The other event rows are
+        /// found by their seqs.
         client_msg_nos: Vec<Text>,
     },
     /// Deletes a user's devices, membership rows, command cursors and list of unacknowledged command messages (type
@@ -50,6 +51,24 @@ pub enum RetentionCommand {
         /// The channels whose membership rows and command cursors are deleted.
         channels: Vec<ChannelKey>,
     },
+    /// Marks messages as erased (type 83). A SEND with the sender and `client_msg_no` of an erased message is a new
+    /// message, not a resend. The command does not delete the messages.
+    MarkErased {
+        /// The channel that owns the log.
+        channel: ChannelKey,
+        /// The generation of the log.
+        generation: u64,
+        /// The seqs to add to the log's set of erased seqs.
+        seqs: SeqSet,
+    },
+}
+
+/// Returns the number of runs (ranges of consecutive deleted seqs) that count toward [`limits::DELETED_RANGES_MAX`].
+///
+/// The run that starts at seq 1 does not count. Deleting the oldest messages only creates or extends that run, so such
+/// a deletion never exceeds the limit. It can even lower the count, because the growing run merges with later runs.
+fn limited_runs(deleted: &SeqSet) -> usize {
+    deleted.runs().len() - usize::from(deleted.prefix_end() > 0)
 }
 
 impl RetentionCommand {
@@ -58,6 +77,7 @@ impl RetentionCommand {
             Self::SetRule { .. } => 80,
             Self::Delete { .. } => 81,
             Self::EraseUser { .. } => 82,
+            Self::MarkErased { .. } => 83,
         }
     }
 
@@ -78,6 +98,11 @@ impl RetentionCommand {
                 put_text(out, flags);
                 put_vec(channels, out, put_channel);
             }
+            Self::MarkErased { channel, generation, seqs } => {
+                put_channel(channel, out);
+                put_u64(*generation, out);
+                seqs.encode_body(out);
+            }
         }
     }
 
@@ -92,7 +117,8 @@ impl RetentionCommand {
                 deletions: Deletions::decode_body(r)?,
                 client_msg_nos: get_vec(r, RowReader::text)?,
             },
-            // The caller passes only the types 80 to 82, so this is type 82.
+            83 => Self::MarkErased { channel: get_channel(r)?, generation: r.u64()?, seqs: SeqSet::decode_body(r)? },
+            // The caller passes only the types 80 to 83, so this is type 82.
             _ => Self::EraseUser { uid: r.text()?, flags: r.bytes16()?, channels: get_vec(r, get_channel)? },
         })
     }
@@ -100,15 +126,16 @@ impl RetentionCommand {
     pub(super) fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {
             Self::SetRule { scope, .. } => vec![keys::retention_rule(slot, scope)],
+            Self::MarkErased { generation, .. } => vec![keys::erased(slot, *generation)],
             Self::Delete { generation, deletions, client_msg_nos } => {
-                // Message events are stored under the base channel, which is the channel without the command suffix in
-                // its id.
                 let base_channel = channel::base_key(&deletions.channel);
                 let fixed_keys = [keys::assignment(slot, &deletions.channel), keys::deletions(slot, *generation)];
-                fixed_keys
-                    .into_iter()
-                    .chain(client_msg_nos.iter().map(|client_msg_no| keys::events(slot, &base_channel, client_msg_no)))
-                    .collect()
+                // Any message can receive its first event until this command is applied, so the event row of every
+                // message is looked up. A deletion step selects at most `DELETE_PAGE` messages.
+                let seqs = deletions.seqs.runs().iter().cloned().flatten().take(limits::DELETE_PAGE);
+                let events = seqs.map(|seq| keys::events(slot, &deletions.channel, seq));
+                let legacy_events = client_msg_nos.iter().map(|no| keys::legacy_events(slot, &base_channel, no));
+                fixed_keys.into_iter().chain(events).chain(legacy_events).collect()
             }
             Self::EraseUser { uid, flags, channels } => {
                 let channel_keys =
@@ -136,20 +163,27 @@ impl RetentionCommand {
         match self {
             Self::SetRule { rule, .. } => Ok(ApplyResult::done(vec![(keys[0].clone(), rule.map(|r| r.to_bytes()))])),
             Self::EraseUser { .. } => Ok(ApplyResult::done(delete_existing(0))),
-            Self::Delete { generation, deletions, client_msg_nos } => {
+            Self::MarkErased { channel, seqs, .. } => {
+                let merged = rows[0].as_ref().map(SeqSet::decode).transpose()?.unwrap_or_default().union(seqs);
+                // Limit the size of the row by dropping the oldest runs.
+                let newest: SeqSet = merged.runs().iter().rev().take(limits::DELETED_RANGES_MAX).cloned().collect();
+                let result = ApplyResult::done(vec![(keys[0].clone(), Some(newest.to_bytes()))]);
+                Ok(ApplyResult { applied_change: Some(AppliedChange::Erasure(channel.clone())), ..result })
+            }
+            Self::Delete { generation, deletions, .. } => {
                 let assignment = rows[0].as_ref().map(Assignment::decode).transpose()?;
                 let Some(assignment) = assignment.filter(|a| a.generation == *generation && !a.deleted) else {
                     return unchanged(Outcome::Stale);
                 };
                 let mut merged = deletions.clone();
+                let mut runs_max = limits::DELETED_RANGES_MAX;
                 if let Some(old) = rows[1].as_ref().map(Deletions::decode).transpose()? {
+                    // The seqs that a restore skips may have put the channel above the limit.
+                    runs_max = runs_max.max(limited_runs(&old.seqs));
                     (merged.seqs, merged.non_expiring_to) =
                         (old.seqs.union(&deletions.seqs), old.non_expiring_to.max(deletions.non_expiring_to));
                 }
-                // The number of runs (ranges of consecutive deleted seqs) is limited, but the run that starts at seq 1
-                // does not count. Deleting the oldest messages only creates or extends that run, so such a deletion
-                // never exceeds the limit. It can even lower the count, because the growing run merges with later runs.
-                if merged.seqs.runs().len() - usize::from(merged.seqs.prefix_end() > 0) > limits::DELETED_RANGES_MAX {
+                if limited_runs(&merged.seqs) > runs_max {
                     return unchanged(Outcome::Refused(ReasonCode::RATE_LIMIT));
                 }
                 // The keys after the assignment and the `Deletions` row are those of the message events.
@@ -161,7 +195,7 @@ impl RetentionCommand {
                 let applied_change = AppliedChange::Deletions {
                     channel: merged.channel,
                     generation: *generation,
-                    client_msg_nos: client_msg_nos.clone(),
+                    seqs: deletions.seqs.clone(),
                 };
                 Ok(ApplyResult { applied_change: Some(applied_change), ..ApplyResult::done(written) })
             }

@@ -3,7 +3,7 @@
 use super::{Cluster, TICK, set_mutant};
 use crate::support::SECOND;
 use wukong_core::Input;
-use wukong_core::api::{ApiRequest, ApiResponse, ListChange, MessageSync, SendRequest};
+use wukong_core::api::{ApiRequest, ApiResponse, ChannelLocator, ListChange, MessageSync, SendRequest};
 use wukong_core::counters::Counters;
 use wukong_core::error::Refusal;
 use wukong_core::ids::{CallId, ChannelKey};
@@ -52,7 +52,7 @@ fn wait_for_responses(c: &mut Cluster, n: usize, count: usize) -> Vec<ApiRespons
     std::mem::take(&mut c.node(n).responses)
 }
 
-fn call(c: &mut Cluster, n: usize, request: ApiRequest) -> ApiResponse {
+pub(super) fn call(c: &mut Cluster, n: usize, request: ApiRequest) -> ApiResponse {
     start_call(c, n, request);
     wait_for_responses(c, n, 1).remove(0)
 }
@@ -168,6 +168,30 @@ fn check_read_at_former_leader(mutant: Option<Mutant>) {
     c.nodes[leader] = stalled_node;
     let response = call(&mut c, leader, ApiRequest::ReadChannel { channel: team_channel() });
     assert!(matches!(response, ApiResponse::Refused(Refusal::Busy | Refusal::Timeout)), "{response:?}");
+}
+
+#[test]
+fn removed_member_has_no_access_at_new_or_former_leader() {
+    let check_access = |uid: &str| ApiRequest::CheckAccess {
+        locator: ChannelLocator { login_uid: Text::from(uid), channel_id: team_channel().id, channel_type: 2 },
+    };
+    let (mut c, leader, follower) = cluster_with_leader(None);
+    let members = vec![Text::from("alice"), Text::from("bob")];
+    assert_eq!(call(&mut c, follower, add_members_request(members)), ApiResponse::Done);
+    assert_eq!(call(&mut c, leader, check_access("bob")), ApiResponse::Done);
+    c.freeze(leader);
+    let stalled_node = c.nodes[leader].take();
+    c.advance(5 * SECOND);
+    let change = ListChange::Remove(vec![Text::from("bob")]);
+    let remove_bob = ApiRequest::ChangeList { channel: team_channel(), list: ListKind::Members, change };
+    assert_eq!(call(&mut c, follower, remove_bob), ApiResponse::Done);
+    assert_eq!(call(&mut c, follower, check_access("alice")), ApiResponse::Done);
+    let response = call(&mut c, follower, check_access("bob"));
+    assert!(matches!(response, ApiResponse::Refused(Refusal::Invalid(_))), "{response:?}");
+    // The former leader still has bob on its member list.
+    c.nodes[leader] = stalled_node;
+    let response = call(&mut c, leader, check_access("bob"));
+    assert!(matches!(response, ApiResponse::Refused(_)), "{response:?}");
 }
 
 #[test]

@@ -56,8 +56,13 @@ fn cluster_with_chat() -> (Cluster, usize) {
 fn oversized_ids_in_api_requests_are_rejected() {
     let (mut c, leader) = cluster_with_chat();
     let locate = |login_uid: Text, channel_id: Text| ChannelLocator { login_uid, channel_id, channel_type: 1 };
-    let find =
-        |locator, msg_no| ApiRequest::FindMessages { locator, seqs: vec![], ids: vec![], client_msg_nos: vec![msg_no] };
+    let find = |locator, msg_no| ApiRequest::FindMessages {
+        locator,
+        seqs: vec![],
+        ids: vec![],
+        client_msg_nos: vec![msg_no],
+        from_uid: "".into(),
+    };
     let (channel_id, client_msg_no) = ("bob".into(), "first".into());
     let events =
         EventSync { from_uid: oversized_text(), channel_id, channel_type: 1, client_msg_no, ..EventSync::default() };
@@ -175,6 +180,7 @@ impl FakePeer {
             kind,
             events: true,
             viewer: "bob".into(),
+            access: wukong_core::ids::access::Access::Granted,
         })))
     }
 
@@ -231,12 +237,7 @@ fn invalid_shard_msg_resets_link() {
     let channel = ChannelKey { id: oversized_text(), kind: 2 };
     let event =
         EventRequest { client_msg_no: oversized_text(), event_type: "stream.close".into(), ..EventRequest::default() };
-    let event = EventJob {
-        reply_to: peer.reply_address(1),
-        channel: person_channel(),
-        event,
-        audience_session: Default::default(),
-    };
+    let event = EventJob { reply_to: peer.reply_address(1), channel: person_channel(), event };
     let contact_check = ContactCheckRequest {
         reply_to: peer.reply_address(UNKNOWN_CHANNEL),
         recipient: oversized_text(),
@@ -250,7 +251,18 @@ fn invalid_shard_msg_resets_link() {
         peer.channel_send(|event| event.conn.shard = ShardAddr::for_request(1)),
         peer.read_request(ReadKind::Window { start: 0, end: 0, limit: 0, pull_up: true, bytes: 0 }),
         peer.read_request(ReadKind::Log { generation: 0, from: 9, to: 0 }),
-        peer.read_request(ReadKind::Find { seqs: vec![], ids: vec![], client_msg_nos: vec![oversized_text()] }),
+        peer.read_request(ReadKind::Find {
+            seqs: vec![],
+            ids: vec![],
+            client_msg_nos: vec![oversized_text()],
+            from_uid: "".into(),
+        }),
+        peer.read_request(ReadKind::Find {
+            seqs: vec![],
+            ids: vec![],
+            client_msg_nos: vec![],
+            from_uid: oversized_text(),
+        }),
         peer.ack_commands_request(SlotId(0), limits::READ_SET_MAX + 1),
         peer.leader_request(ShardRequest::SendBan { reply_to: peer.reply_address(ConnId(1)), uid: oversized_text() }),
         peer.leader_request(ShardRequest::Membership {

@@ -4,6 +4,8 @@
 //! survive the crash of any node.
 
 mod calls;
+mod clocks;
+mod erasure;
 mod failover;
 mod interrupted_work;
 mod invalid_input;
@@ -116,7 +118,7 @@ impl Cluster {
         self.incarnations[n] += 1;
         let config = ShardConfig { node: replica(n).node, ..self.config.clone() };
         let disk = std::mem::take(&mut self.disks[n]);
-        let mut node = Node::unstarted(disk, self.incarnations[n], config, START_WALL_MS);
+        let mut node = Node::unstarted(disk, self.incarnations[n], config, START_WALL_MS + self.time / 1_000_000);
         node.store = replica(n).store;
         node.now.mono.0 = self.time;
         configure(&mut node);

@@ -202,16 +202,22 @@ fn tests_detect_mutants() {
 fn timestamps_recover_after_clock_was_far_ahead() {
     const YEAR_MS: u64 = 365 * 24 * 3_600_000;
     let (mut c, leader, owner) = cluster_with_chat(None);
-    c.node(leader).now.wall.0 += YEAR_MS;
+    let shift_all_clocks = |c: &mut Cluster, ms: i64| {
+        c.nodes.iter_mut().flatten().for_each(|node| node.now.wall.0 = node.now.wall.0.saturating_add_signed(ms));
+        c.advance(2 * SECOND);
+    };
+    c.node(leader).now.wall.0 -= 60_000;
+    shift_all_clocks(&mut c, YEAR_MS as i64);
     send_messages(&mut c, owner, &[("a", "from the future")]);
-    c.node(leader).now.wall.0 -= YEAR_MS;
+    shift_all_clocks(&mut c, 60_000 - YEAR_MS as i64);
     send_messages(&mut c, owner, &[("b", "a minute ahead")]);
+    shift_all_clocks(&mut c, -60_000);
     c.crash(leader);
     send_messages(&mut c, owner, &[("c", "by the right clock")]);
     c.advance(5 * SECOND);
     let rows = c.node(owner).disk.0.iter().filter(|((family, _), _)| *family == Family::Log);
     let times: Vec<u64> = rows.map(|(_, row)| Record::decode(0, &row.clone().into()).unwrap().timestamp_ms).collect();
-    assert!(times[1] >= times[0] + YEAR_MS && times[2] < times[0] + 1_000 && times[3] == times[2], "{times:?}");
+    assert!(times[1] >= times[0] + YEAR_MS && times[2] < times[0] + 65_000 && times[3] == times[2], "{times:?}");
 }
 
 #[test]

@@ -7,9 +7,10 @@
 use super::failover::{MS, OK, set_token_call};
 use super::leases::{slot_leader, sum_counter, three_node_cluster, wait_until};
 use super::{Cluster, TICK};
+use crate::events::{delta, event, lane_text};
 use crate::support::SECOND;
 use wukong_core::Input;
-use wukong_core::api::{ApiRequest, ApiResponse};
+use wukong_core::api::{ApiRequest, ApiResponse, EventRequest, EventSync, SendRequest};
 use wukong_core::error::Refusal;
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{CallId, ChannelKey, NodeId, SlotId, slot_of};
@@ -215,4 +216,44 @@ fn five_node_cluster_stores_channel_on_three_and_serves_it_on_all() {
     c.crash(ring[0]);
     assert_eq!(c.send_acked(ring[4], 2, "alice", "after").1, 2);
     assert_eq!(ring.map(|n| c.log_rows(n).len()), [1, 2, 2, 0, 0]);
+}
+
+/// Appends a delta in every tick while `disrupt` moves the only slot. Asserts that every delta is accepted and stored.
+fn assert_stream_survives(disrupt: impl Fn(&mut Cluster)) {
+    let mut c = three_node_cluster(1, 1, None);
+    let call = |c: &mut Cluster, request| {
+        c.node(1).feed_and_run(0, Input::Call { call: CallId(1), request });
+        wait_until(c, |c| c.node(1).responses.pop())
+    };
+    let append = |e| ApiRequest::AppendEvent(Box::new(EventRequest { from_uid: "bot".into(), ..e }));
+    let (from_uid, channel_id, client_msg_no) = ("bot".into(), "alice".into(), "m".into());
+    let query = EventSync { from_uid, channel_id, channel_type: 1, client_msg_no, ..EventSync::default() };
+    let EventSync { from_uid, channel_id, client_msg_no, .. } = query.clone();
+    let send =
+        SendRequest { from_uid, channel_id, channel_type: 1, client_msg_no, wait: true, ..SendRequest::default() };
+    call(&mut c, ApiRequest::Send(Box::new(SendRequest { payload: "{}".into(), ..send })));
+    for round in 0..60 {
+        c.nodes.iter_mut().flatten().for_each(|node| node.hold_writes = true);
+        c.node(1).feed_and_run(0, Input::Call { call: CallId(1), request: append(delta(&round.to_string(), "x")) });
+        // A call in flight delays the transfer, so that some deltas still arrive at the old leader.
+        c.node(1).feed_and_run(0, set_token_call(&format!("t{round}")));
+        if round == 20 {
+            disrupt(&mut c);
+        }
+        c.advance(TICK);
+        c.nodes.iter_mut().flatten().for_each(|node| node.release_writes());
+    }
+    c.advance(500 * MS);
+    assert_ne!(slot_leaders(&c), [0]);
+    let responses: Vec<_> = c.node(1).responses.drain(..).collect();
+    assert_eq!(responses.iter().filter(|r| matches!(r, ApiResponse::Event(_))).count(), 60, "{responses:?}");
+    call(&mut c, append(event("stream.close", "end", "")));
+    let ApiResponse::Events(lanes, _) = call(&mut c, ApiRequest::EventSync(Box::new(query))) else { unreachable!() };
+    assert_eq!((lane_text(&lanes[0]), lanes[0].incomplete), (Some("x".repeat(60).into()), false));
+}
+
+#[test]
+fn transfer_and_shutdown_keep_text_of_open_stream() {
+    assert_stream_survives(|c| c.node(2).feed_and_run(0, transfer_call(0, 3)));
+    assert_stream_survives(|c| c.feed_all_shards(0, &Input::Shutdown));
 }

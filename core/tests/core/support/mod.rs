@@ -10,6 +10,7 @@ use wukong_core::api::hooks::HookCall;
 use wukong_core::api::{ApiRequest, ApiResponse, MessageSync};
 use wukong_core::error::StoreFault;
 use wukong_core::ids::{CallId, ConnId, HookId, Incarnation, NodeId, OpId, ShardId, StoreId, shard_of, slot_of};
+use wukong_core::observation::Observation;
 use wukong_core::rng::Seed;
 use wukong_core::shard_msg::ShardMsg;
 use wukong_core::store::{Family, Load, Query, Snapshot, WriteBatch, execute_load};
@@ -111,6 +112,8 @@ pub struct Node {
     pub hook_calls: VecDeque<(usize, HookId, HookCall)>,
     /// Number of writes started.
     pub persists: usize,
+    /// Number of storage failures that the shards have reported.
+    pub store_failures: usize,
 }
 
 pub fn config(shards: u8) -> ShardConfig {
@@ -151,6 +154,7 @@ impl Node {
             responses: Vec::new(),
             hook_calls: VecDeque::new(),
             persists: 0,
+            store_failures: 0,
         }
     }
 
@@ -280,6 +284,7 @@ impl Node {
             Output::PeerFrame { to, frame, .. } => self.peer_frames.push_back((to, frame)),
             Output::Hook { id, call } => self.hook_calls.push_back((s, id, *call)),
             Output::PeerReset { to, .. } => self.link_resets.push(to),
+            Output::Observation(Observation::StoreFailed { .. }) => self.store_failures += 1,
             Output::Observation(_) => {}
         }
     }

@@ -4,6 +4,7 @@ use crate::repository::FileStore;
 use crate::{Result, limits, random_name};
 use bytes::Bytes;
 use rustix::fs::{Advice, fadvise};
+use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
@@ -40,8 +41,11 @@ impl FileStore for LocalDir {
             let Some(file) = not_found_as_none(File::open(path))? else { return Ok(None) };
             let bytes_max = limits::FILE_BYTES_MAX as u64;
             let mut content = Vec::with_capacity(file.metadata()?.len().min(bytes_max) as usize);
-            file.take(bytes_max).read_to_end(&mut content)?;
-            Ok(Some(content.into()))
+            match file.take(bytes_max).read_to_end(&mut content) {
+                // An unreadable sector truncates the content, so the file fails its checksum and counts as corrupt.
+                Err(e) if Errno::from_io_error(&e) != Some(Errno::IO) => Err(e),
+                _ => Ok(Some(content.into())),
+            }
         })
     }
 
@@ -53,8 +57,10 @@ impl FileStore for LocalDir {
             fs::create_dir_all(parent(path))?;
             let tmp_path = path.with_extension(extension);
             let mut file = File::create(&tmp_path)?;
-            file.write_all(&content)?;
-            file.sync_all()?;
+            // After a failure, remove the partial file, because the disk may be full.
+            file.write_all(&content)
+                .and_then(|()| file.sync_all())
+                .inspect_err(|_| drop(fs::remove_file(&tmp_path)))?;
             // Drop the file from the page cache, because a server on the same host needs that memory. This is only a
             // hint, so a failure is ignored.
             let _ = fadvise(&file, 0, None, Advice::DontNeed);
@@ -83,5 +89,10 @@ impl FileStore for LocalDir {
             }
             Ok(names)
         })
+    }
+
+    fn sync(&self, dirs: &[&str]) -> Result<()> {
+        // `put` syncs a file before it renames the file, so only directory entries can be volatile.
+        dirs.iter().chain(&["."]).try_for_each(|dir| self.with_path("sync", dir, sync_dir))
     }
 }

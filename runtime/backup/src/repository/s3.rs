@@ -1,22 +1,30 @@
 //! The repository backend for Amazon S3 and S3-compatible object stores.
 
-use crate::repository::FileStore;
-use crate::workers::with_retry;
+use super::FileStore;
+use super::s3_errors::{ErrorResponse, connection_failure};
+use crate::retry::{Failure, Retry};
 use crate::{Result, limits};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::{Request, StatusCode};
-use hyper_rustls::{ConfigBuilderExt, HttpsConnector};
+use hyper::{Request, Response};
+use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::{Client, connect::HttpConnector};
 use hyper_util::rt::TokioExecutor;
-use rustls::{ClientConfig, RootCertStore};
+use md5::{Digest, Md5};
 use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 
 type BoxError = Box<dyn Error + Send + Sync>;
+
+/// The header that makes the store reject an upload that was corrupted in transit. Unlike `x-amz-checksum-sha256`, it
+/// has always been part of the S3 API, so compatible stores check it too.
+const CHECKSUM_HEADER: &str = "content-md5";
 
 /// A blocking S3 client that stores files under one key prefix in a bucket.
 pub struct S3 {
@@ -26,6 +34,7 @@ pub struct S3 {
     credentials: Credentials,
     client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
     runtime: Runtime,
+    retry: Retry,
 }
 
 /// Returns the value of the first variable in `names` that is set and not empty.
@@ -34,24 +43,17 @@ fn first_env_var(names: [&str; 2]) -> Option<String> {
 }
 
 fn connector(has_tls: bool) -> Result<HttpsConnector<HttpConnector>> {
-    #[allow(deprecated, reason = "ring has no post-quantum key exchange, but the providers that do build too slowly")]
-    let tls = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
-    let tls = tls.with_safe_default_protocol_versions().map_err(|e| format!("failed to set up TLS: {e}"))?;
-    let tls = match has_tls {
-        true => tls.with_native_roots().map_err(|e| format!("{e}. Install ca-certificates, or set SSL_CERT_FILE"))?,
-        false => tls.with_root_certificates(RootCertStore::empty()),
-    };
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(limits::S3_CONNECT_TIMEOUT));
-    Ok((tcp, tls.with_no_client_auth()).into())
+    Ok((tcp, wukong_client::tls::client_config(has_tls)?).into())
 }
 
 impl S3 {
     /// Creates a client for `location`, which has the form `BUCKET/PREFIX`. Credentials, region and endpoint come from
     /// the standard `AWS_*` environment variables.
-    pub fn from_environment(location: &str) -> Result<Self> {
+    pub fn from_environment(location: &str, retry_timeout: Duration) -> Result<Self> {
         let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
         let prefix = prefix.split('/').filter(|part| !part.is_empty()).flat_map(|part| [part, "/"]).collect();
         let credentials =
@@ -74,70 +76,75 @@ impl S3 {
         )?;
         let client = Client::builder(TokioExecutor::new()).build(connector(bucket.base_url().scheme() == "https")?);
         let runtime = Builder::new_current_thread().enable_all().build().map_err(|e| e.to_string())?;
-        Ok(Self { bucket, prefix, credentials, client, runtime })
+        Ok(Self { bucket, prefix, credentials, client, runtime, retry: Retry::new(retry_timeout) })
     }
 
     fn key(&self, path: &str) -> String {
         format!("{}{path}", self.prefix)
     }
 
+    /// Sends one request and reads the whole response.
     async fn send_request(
         &self,
-        method: &str,
-        url: &str,
+        request: hyper::http::request::Builder,
         body: Bytes,
-    ) -> std::result::Result<(StatusCode, Bytes), BoxError> {
+    ) -> std::result::Result<Response<Bytes>, BoxError> {
         let round_trip = async {
-            let response =
-                self.client.request(Request::builder().method(method).uri(url).body(Full::new(body))?).await?;
-            Ok((
-                response.status(),
-                Limited::new(response.into_body(), limits::FILE_BYTES_MAX).collect().await?.to_bytes(),
-            ))
+            let (head, body) = self.client.request(request.body(Full::new(body))?).await?.into_parts();
+            // A file above the limit is not one of ours. Without a body, it fails its checksum and counts as corrupt.
+            let body = match Limited::new(body, limits::FILE_BYTES_MAX).collect().await {
+                Err(e) if e.is::<http_body_util::LengthLimitError>() => Bytes::new(),
+                other => other?.to_bytes(),
+            };
+            Ok(Response::from_parts(head, body))
         };
         tokio::time::timeout(limits::S3_REQUEST_TIMEOUT, round_trip).await?
     }
 
-    /// Signs and sends a request with retries. Returns the response body, or `None` if the key does not exist.
+    /// Signs and sends a request with retries. Returns the response body, or `None` if the key does not exist. A `body`
+    /// is sent with a signed checksum.
     ///
     /// Errors never include the presigned URL, because it grants access until it expires.
-    fn call<'a, A: S3Action<'a>>(&self, action: &A, body: &Bytes) -> Result<Option<Bytes>> {
-        let (method, url) = (A::METHOD.to_str(), action.sign(limits::S3_SIGNATURE_TTL));
-        let is_retryable = |status: StatusCode| status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
-        let outcome = with_retry(
-            || self.runtime.block_on(self.send_request(method, url.as_str(), body.clone())),
-            |outcome| outcome.as_ref().is_ok_and(|(status, _)| !is_retryable(*status)),
-        );
-        let description = format!("{method} {}{}", url.origin().ascii_serialization(), url.path());
-        let (status, response) = outcome.map_err(|e| {
-            let cause = std::iter::successors(Some(&*e as &dyn Error), |&e| e.source()).last().unwrap_or(&*e);
-            format!("{description}: {cause}. Check AWS_ENDPOINT_URL")
-        })?;
-        if status.is_success() {
-            return Ok(Some(response));
+    fn call<'a, A: S3Action<'a>>(&self, mut action: A, body: Option<Bytes>) -> Result<Option<Bytes>> {
+        let (method, checksum) = (A::METHOD.to_str(), body.as_ref().map(|body| STANDARD.encode(Md5::digest(body))));
+        if let Some(checksum) = &checksum {
+            action.headers_mut().insert(CHECKSUM_HEADER, checksum.clone());
         }
-        let response = String::from_utf8_lossy(&response);
-        match response.split_once("<Code>").and_then(|(_, rest)| rest.split('<').next()).unwrap_or("no code") {
-            "NoSuchKey" if method != "PUT" => Ok(None),
-            code => Err(format!(
-                "{description}: {status} ({code:.64}). The bucket must exist in AWS_REGION, and the access key needs \
-                 list, get, put and delete permissions"
-            )),
-        }
+        self.retry.run(|| {
+            // Sign each attempt, because the retries may last longer than a signature is valid.
+            let url = action.sign(limits::S3_SIGNATURE_TTL);
+            let mut request = Request::builder().method(method).uri(url.as_str());
+            if let Some(checksum) = &checksum {
+                request = request.header(CHECKSUM_HEADER, checksum.as_str());
+            }
+            let failure = match self.runtime.block_on(self.send_request(request, body.clone().unwrap_or_default())) {
+                Ok(response) if response.status().is_success() => return Ok(Some(response.into_body())),
+                Ok(response) => match ErrorResponse::parse(&response) {
+                    error if error.code == "NoSuchKey" && body.is_none() => return Ok(None),
+                    error => error.to_failure(&self.bucket),
+                },
+                Err(e) => connection_failure(&*e),
+            };
+            let target = format!("{method} {}{}", url.origin().ascii_serialization(), url.path());
+            Err(match failure {
+                Failure::Transient(reason) => Failure::Transient(format!("{target}: {reason}")),
+                Failure::Permanent(reason) => Failure::Permanent(format!("{target}: {reason}")),
+            })
+        })
     }
 }
 
 impl FileStore for S3 {
     fn get(&self, path: &str) -> Result<Option<Bytes>> {
-        self.call(&self.bucket.get_object(Some(&self.credentials), &self.key(path)), &Bytes::new())
+        self.call(self.bucket.get_object(Some(&self.credentials), &self.key(path)), None)
     }
 
     fn put(&self, path: &str, content: Bytes) -> Result<()> {
-        self.call(&self.bucket.put_object(Some(&self.credentials), &self.key(path)), &content).map(drop)
+        self.call(self.bucket.put_object(Some(&self.credentials), &self.key(path)), Some(content)).map(drop)
     }
 
     fn delete(&self, path: &str) -> Result<()> {
-        self.call(&self.bucket.delete_object(Some(&self.credentials), &self.key(path)), &Bytes::new()).map(drop)
+        self.call(self.bucket.delete_object(Some(&self.credentials), &self.key(path)), None).map(drop)
     }
 
     fn list(&self, dir: &str) -> Result<BTreeMap<String, u64>> {
@@ -149,7 +156,7 @@ impl FileStore for S3 {
             if let Some(token) = next_token {
                 action.with_continuation_token(token);
             }
-            let response = self.call(&action, &Bytes::new())?.unwrap_or_default();
+            let response = self.call(action, None)?.unwrap_or_default();
             let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&response))
                 .map_err(|e| format!("failed to parse the S3 listing of {prefix}: {e}. Check AWS_ENDPOINT_URL"))?;
             names.extend(page.contents.iter().filter_map(|o| Some((o.key.strip_prefix(&prefix)?.to_owned(), o.size?))));
@@ -159,5 +166,10 @@ impl FileStore for S3 {
             }
         }
         Err(format!("{prefix} has too many files. Start a new repository"))
+    }
+
+    fn sync(&self, _: &[&str]) -> Result<()> {
+        // S3 lists an object only after the object is durable.
+        Ok(())
     }
 }

@@ -4,10 +4,12 @@
 //! A *person channel* is the chat between two users. Its stored id contains both uids (`bob@alice`), but the JSON shows
 //! only one of them.
 
+pub mod placeholder;
 pub mod stream;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use placeholder::{PageItem, Placeholder};
 use serde::Serialize;
 use std::io;
 use stream::StreamFields;
@@ -203,7 +205,7 @@ pub struct Page<'a> {
     more: u8,
     #[serde(skip_serializing_if = "Option::is_none")]
     deleted_to_seq: Option<u64>,
-    messages: Vec<Message<'a>>,
+    messages: Vec<PageItem<Message<'a>, Placeholder<'a>>>,
 }
 
 impl<'a> From<&'a MessagePage> for Page<'a> {
@@ -222,15 +224,22 @@ impl<'a> Page<'a> {
     #[must_use]
     pub fn new(page: &'a MessagePage, with_snapshots: bool) -> Self {
         let (id, channel_type) = (page.channel_id.as_str(), page.channel_type);
+        let to_json = |item| match item {
+            PageItem::Message(r) => {
+                PageItem::Message(Message::with_events(r, id, channel_type, &page.events, with_snapshots))
+            }
+            PageItem::Placeholder(seq) => {
+                PageItem::Placeholder(Placeholder::new(&page.placeholders, channel_type, seq))
+            }
+        };
         Self {
             start_message_seq: page.start,
             end_message_seq: page.end,
             more: u8::from(page.more),
             deleted_to_seq: Some(page.deleted_to).filter(|seq| *seq > 0),
-            messages: page
-                .messages
-                .iter()
-                .map(|r| Message::with_events(r, id, channel_type, &page.events, with_snapshots))
+            messages: placeholder::merge(&page.messages, |r| r.seq, &page.placeholders)
+                .into_iter()
+                .map(to_json)
                 .collect(),
         }
     }
@@ -250,6 +259,8 @@ pub struct ConversationItem<'a> {
     /// The time of the newest message in Unix nanoseconds, rounded down to a second. It comes from the server's
     /// `SteadyClock`, which never goes backward, even if the wall clock is set back.
     version: i64,
+    /// `version` as a decimal string, because the number exceeds the precision of JavaScript.
+    version_str: String,
     recents: Vec<Message<'a>>,
 }
 
@@ -257,6 +268,7 @@ impl<'a> From<&'a Conversation> for ConversationItem<'a> {
     fn from(conversation: &'a Conversation) -> Self {
         let newest = conversation.recents.first();
         let timestamp = newest.map_or(0, |r| i64::from(r.timestamp()));
+        let version = newest.map_or(0, |r| (r.steady_ms() / 1000) as i64) * 1_000_000_000;
         Self {
             channel_id: conversation.channel_id.as_str(),
             channel_type: conversation.channel_type,
@@ -266,7 +278,8 @@ impl<'a> From<&'a Conversation> for ConversationItem<'a> {
             last_client_msg_no: newest.map_or("", |r| r.client_msg_no.as_str()),
             offset_msg_seq: 0,
             readed_to_msg_seq: conversation.read_to,
-            version: newest.map_or(0, |r| (r.steady_ms() / 1000) as i64) * 1_000_000_000,
+            version,
+            version_str: version.to_string(),
             recents: conversation
                 .recents
                 .iter()
@@ -366,7 +379,7 @@ mod tests {
             channel_id: Text::from("a@b"),
             channel_type: 1,
             messages: vec![record("a")],
-            events: Events::new(),
+            ..MessagePage::default()
         };
         let value = to_value(Page::from(&page)).unwrap();
         assert_eq!(value["start_message_seq"], json!(7));
@@ -398,7 +411,7 @@ mod tests {
             json!({
                 "channel_id": "b", "channel_type": 1, "unread": 2, "timestamp": 1_700_000_000, "last_msg_seq": 42,
                 "last_client_msg_no": "c0ffee", "offset_msg_seq": 0, "readed_to_msg_seq": 40,
-                "version": 1_700_000_000_000_000_000_i64, "recents": null,
+                "version": 1_700_000_000_000_000_000_i64, "version_str": "1700000000000000000", "recents": null,
             })
         );
     }

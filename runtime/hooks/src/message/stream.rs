@@ -29,6 +29,8 @@ pub struct StreamFields<'a> {
     error: &'a str,
     #[serde(skip_serializing_if = "String::is_empty")]
     stream_data: String,
+    #[serde(skip_serializing_if = "is_zero")]
+    incomplete: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     event_meta: Option<EventMeta<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -69,6 +71,8 @@ struct LaneSummary<'a> {
     end_reason: u8,
     #[serde(skip_serializing_if = "str::is_empty")]
     error: &'a str,
+    #[serde(skip_serializing_if = "is_zero")]
+    incomplete: bool,
 }
 
 /// Returns the lane's snapshot as raw JSON, or `None` if it is empty or is not valid JSON.
@@ -90,6 +94,7 @@ impl<'a> StreamFields<'a> {
             snapshot: snapshot(lane).filter(|_| with_snapshots),
             end_reason: lane.end_reason,
             error: &lane.error,
+            incomplete: lane.incomplete,
         };
         let meta = EventMeta {
             has_events: !events.lanes.is_empty(),
@@ -111,6 +116,7 @@ impl<'a> StreamFields<'a> {
             end_reason: main.end_reason,
             error: &main.error,
             stream_data: STANDARD.encode(data),
+            incomplete: main.incomplete,
             ..stream
         }
     }
@@ -125,6 +131,8 @@ pub struct EventRow<'a> {
     event_type: &'a str,
     visibility: &'a str,
     occurred_at: i64,
+    #[serde(skip_serializing_if = "is_zero")]
+    incomplete: bool,
     payload: EventRowPayload<'a>,
 }
 
@@ -146,6 +154,7 @@ impl<'a> From<&'a Lane> for EventRow<'a> {
             event_type: &lane.event_type,
             visibility: &lane.visibility,
             occurred_at: lane.occurred_at,
+            incomplete: lane.incomplete,
             payload: snapshot(lane).map_or_else(state, EventRowPayload::Snapshot),
         }
     }

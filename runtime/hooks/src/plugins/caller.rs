@@ -136,7 +136,7 @@ fn to_hook_result(response: SendPacket, original_payload: &Bytes) -> HookResult 
 
 async fn call_persist_after(conn: &PluginConn, items: &[HookItem], expects_response: bool) -> Result<(), CallError> {
     let to_message = |item: &HookItem| match item {
-        HookItem::Stored { channel, record } => Message::from_record(&channel.id, channel.kind, record),
+        HookItem::Stored { channel, record, .. } => Message::from_record(&channel.id, channel.kind, record),
         _ => None,
     };
     let batch = MessageBatch { messages: items.iter().filter_map(to_message).collect() };

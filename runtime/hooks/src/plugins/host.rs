@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use wukong_api::api::{ApiRequest, ApiResponse, MessageSync, SendRequest, SendResult};
 use wukong_api::error::Refusal;
-use wukong_api::ids::channel_type::PERSON;
 use wukong_api::ids::{ChannelKey, channel, slot_of};
 use wukong_api::limits::{SYNC_MESSAGES_DEFAULT, SYNC_MESSAGES_MAX};
 use wukong_net::shards::refusal_text;
@@ -152,11 +151,8 @@ impl HostApi {
         limit: usize,
         bytes_left: &mut usize,
     ) -> Result<Vec<Message>, String> {
-        // The shards read messages on behalf of a user. A person channel (a chat between two users) can be read only by
-        // its participants, so read it as the first participant. Read all other channels as the system user.
-        let participants = channel::split(&request.channel_id).filter(|_| request.channel_type == u32::from(PERSON));
         let mut query = MessageSync {
-            login_uid: participants.map_or(channel::SYSTEM_UID, |(first_uid, _)| first_uid).into(),
+            login_uid: channel::SYSTEM_UID.into(),
             channel_id: request.channel_id.as_str().into(),
             channel_type: parse_channel_type(request.channel_type)?,
             start: request.start_message_seq.max(1),

@@ -72,7 +72,7 @@ impl Plugins {
         for (name, process_log) in &state.process_logs {
             let mut process_log = lock(process_log).clone();
             for plugin in state.records.installed.values().filter(|plugin| plugin.file.as_ref() == Some(name)) {
-                process_log.output.iter_mut().for_each(|line| plugin.mask_secrets(&mut line.text));
+                process_log.output.iter_mut().for_each(|line| plugin.mask_secrets(line));
             }
             let last_error = state.last_errors.get(name).cloned().unwrap_or_default();
             files.push(PluginFile {

@@ -15,7 +15,41 @@ use wukong_util::sync::lock;
 #[derive(Clone, Serialize, Deserialize)]
 pub struct OutputLine {
     at_ms: u64,
-    pub(super) text: String,
+    text: String,
+    /// `true` if the text does not begin at the start of a line, because the line was split or partly dropped.
+    #[serde(skip)]
+    starts_inside_line: bool,
+    /// `true` if the text does not end with the end of a line.
+    #[serde(skip)]
+    ends_inside_line: bool,
+}
+
+impl OutputLine {
+    /// Replaces `secret` with `mask`. Also masks each line of a secret that has several lines, and the part of a secret
+    /// that is left where a long line was split.
+    pub(super) fn mask(&mut self, secret: &str, mask: &str) {
+        let lines = secret.lines().map(|line| line.trim().replace(char::is_control, " "));
+        for secret in lines.filter(|line| !line.is_empty()) {
+            let text = self.text.replace(&secret, mask);
+            // A split inside a character leaves replacement characters.
+            let mut rest = text.trim_matches(char::REPLACEMENT_CHARACTER);
+            let (mut before, mut after) = ("", "");
+            let offsets = || secret.char_indices().map(|(at, _)| at).skip(1);
+            if self.starts_inside_line {
+                let tail = offsets().find_map(|at| rest.strip_prefix(&secret[at..]));
+                let is_middle = !rest.is_empty() && secret.contains(rest);
+                if let Some(tail) = if is_middle { Some("") } else { tail } {
+                    (before, rest) = (mask, tail);
+                }
+            }
+            let longest_head = || offsets().filter_map(|at| rest.strip_suffix(secret[..at].trim_end())).last();
+            if let Some(head) = self.ends_inside_line.then(longest_head).flatten() {
+                (rest, after) = (head, mask);
+            }
+            self.text = format!("{before}{rest}{after}");
+            self.text.truncate(self.text.floor_char_boundary(2 * LINE_BYTES_MAX));
+        }
+    }
 }
 
 /// The number of times that one plugin file was started, and the most recent output of its processes.
@@ -26,11 +60,11 @@ pub struct ProcessLog {
 }
 
 impl ProcessLog {
-    fn push_line(&mut self, text: String) {
+    fn push_line(&mut self, line: OutputLine) {
         if self.output.len() == OUTPUT_HISTORY_LINES {
             self.output.pop_front();
         }
-        self.output.push_back(OutputLine { at_ms: wall_ms(), text });
+        self.output.push_back(line);
     }
 }
 
@@ -45,12 +79,14 @@ pub async fn log_output(file: String, output: pipe::Receiver, process_log: Arc<M
     let (mut line_limiter, mut byte_limiter) =
         (RateLimiter::per_second(LINES_PER_SECOND), RateLimiter::per_second(OUTPUT_BYTES_PER_SECOND));
     let (mut output, mut line, mut dropping) = (BufReader::new(output), Vec::new(), false);
+    let mut ends_inside_line = false;
     while let Ok(mut bytes_read @ 1..) = (&mut output).take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut line).await {
+        let starts_inside_line = std::mem::replace(&mut ends_inside_line, !line.ends_with(b"\n"));
         if line_limiter.try_acquire(1) {
             dropping = false;
             let text = printable(&line);
             tracing::info!(target: "plugin", file = %file, line = %text, "plugin output");
-            lock(&process_log).push_line(text);
+            lock(&process_log).push_line(OutputLine { at_ms: wall_ms(), text, starts_inside_line, ends_inside_line });
         } else {
             if !std::mem::replace(&mut dropping, true) {
                 tracing::warn!(
@@ -63,10 +99,35 @@ pub async fn log_output(file: String, output: pipe::Receiver, process_log: Arc<M
             // Discard all buffered output at once. If lines were dropped one at a time, a flood of empty lines could
             // keep the plugin thread busy.
             let buffered = output.buffer().len();
+            ends_inside_line = output.buffer().last().map_or(ends_inside_line, |last| *last != b'\n');
             output.consume(buffered);
             bytes_read += buffered;
         }
         line.clear();
         byte_limiter.throttle(bytes_read).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn masked(bytes: &[u8], secret: &str, starts_inside_line: bool, ends_inside_line: bool) -> String {
+        let mut line = OutputLine { at_ms: 0, text: printable(bytes), starts_inside_line, ends_inside_line };
+        line.mask(secret, "***");
+        line.text
+    }
+
+    #[test]
+    fn secret_is_masked_wherever_its_line_is_split() {
+        let (line, secret) = ("key=SÉC RET;\n", "SÉC RET");
+        for at in 1..line.len() {
+            let (first, second) = line.as_bytes().split_at(at);
+            let shown = masked(first, secret, false, true) + &masked(second, secret, true, false);
+            assert!(shown.starts_with("key=*") && !shown.contains(char::is_uppercase), "split at {at}: {shown}");
+        }
+        assert_eq!(masked(b"C R", secret, true, true), "***");
+        assert_eq!(masked(b"RET and S", secret, false, false), "RET and S");
+        assert_eq!(masked(b"  second line\n", "first line\nsecond line", false, false), "  ***");
     }
 }

@@ -337,11 +337,10 @@ impl InstalledPlugin {
     }
 
     /// Masks the configured secrets in a line of plugin output.
-    pub(super) fn mask_secrets(&self, text: &mut String) {
+    pub(super) fn mask_secrets(&self, line: &mut super::output::OutputLine) {
         let secrets = self.config.iter().flatten().filter(|(name, _)| self.is_secret(name));
         for secret in secrets.filter_map(|(_, value)| value.as_str()).filter(|secret| !secret.is_empty()) {
-            *text = text.replace(secret, MASK);
-            text.truncate(text.floor_char_boundary(limits::LINE_BYTES_MAX));
+            line.mask(secret, MASK);
         }
     }
 

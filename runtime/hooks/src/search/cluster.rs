@@ -7,9 +7,11 @@
 //! A *link* is the connection between two nodes. After a link was down, the local index is *lagging* until it has
 //! received its backlog.
 
+use super::deletions::Subject;
+use super::entry::Document;
 use super::maintenance::Backlog;
-use super::terms::Document;
 use super::{Error, Search, limits};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -30,11 +32,17 @@ pub enum SearchRpc {
     /// Requests the [`Backlog`] that the called node has yet to deliver to the caller's index. Contains the receiver id
     /// of the caller's index.
     IndexBacklog(Receiver),
+    /// Runs [`Search::purge_step`] on the called node, with this subject and starting rowid.
+    IndexPurge(Subject, i64),
 }
 
 impl Rpc for SearchRpc {
     fn class(&self) -> RpcClass {
-        if matches!(self, Self::Index(_)) { RpcClass::Index } else { RpcClass::General }
+        match self {
+            Self::Index(_) => RpcClass::Index,
+            Self::IndexBacklog(_) => RpcClass::General,
+            Self::IndexPurge(..) => RpcClass::Slow,
+        }
     }
 }
 
@@ -89,10 +97,17 @@ impl ClusterIndexes {
         self.check_link(to)?;
         *next_send_at = Instant::now() + limits::SEND_INTERVAL_MIN;
         let bytes = postcard::to_allocvec(&documents).map_err(|e| Error::RemoteNode(e.to_string()))?;
-        self.cluster
-            .call(*node, &SearchRpc::Index(Base64Bytes::encode(&bytes)))
-            .await
-            .map_err(|error| Error::RemoteNode(error.msg))
+        self.call(*node, SearchRpc::Index(Base64Bytes::encode(&bytes))).await
+    }
+
+    /// Returns the ids of all other nodes, including those that are down.
+    pub fn other_nodes(&self) -> Vec<NodeId> {
+        self.members.values().map(|member| member.node).filter(|node| *node != self.cluster.node()).collect()
+    }
+
+    /// Sends a request to another node and returns its response.
+    pub async fn call<T: DeserializeOwned>(&self, node: NodeId, request: SearchRpc) -> Result<T, Error> {
+        self.cluster.call(node, &request).await.map_err(|error| Error::RemoteNode(error.msg))
     }
 
     /// Returns `true` if the local index may be missing messages. That is the case if the local node has no link to any

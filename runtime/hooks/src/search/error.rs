@@ -21,6 +21,8 @@ pub enum Error {
     PageTooLarge,
     /// Free disk space is below `storage.reserve`, so index writes are paused.
     LowSpace,
+    /// The free disk space is less than the size of the index, which is given in bytes.
+    NoSpaceToCompact(u64),
     /// The index is not open, because opening it failed or it is being recreated.
     Closed,
     /// The index is corrupt and will be rebuilt automatically. Contains the underlying error message.
@@ -49,6 +51,12 @@ impl fmt::Display for Error {
                 f.write_str("the messages of this page are too large for one response: use a lower limit")
             }
             Self::LowSpace => f.write_str("the disk is nearly full: indexing is paused until more space is available"),
+            Self::NoSpaceToCompact(bytes) => {
+                write!(
+                    f,
+                    "compacting the search index needs {bytes} bytes of free disk space: free some space and retry"
+                )
+            }
             Self::Closed => f.write_str("the search index is not open: run `wukongim search status` to see the cause"),
             Self::Corrupt(reason) => {
                 write!(f, "the search index is corrupt ({reason}) and will be rebuilt; try again in a moment")

@@ -1,7 +1,7 @@
 //! Connects the search index to the hook system. The index receives two feeds: stored messages, and the lanes that have
 //! ended. A *lane* is one stream of updates to a message that was already sent, such as the text of an AI reply.
 
-use super::terms::Document;
+use super::entry::Document;
 use super::{Error, Search, limits};
 use crate::{CallFuture, HookCaller};
 use std::sync::Arc;
@@ -71,9 +71,15 @@ impl Search {
         };
         let (mut documents, mut bytes) = (Vec::new(), 0);
         for item in items {
-            let (channel, records) = match item {
-                HookItem::Stored { channel, record } => (channel, vec![record]),
-                HookItem::Stream(ended) => (ended.channel.clone(), self.stream_messages(&ended).await?),
+            let (channel, generation, records) = match item {
+                // Only hook tasks of older versions have no generation. The rebuild after the upgrade covers their
+                // messages and lanes.
+                HookItem::Stored { generation: 0, .. } => continue,
+                HookItem::Stream(ended) if ended.generation == 0 => continue,
+                HookItem::Stored { channel, generation, record } => (channel, generation, vec![record]),
+                HookItem::Stream(ended) => {
+                    (ended.channel.clone(), ended.generation, self.stream_message(&ended).await?)
+                }
                 HookItem::Offline { .. } | HookItem::Status { .. } => continue,
             };
             for record in records {
@@ -83,7 +89,7 @@ impl Search {
                 let lanes = self.read_lanes(&channel, &record).await?;
                 let stream_texts =
                     lanes.iter().filter(|l| l.status.is_terminal()).filter_map(|l| parse_text(&l.snapshot)).collect();
-                let document = Document { channel: channel.clone(), record, stream_texts };
+                let document = Document { channel: channel.clone(), generation, record, stream_texts };
                 bytes += document.bytes();
                 documents.push(document);
                 if bytes >= limits::WRITE_BATCH_BYTES {
@@ -95,19 +101,16 @@ impl Search {
         add(documents).await
     }
 
-    /// Returns the messages to which an ended lane belongs. The lookup uses `client_msg_no` instead of the message id,
-    /// because the server does not verify the message id that the sender of an event supplies.
-    async fn stream_messages(&self, ended: &EndedStream) -> Result<Vec<Record>, Error> {
+    /// Returns the message to which an ended lane belongs. The result is empty if the message is deleted or expired.
+    async fn stream_message(&self, ended: &EndedStream) -> Result<Vec<Record>, Error> {
         let locator = ChannelLocator {
             login_uid: Text::EMPTY,
             channel_id: ended.channel.id.clone(),
             channel_type: ended.channel.kind,
         };
-        let client_msg_nos = vec![ended.client_msg_no.clone()];
-        match self
-            .call_core(ApiRequest::FindMessages { locator, seqs: Vec::new(), ids: Vec::new(), client_msg_nos })
-            .await?
-        {
+        let (seqs, ids, client_msg_nos) = (vec![ended.seq], Vec::new(), Vec::new());
+        let request = ApiRequest::FindMessages { locator, seqs, ids, client_msg_nos, from_uid: Text::EMPTY };
+        match self.call_core(request).await? {
             ApiResponse::Messages(page) => Ok(page.messages),
             _ => Err(Error::UnexpectedResponse),
         }

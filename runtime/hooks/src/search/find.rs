@@ -1,10 +1,12 @@
-//! Executes a query in three steps: get the user's readable channels from the shards, find the matches in the index,
-//! and read the messages from the channel logs.
+//! Executes a query in four steps: get the user's readable channels from the shards, find the matches in the index, ask
+//! the shards which matches are deleted, and read the messages of the page from the channel logs.
 
-use super::query::{Match, Query};
+use super::deletions::LogStates;
+use super::query::Query;
+use super::scan::{self, Match};
 use super::{Error, Search, limits};
 use rusqlite::InterruptHandle;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 use tokio::sync::SemaphorePermit;
@@ -65,20 +67,49 @@ impl Search {
         let ApiResponse::Readable(readable) = self.call_core(request).await? else {
             return Err(Error::UnexpectedResponse);
         };
-        let (interrupt_guard, deadline) = (InterruptGuard::default(), Instant::now() + limits::QUERY_TIMEOUT);
-        let (interrupt_handle, owned_query) = (interrupt_guard.0.clone(), query.clone());
+        let all_matches = self.find_undeleted(query, Arc::new(readable)).await?;
+        let (total, page) = (all_matches.len(), all_matches.into_iter().skip(query.skip).take(query.limit).collect());
+        let matches = Matches { total, page, _permit: permit };
+        if matches.bytes() > limits::PAGE_BYTES_MAX { Err(Error::PageTooLarge) } else { Ok(matches) }
+    }
+
+    /// Returns the newest matches that are not deleted. The index can contain deleted messages, so its results are
+    /// checked with the slot leaders. If a match is deleted, a second scan skips all deleted messages.
+    async fn find_undeleted(&self, query: &Query, readable: Arc<Vec<(ChannelKey, u64)>>) -> Result<Vec<Match>, Error> {
+        let matches = self.scan(query, readable.clone(), LogStates::default()).await?;
+        let channels = matches.iter().map(|hit| hit.channel.clone()).collect();
+        let states = self.log_states(channels).await?;
+        let deleted = matches.iter().filter(|hit| states.is_deleted(&hit.channel, hit.generation, hit.seq));
+        let outdated: BTreeSet<ChannelKey> = deleted.map(|hit| hit.channel.clone()).collect();
+        if outdated.is_empty() {
+            return Ok(matches);
+        }
+        self.schedule_removal(outdated);
+        // The second scan reaches older matches, which can be in any of the user's channels.
+        let channels = readable.iter().map(|(channel, _)| channel.clone()).collect();
+        let states = self.log_states(channels).await?;
+        self.scan(query, readable, states).await
+    }
+
+    /// Runs [`scan::run`] on a query thread, for at most [`limits::QUERY_TIMEOUT`].
+    async fn scan(
+        &self,
+        query: &Query,
+        readable: Arc<Vec<(ChannelKey, u64)>>,
+        states: LogStates,
+    ) -> Result<Vec<Match>, Error> {
+        let deadline = Instant::now() + limits::QUERY_TIMEOUT;
+        let interrupt_guard = InterruptGuard::default();
+        let (interrupt_handle, query) = (interrupt_guard.0.clone(), query.clone());
         let read_job = self.run_on(&self.readers, move |index| {
             index.read(|db| {
                 *lock(&interrupt_handle) = Some(db.get_interrupt_handle());
-                let result = owned_query.run(db, &readable, deadline);
+                let result = scan::run(db, &query, &readable, &states, deadline);
                 *lock(&interrupt_handle) = None;
                 result
             })
         });
-        let all_matches = tokio::time::timeout_at(deadline.into(), read_job).await.map_err(|_| Error::Timeout)??;
-        let (total, page) = (all_matches.len(), all_matches.into_iter().skip(query.skip).take(query.limit).collect());
-        let matches = Matches { total, page, _permit: permit };
-        if matches.bytes() > limits::PAGE_BYTES_MAX { Err(Error::PageTooLarge) } else { Ok(matches) }
+        tokio::time::timeout_at(deadline.into(), read_job).await.map_err(|_| Error::Timeout)?
     }
 
     /// Reads the matching messages from the channel logs. The logs are authoritative: a match is omitted if its message
@@ -98,7 +129,13 @@ impl Search {
                 channel_id: channel.id.clone(),
                 channel_type: channel.kind,
             };
-            requests.push(ApiRequest::FindMessages { locator, seqs, ids: Vec::new(), client_msg_nos: Vec::new() });
+            requests.push(ApiRequest::FindMessages {
+                locator,
+                seqs,
+                ids: Vec::new(),
+                client_msg_nos: Vec::new(),
+                from_uid: Default::default(),
+            });
         }
         let mut messages = Vec::new();
         for response in self.call_core_batch(requests).await? {

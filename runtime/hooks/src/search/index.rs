@@ -1,40 +1,31 @@
-//! The search index on disk: one SQLite database with an FTS5 (full-text search) table.
+//! The search index on disk: one SQLite database, whose tables are defined in `logs.rs`.
 //!
 //! All data in the index can be derived from the channel logs, so an index that may be invalid is deleted and rebuilt.
 //! In a *rebuild*, the shards replay the messages of every channel to the empty index. All database access in this
 //! module is blocking.
 
-use super::terms::{self, Document};
-use super::{Error, limits, order};
-use rusqlite::{Connection, OpenFlags, OptionalExtension, Transaction, params};
+use super::entry::Document;
+use super::logs::{self, Log, SCHEMA};
+use super::{Error, limits};
+use rusqlite::{Connection, OpenFlags, OptionalExtension, Transaction};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder, File};
 use std::io::ErrorKind;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError, RwLock};
-use wukong_api::store::retention::Deletions;
+use wukong_api::store::retention::SeqSet;
 use wukong_storage::DataDir;
 use wukong_util::sync::lock;
 
-/// The format version of the tables and terms. An index with a different version is rebuilt.
-const FORMAT: u32 = 2;
+/// The format version of the tables, the folded text and the tokens. An index with a different version is rebuilt.
+const FORMAT: u32 = 3;
 /// The files of the index. The database file is listed first, so that it is deleted first. If a crash then leaves the
 /// other files behind, they have no effect.
-const FILES: [&str; 4] = ["index.db", "index.db-wal", "index.db-shm", "index.db-journal"];
-
-/// The tables of the index. A message's rowid in `terms` equals its id in `messages`. Rowids increase with arrival time
-/// (see `order.rs`). `periods` holds the lowest and highest rowid of each hour, to convert a time range to a rowid
-/// range.
-const SCHEMA: &str = "
-    CREATE TABLE state (id INTEGER PRIMARY KEY, json TEXT NOT NULL);
-    CREATE TABLE messages (id INTEGER PRIMARY KEY, channel INTEGER NOT NULL, seq INTEGER NOT NULL, second INTEGER NOT \
-    NULL,
-        bytes INTEGER NOT NULL, lanes INTEGER NOT NULL, expires_ms INTEGER, audience BLOB, message_id INTEGER NOT \
-        NULL UNIQUE);
-    CREATE INDEX expiring ON messages (expires_ms) WHERE expires_ms IS NOT NULL;
-    CREATE TABLE periods (period INTEGER PRIMARY KEY, lowest INTEGER NOT NULL, highest INTEGER NOT NULL);
-    CREATE VIRTUAL TABLE terms USING fts5 (text, content = '', contentless_delete = 1, tokenize = 'ascii');";
+const FILES: [&str; 6] = ["index.db", "index.db-wal", "index.db-shm", "index.db-journal", COPY_FILES[0], COPY_FILES[1]];
+/// The files of the copy that a compaction writes, and that then replaces the database file.
+const COPY_FILES: [&str; 2] = ["compacted.db", "compacted.db-journal"];
 
 /// The metadata of the index. It is stored as JSON, in the same transaction as the changes that it describes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,6 +87,14 @@ impl Index {
         index
     }
 
+    /// Deletes the index files of a data directory. Call this instead of [`Self::new`] if search is disabled. The index
+    /// would keep the text of messages that are deleted from now on, and it must be rebuilt anyway.
+    pub fn delete(dir: &DataDir) {
+        if let Err(error) = remove_files(&dir.search_path(), &FILES) {
+            tracing::warn!(%error, "failed to delete the unused search index");
+        }
+    }
+
     pub(super) fn state(&self) -> Option<IndexState> {
         lock(&self.state).clone()
     }
@@ -122,7 +121,7 @@ impl Index {
         // The shards delete a hook task once the index accepts it, so a commit must survive a power loss.
         db.pragma_update(None, "synchronous", "full")?;
         db.pragma_update(None, "fullfsync", true)?;
-        // Overwrite freed pages, so that the words of deleted messages do not remain on disk.
+        // Overwrite freed pages, so that most of the text of removed messages is gone even before a compaction.
         db.pragma_update(None, "secure_delete", true)?;
         Ok(db)
     }
@@ -131,6 +130,7 @@ impl Index {
     /// Otherwise, creates an empty index and starts a rebuild.
     pub(super) fn open(&self) -> Result<(), Error> {
         let expected = &self.empty_state;
+        remove_files(&self.dir, &COPY_FILES)?;
         let reason = match self.connect_writer().and_then(|db| Ok((load_state(&db)?, db))) {
             Ok((None, _)) => "no index exists yet",
             Ok((Some(stored), _)) if stored.format != expected.format => "the index has a different format version",
@@ -162,12 +162,7 @@ impl Index {
         lock(&readers).clear();
         *lock(&self.state) = None;
         *lock(&self.writer) = None;
-        for name in FILES {
-            match fs::remove_file(self.dir.join(name)) {
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
-                _ => {}
-            }
-        }
+        remove_files(&self.dir, &FILES)?;
         let db = self.connect_writer()?;
         db.execute_batch(&format!("BEGIN; {SCHEMA} COMMIT;"))?;
         self.activate(db, self.empty_state.clone())?;
@@ -207,116 +202,56 @@ impl Index {
         })
     }
 
-    /// Adds messages and syncs them to disk. A message that is already indexed is updated only if its document has more
-    /// `stream_texts` than before. That happens when another lane (a stream of updates to the message) has ended.
-    pub(super) fn add(&self, mut documents: Vec<Document>) -> Result<(), Error> {
-        documents.sort_unstable_by_key(|document| order::base_rowid(&document.record));
+    /// Adds messages and syncs them to disk.
+    pub(super) fn add(&self, documents: Vec<Document>) -> Result<(), Error> {
+        self.commit(|db, state| logs::add(db, documents).map(|added| state.messages += added))
+    }
+
+    /// Removes one batch of the entries with the given seqs. Returns `true` if more may remain.
+    pub(super) fn remove(&self, removals: &[(Log, SeqSet)]) -> Result<bool, Error> {
         self.commit(|db, state| {
-            let mut select_row = db.prepare_cached("SELECT id, lanes FROM messages WHERE message_id = ?")?;
-            let mut changed = Vec::new();
-            for document in &documents {
-                let existing: Option<(i64, usize)> =
-                    select_row.query_row([document.record.message_id], |r| r.try_into()).optional()?;
-                let id = match existing {
-                    Some((_, lane_count)) if lane_count >= document.stream_texts.len() => continue,
-                    Some((id, _)) => id,
-                    None => next_free_rowid(db, order::base_rowid(&document.record))?,
-                };
-                insert_row(db, id, document)?;
-                state.messages += u64::from(existing.is_none());
-                changed.push((id, document));
-            }
-            // Insert in ascending order, because FTS5 starts a new segment whenever a rowid is not greater than the
-            // previous one.
-            changed.sort_by_key(|(id, _)| *id);
-            let mut insert_terms = db.prepare_cached("INSERT OR REPLACE INTO terms (rowid, text) VALUES (?, ?)")?;
-            changed.iter().try_for_each(|(id, document)| insert_terms.execute(params![id, document.terms()]).map(drop))
+            let removed = logs::remove(db, removals)?;
+            state.messages = state.messages.saturating_sub(removed as u64);
+            Ok(removed == limits::DELETE_BATCH_ROWS)
         })
     }
 
-    /// Removes one batch of expired messages. Returns `true` if more may remain.
-    pub(super) fn remove_expired(&self, now_ms: u64) -> Result<bool, Error> {
-        self.commit(|db, state| {
-            let mut select_expired = db.prepare_cached("SELECT id FROM messages WHERE expires_ms < ? LIMIT ?")?;
-            let ids = select_expired.query_map(params![now_ms, limits::DELETE_BATCH_ROWS], |row| row.get(0))?;
-            remove_rows(db, state, ids.collect::<Result<_, _>>()?)
-        })
-    }
-
-    /// Removes one batch of a channel's deleted messages. Returns `true` if more may remain.
-    pub(super) fn prune(&self, deleted: &Deletions) -> Result<bool, Error> {
-        self.commit(|db, state| {
-            // Create this SQL index lazily, so that deployments that never delete messages do not pay for it.
-            db.execute("CREATE INDEX IF NOT EXISTS places ON messages (channel, seq)", [])?;
-            let mut select_range =
-                db.prepare_cached("SELECT id FROM messages WHERE channel = ? AND seq >= ? AND seq < ? LIMIT ?")?;
-            let (channel, mut ids) = (terms::channel_hash(&deleted.channel), Vec::new());
-            for run in deleted.seqs.runs() {
-                for id in select_range
-                    .query_map(params![channel, run.start, run.end, limits::DELETE_BATCH_ROWS - ids.len()], |row| {
-                        row.get(0)
-                    })?
-                {
-                    ids.push(id?);
-                }
-            }
-            remove_rows(db, state, ids)
-        })
-    }
-
-    /// Merges the FTS5 segments and truncates the write-ahead log. Until this runs, the segments and the log can still
-    /// contain the words of removed messages.
+    /// Replaces the index files with a copy that contains only the current entries. Until this runs, the FTS5 segments,
+    /// the write-ahead log and the unused parts of pages can still contain text of removed messages.
+    ///
+    /// Queries continue while the copy is written. The caller must not write to the index at the same time.
     pub(super) fn compact(&self) -> Result<(), Error> {
-        self.commit(|db, _| db.execute("INSERT INTO terms (terms) VALUES ('optimize')", []))?;
-        let _no_readers = self.readers.write().unwrap_or_else(PoisonError::into_inner);
-        Ok(lock(&self.writer).as_ref().ok_or(Error::Closed)?.query_row(
-            "PRAGMA wal_checkpoint(TRUNCATE)",
-            [],
-            |_| Ok(()),
-        )?)
+        self.commit(|db, _| db.execute("INSERT INTO postings (postings) VALUES ('optimize')", []))?;
+        let result = self.replace_with_copy();
+        result.and(remove_files(&self.dir, &COPY_FILES))
+    }
+
+    fn replace_with_copy(&self) -> Result<(), Error> {
+        let copy = self.dir.join(COPY_FILES[0]);
+        let sql = "VACUUM INTO CAST(? AS TEXT)";
+        lock(&self.writer).as_ref().ok_or(Error::Closed)?.execute(sql, [copy.as_os_str().as_bytes()])?;
+        File::open(&copy)?.sync_all()?;
+        let readers = self.readers.write().unwrap_or_else(PoisonError::into_inner);
+        lock(&readers).clear();
+        // Closing the last connection moves the write-ahead log into the old database file and deletes the log. If a
+        // later step fails, the maintenance task opens the index again.
+        let state = lock(&self.state).take().ok_or(Error::Closed)?;
+        *lock(&self.writer) = None;
+        if self.dir.join(FILES[1]).try_exists()? {
+            // SQLite would apply the old log to the new file.
+            return Err(Error::Disk("the write-ahead log is still in use or cannot be written".to_owned()));
+        }
+        File::open(&self.dir)?.sync_all()?;
+        fs::rename(copy, self.dir.join(FILES[0]))?;
+        self.activate(self.connect_writer()?, state)
     }
 }
 
-/// Deletes messages by rowid. Returns `true` if `ids` was a full batch.
-fn remove_rows(db: &Connection, state: &mut IndexState, mut ids: Vec<i64>) -> rusqlite::Result<bool> {
-    ids.sort_unstable();
-    for id in &ids {
-        db.prepare_cached("DELETE FROM messages WHERE id = ?")?.execute([id])?;
-        db.prepare_cached("DELETE FROM terms WHERE rowid = ?")?.execute([id])?;
-    }
-    state.messages = state.messages.saturating_sub(ids.len() as u64);
-    Ok(ids.len() == limits::DELETE_BATCH_ROWS)
-}
-
-/// Returns the next unused rowid in the millisecond that starts at `base_rowid`.
-fn next_free_rowid(db: &Connection, base_rowid: i64) -> rusqlite::Result<i64> {
-    let mut select_last =
-        db.prepare_cached("SELECT id FROM messages WHERE id >= ? AND id < ? ORDER BY id DESC LIMIT 1")?;
-    let last: Option<i64> =
-        select_last.query_row([base_rowid, base_rowid + limits::ROWS_PER_MS], |row| row.get(0)).optional()?;
-    Ok(last.map_or(base_rowid, |id| id + 1))
-}
-
-fn insert_row(db: &Connection, id: i64, document: &Document) -> rusqlite::Result<()> {
-    let Document { channel, record, stream_texts } = document;
-    let second = (record.timestamp_ms / 1000) as i64;
-    let expires_ms = (record.expire != 0).then(|| record.timestamp_ms + u64::from(record.expire) * 1000);
-    let (channel, audience) = (terms::channel_hash(channel), document.audience());
-    let row = params![
-        id,
-        channel,
-        record.seq,
-        second,
-        document.bytes(),
-        stream_texts.len(),
-        expires_ms,
-        audience,
-        record.message_id
-    ];
-    db.prepare_cached("INSERT OR REPLACE INTO messages VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)")?.execute(row)?;
-    let extend_period_sql = "INSERT INTO periods VALUES (?1, ?2, ?2) ON CONFLICT DO UPDATE SET lowest = min(lowest, \
-        ?2), highest = max(highest, ?2)";
-    db.prepare_cached(extend_period_sql)?.execute([second / limits::PERIOD_SECONDS, id]).map(drop)
+fn remove_files(dir: &Path, names: &[&str]) -> Result<(), Error> {
+    names.iter().try_for_each(|name| match fs::remove_file(dir.join(name)) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
+        _ => Ok(()),
+    })
 }
 
 fn load_state(db: &Connection) -> Result<Option<IndexState>, Error> {

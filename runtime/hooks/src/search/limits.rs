@@ -38,26 +38,30 @@ pub const WRITE_QUEUE_MAX: usize = 128;
 pub const CACHE_KIB: i64 = 32 * 1024;
 /// Size in bytes to which the write-ahead log is truncated after a large commit.
 pub const WAL_BYTES: usize = 16 * MIB;
-/// File descriptors that the index uses: two per connection, one for the shared memory and one for the directory.
-pub const FILE_DESCRIPTORS: u64 = 2 * (1 + QUERY_THREADS as u64) + 2;
-/// Number of rowids reserved for the messages that arrive in one millisecond. This is far more messages than a node can
-/// store in that time.
-pub const ROWS_PER_MS: i64 = 1 << 20;
-/// Length of a period in seconds. The index stores the lowest and highest rowid of each period, to convert a time range
-/// to a rowid range.
+/// File descriptors that the index uses. There are two per connection: for each query thread, for the writer, for the
+/// reads of the writer thread, and for the copy that a compaction writes. The shared memory and the directory use one
+/// each.
+pub const FILE_DESCRIPTORS: u64 = 2 * (QUERY_THREADS as u64 + 3) + 2;
+/// Length of a period in seconds. For a large channel, the index stores the lowest and highest rowid of each period, to
+/// convert a time range to a rowid range.
 pub const PERIOD_SECONDS: i64 = 3_600;
 
-/// Maximum number of characters of a word that are indexed and compared.
-pub const WORD_CHARS_MAX: usize = 40;
-/// Minimum length in characters for the last word of a query to match as a prefix. Shorter prefixes match too many
-/// messages.
-pub const PREFIX_CHARS_MIN: usize = 4;
+/// Number of messages from which a channel has postings (an inverted index). Scanning this many messages costs about as
+/// much as two lookups in the postings.
+pub const POSTINGS_ENTRIES_MIN: u64 = 1_024;
+/// Maximum length in characters of a *gram*, which is a substring that has postings.
+pub const GRAM_CHARS_MAX: usize = 3;
+/// Maximum length of a gram in bytes of UTF-8. This allows two Chinese characters, which are as selective as three
+/// Latin letters.
+pub const GRAM_BYTES_MAX: usize = 6;
+/// Maximum number of grams that a query looks up for one search text. Further grams would exclude few candidates.
+pub const QUERY_GRAMS_MAX: usize = 8;
 
 /// Number of threads that run queries against the index.
 pub const QUERY_THREADS: usize = 2;
 /// Maximum number of in-flight queries. Further queries are rejected.
 pub const CONCURRENT_QUERIES_MAX: usize = 64;
-/// Timeout for the index lookup of a query, including the wait for a query thread.
+/// Timeout for one index lookup of a query, including the wait for a query thread.
 pub const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of payload fields that a query can search or highlight.
 pub const QUERY_FIELDS_MAX: usize = 8;
@@ -71,12 +75,6 @@ pub const PAGE_SIZE_MAX: usize = 1_000;
 pub const PAGE_BYTES_MAX: usize = wukong_api::limits::SYNC_BYTES_MAX as usize;
 /// Maximum depth of pagination: pages can reach only this many of the newest matches.
 pub const PAGINATION_DEPTH_MAX: usize = 10_000;
-/// Maximum number of scopes in one SQL statement. A *scope* is an FTS5 term that selects one channel, or all two-party
-/// channels of a user. Each scope uses memory and adds time for every match.
-pub const SCOPES_PER_STATEMENT_MAX: usize = 64;
-/// Approximate cost of one scope in a statement, expressed as the number of matches that can be scanned in the same
-/// time.
-pub const MATCHES_PER_SCOPE: usize = 32;
 
 /// Maximum number of in-flight requests to the shards for one query or for the rebuild.
 pub const CONCURRENT_CORE_CALLS_MAX: usize = 32;
@@ -88,7 +86,11 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub const CAUGHT_UP_POLLS: u32 = 50;
 /// Backoff after a maintenance step has failed.
 pub const MAINTENANCE_BACKOFF: Duration = Duration::from_secs(1);
-/// Interval at which expired messages are removed from the index.
-pub const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
-/// Maximum number of expired or deleted messages that are removed in one commit.
+/// Interval of the maintenance steps while no rebuild is running.
+pub const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
+/// Maximum number of deleted messages that are removed in one commit.
 pub const DELETE_BATCH_ROWS: usize = 4_096;
+/// Maximum number of channel logs that one step of an erasure examines.
+pub const PURGE_LOGS: usize = 4_096;
+/// Maximum number of index entries that one step of an erasure examines.
+pub const PURGE_SCAN_ROWS: usize = 100_000;

@@ -1,4 +1,4 @@
-//! Background maintenance of the search index: opens it, replaces it if it is corrupt, removes expired messages and
+//! Background maintenance of the search index: opens it, replaces it if it is corrupt, removes deleted messages and
 //! runs rebuilds.
 //!
 //! A rebuild starts with an empty index. It lists all channels and asks the shards to replay each one, which creates
@@ -15,7 +15,6 @@ use std::time::Duration;
 use wukong_api::api::hooks::{HookReport, HookRequest};
 use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::ids::{ChannelKey, Receiver, ShardId, SlotId};
-use wukong_api::store::retention::Deletions;
 use wukong_client::search::Status;
 use wukong_util::sync::lock;
 
@@ -122,27 +121,24 @@ impl Search {
         .await
     }
 
-    /// Removes deleted messages from the index. Their words remain in the index files until [`Self::compact`] runs.
+    /// Rewrites the index files, so that they no longer contain the text of removed messages.
     ///
     /// # Errors
-    /// Returns an error if the index cannot be written.
-    pub async fn prune(&self, deletions: Vec<Deletions>) -> Result<(), Error> {
-        for channel_deletions in deletions.into_iter().map(Arc::new) {
-            let prune_batch = |channel_deletions: Arc<Deletions>| {
-                self.run_on(&self.writer, move |index| index.prune(&channel_deletions))
-            };
-            while prune_batch(channel_deletions.clone()).await? {}
-        }
-        Ok(())
-    }
-
-    /// Rewrites the index files, so that they no longer contain the words of removed messages.
-    ///
-    /// # Errors
-    /// Returns an error if disk space is low or the index cannot be written.
+    /// Returns an error if the free disk space is less than the size of the index, or if the index cannot be written.
     pub async fn compact(&self) -> Result<(), Error> {
         self.check_space()?;
-        self.run_on(&self.writer, Index::compact).await
+        // 0 means that the free space is unknown.
+        let free_bytes = self.storage.upgrade().map_or(0, |storage| storage.space_status().1);
+        if (1..self.index.disk_bytes()).contains(&free_bytes) {
+            return Err(Error::NoSpaceToCompact(self.index.disk_bytes()));
+        }
+        let (guard, wakeup) = (self.maintenance_lock.clone().lock_owned().await, self.maintenance_wakeup.clone());
+        self.run_on(&self.writer, move |index| {
+            let _guard = guard;
+            wakeup.notify_one();
+            index.compact()
+        })
+        .await
     }
 
     /// Runs the maintenance loop until shutdown.
@@ -194,8 +190,8 @@ impl Search {
             }
             Some(None) => {
                 // No rebuild is running.
-                let more = self.run_on(&self.writer, |index| index.remove_expired(super::now_ms())).await?;
-                return Ok(if more { Duration::ZERO } else { limits::EXPIRY_INTERVAL });
+                self.run_scheduled_removals().await?;
+                return Ok(limits::MAINTENANCE_INTERVAL);
             }
         }
         Ok(Duration::ZERO)

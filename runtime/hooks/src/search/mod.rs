@@ -4,31 +4,39 @@
 //! accepted it. If search is disabled, this module creates no threads or files.
 
 mod cluster;
+mod deletions;
+mod entry;
 mod error;
 mod feed;
 mod find;
 mod index;
 pub mod limits;
+mod logs;
 mod maintenance;
-mod order;
 mod payload;
+mod postings;
 mod query;
-mod terms;
-mod words;
+mod scan;
+#[cfg(test)]
+mod tests;
+mod text;
 mod workers;
 
 pub use cluster::SearchRpc;
+pub use deletions::{PurgeProgress, Residue, Subject};
+pub use entry::CONTENT_FIELD;
 pub use error::Error;
 pub use find::{Hits, Matches};
 pub use index::Index;
 pub use maintenance::Backlog;
 pub use query::Query;
-pub use terms::CONTENT_FIELD;
 pub use wukong_client::search::{ROUTE, Status};
 
 use crate::hub::default_name;
 use crate::{ConfigSource, Hub};
 use cluster::ClusterIndexes;
+use rusqlite::Connection;
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -37,7 +45,7 @@ use tokio::sync::{Notify, Semaphore};
 use workers::WorkerPool;
 use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::error::Refusal;
-use wukong_api::ids::Receiver;
+use wukong_api::ids::{ChannelKey, Receiver};
 use wukong_net::cluster::Cluster;
 use wukong_net::shards::{ShardApi, Shards};
 use wukong_storage::Storage;
@@ -61,6 +69,8 @@ pub struct Search {
     corrupt: AtomicBool,
     /// The error of the last maintenance step, or empty if it succeeded.
     maintenance_error: Mutex<String>,
+    /// The channels in which a query has found deleted messages. The maintenance task removes these messages.
+    scheduled_removals: Mutex<BTreeSet<ChannelKey>>,
 }
 
 impl Search {
@@ -88,6 +98,7 @@ impl Search {
             maintenance_wakeup: Arc::default(),
             corrupt: AtomicBool::new(false),
             maintenance_error: Mutex::default(),
+            scheduled_removals: Mutex::default(),
         });
         search.receivers().iter().for_each(|(to, name)| hub.register(*to, name, search.clone()));
         hub.configure(ConfigSource::Search, feed::hook_config(&search));
@@ -133,6 +144,14 @@ impl Search {
             self.maintenance_wakeup.notify_one();
         }
         result
+    }
+
+    /// Runs `read` for a maintenance operation. It uses the writer thread, so that it does not compete with queries.
+    async fn read_index<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Connection) -> rusqlite::Result<T> + Send + 'static,
+    ) -> Result<T, Error> {
+        self.run_on(&self.writer, |index| index.read(|db| Ok(read(db)?))).await
     }
 
     /// Sends a request to the shards and returns a future for the response. The request is sent immediately, before the

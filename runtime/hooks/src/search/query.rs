@@ -1,23 +1,13 @@
-//! Translates a search query into expressions for FTS5 (SQLite's full-text search), runs them against the index and
-//! highlights the results. Only messages that the user may read are returned or counted.
+//! A search query: its conditions, and the highlighting of its results.
 
-use super::terms::{self, Field};
-use super::words::{Phrase, highlight};
-use super::{Error, limits, order, payload};
-use rusqlite::{Connection, Row, params};
+use super::entry::{CONTENT_FIELD, Entry, Field, name_hash};
+use super::payload;
+use super::text::{highlight, parse_terms};
 use serde_json::Value;
-use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 use std::ops::RangeInclusive;
-use std::time::Instant;
-use wukong_api::ids::{ChannelKey, kind};
+use wukong_api::ids::ChannelKey;
 use wukong_proto::Text;
-
-/// Selects the matches in a rowid range. `CROSS JOIN` forces SQLite to use the FTS5 table as the outer loop, so the
-/// rows are returned newest first without a sort.
-const MATCHES_SQL: &str = "SELECT m.id, m.channel, m.seq, m.second, m.bytes, m.expires_ms, m.audience, m.message_id
-    FROM terms CROSS JOIN messages m ON m.id = terms.rowid
-    WHERE terms MATCH ? AND terms.rowid >= ? AND terms.rowid <= ? ORDER BY terms.rowid DESC";
 
 /// A search on behalf of one user. A message must match every filter that is not empty.
 #[derive(Clone, Debug)]
@@ -44,21 +34,41 @@ pub struct Query {
     pub limit: usize,
 }
 
-/// The location of a matching message.
-#[derive(Clone, Debug)]
-pub(super) struct Match {
-    pub message_id: i64,
-    /// The sort key for the arrival time. See [`order::base_rowid`].
-    pub base_rowid: i64,
-    pub channel: ChannelKey,
-    pub seq: u64,
-    /// The approximate size in bytes of the message and its streamed text.
-    pub bytes: usize,
+/// The conditions of a [`Query`], in the form in which they are compared with index entries.
+pub(super) struct Filter {
+    /// Pairs of a [`Field::label`] and the terms that the field must contain. Unless the list is empty, at least one
+    /// pair must match.
+    pub field_terms: Vec<(String, Vec<String>)>,
+    /// A term that every match contains, or empty if there is none. SQLite uses it to skip most other entries early.
+    pub required_term: String,
+    /// The accepted payload types. Empty accepts any type.
+    pub payload_types: Vec<i64>,
+    /// The [`name_hash`] of the required sender. `None` accepts any sender.
+    pub sender: Option<i64>,
+    /// The [`name_hash`] of the required topic. `None` accepts any topic.
+    pub topic: Option<i64>,
+    /// The accepted range of message timestamps, in Unix seconds.
+    pub time_range_secs: RangeInclusive<i64>,
+    /// The [`name_hash`] of the user who searches.
+    user: i64,
+    /// The current time in Unix milliseconds. Messages that expired earlier do not match.
+    now_ms: u64,
 }
 
-fn join_terms(parts: impl Iterator<Item = String>, operator: &str) -> Option<String> {
-    let parts: Vec<String> = parts.collect();
-    (!parts.is_empty()).then(|| format!("({})", parts.join(operator)))
+impl Filter {
+    /// Returns `true` if the entry meets all conditions, is not expired, and has no audience that excludes the user.
+    pub fn accepts(&self, entry: &Entry) -> bool {
+        let has_terms = |(label, terms): &(String, Vec<String>)| {
+            terms.iter().all(|term| entry.strings().any(|(field, text)| field == label && text.contains(term.as_str())))
+        };
+        self.time_range_secs.contains(&entry.second)
+            && entry.expires_ms.is_none_or(|expires_ms| expires_ms >= self.now_ms)
+            && entry.is_visible_to(self.user)
+            && self.sender.is_none_or(|sender| sender == entry.sender)
+            && self.topic.is_none_or(|topic| Some(topic) == entry.topic)
+            && (self.payload_types.is_empty() || entry.payload_type.is_some_and(|t| self.payload_types.contains(&t)))
+            && (self.field_terms.is_empty() || self.field_terms.iter().any(has_terms))
+    }
 }
 
 impl Query {
@@ -71,17 +81,17 @@ impl Query {
     pub fn highlight(&self, payload: &[u8], paths: &BTreeSet<String>) -> Option<String> {
         paths.first()?;
         let field = |path: &str| Field::PAYLOAD.child(path);
-        let mut phrases_by_field: HashMap<Field, Vec<Phrase>> = HashMap::new();
+        let mut terms_by_field: HashMap<Field, Vec<String>> = HashMap::new();
         for (path, text) in &self.field_texts {
-            phrases_by_field.entry(field(path)).or_default().extend(Phrase::parse_query(text));
+            terms_by_field.entry(field(path)).or_default().extend(parse_terms(text));
         }
-        let phrases = |field| phrases_by_field.get(&field).map_or(&[][..], Vec::as_slice);
+        let terms = |field| terms_by_field.get(&field).map_or(&[][..], Vec::as_slice);
         // Decode lossily. A backend may parse the JSON even if it contains invalid UTF-8, so the strings of such a
         // payload must be escaped too.
         let json = String::from_utf8_lossy(payload);
         if !payload::is_object(&json) {
-            let text = std::str::from_utf8(payload).ok().filter(|_| paths.contains(terms::CONTENT_FIELD))?;
-            return Some(highlight(text, phrases(field(terms::CONTENT_FIELD))));
+            let text = std::str::from_utf8(payload).ok().filter(|_| paths.contains(CONTENT_FIELD))?;
+            return Some(highlight(text, terms(field(CONTENT_FIELD))));
         }
         let fields: Vec<Field> = paths.iter().map(|path| field(path)).collect();
         let child_field = |(object, is_html): (Field, bool), name: &str| {
@@ -91,7 +101,7 @@ impl Query {
         let (mut output, mut copied_to) = (String::new(), 0);
         payload::visit_strings(&json, (Field::PAYLOAD, false), child_field, |(field, is_html), literal| {
             if is_html {
-                let html = highlight(&literal.text, if literal.is_key { &[] } else { phrases(field) });
+                let html = highlight(&literal.text, if literal.is_key { &[] } else { terms(field) });
                 output.extend([&json[copied_to..literal.range.start], &Value::from(html).to_string()]);
                 copied_to = literal.range.end;
             }
@@ -99,141 +109,27 @@ impl Query {
         (copied_to > 0).then(|| output + &json[copied_to..])
     }
 
-    /// Returns the FTS5 expressions that must all match. Returns `None` if the query has search text but the text
-    /// contains no word. In that case, nothing can match.
-    fn conditions(&self) -> Option<Vec<String>> {
-        let mut conditions = Vec::new();
-        if !self.field_texts.is_empty() {
-            let field_condition = |(path, text): &(String, String)| {
-                join_terms(Phrase::parse_query(text).iter().map(|phrase| terms::phrase(path, phrase)), " AND ")
-            };
-            conditions.push(join_terms(self.field_texts.iter().filter_map(field_condition), " OR ")?);
+    /// Returns the conditions of the query at the time `now_ms`. Returns `None` if the query has search text but the
+    /// text contains no term. In that case, nothing can match.
+    pub(super) fn filter(&self, now_ms: u64) -> Option<Filter> {
+        let parse = |(path, text): &(String, String)| (Field::PAYLOAD.child(path).label(), parse_terms(text));
+        let field_terms: Vec<_> = self.field_texts.iter().map(parse).filter(|(_, terms)| !terms.is_empty()).collect();
+        if field_terms.is_empty() && !self.field_texts.is_empty() {
+            return None;
         }
-        conditions.extend(join_terms(self.payload_types.iter().copied().map(terms::payload_type), " OR "));
-        conditions.extend((!self.from_uid.is_empty()).then(|| terms::sender(&self.from_uid)));
-        conditions.extend((!self.topic.is_empty()).then(|| terms::topic(&self.topic)));
-        Some(conditions)
-    }
-
-    /// Returns the *scope* of a channel: an FTS5 term under which all messages of the channel are indexed.
-    ///
-    /// Unless the query names a channel, all two-party channels of the user (such as person channels) share one scope.
-    /// Within one query, a message belongs to at most one scope, so it cannot be found twice.
-    fn scope_term(&self, channel: &ChannelKey) -> String {
-        let is_participant = kind::pair(channel).is_some_and(|(a, b)| a == &*self.uid || b == &*self.uid);
-        if is_participant && self.channel.is_none() { terms::participant(&self.uid) } else { terms::channel(channel) }
-    }
-
-    /// Returns the newest matches: at most `MATCH_COUNT_MAX`, or more if the requested page needs them. `readable`
-    /// lists the channels to search, each with the seq above which the user may read.
-    pub(super) fn run(
-        &self,
-        db: &Connection,
-        readable: &[(ChannelKey, u64)],
-        deadline: Instant,
-    ) -> Result<Vec<Match>, Error> {
-        let periods =
-            [self.time_range_secs.start(), self.time_range_secs.end()].map(|second| second / limits::PERIOD_SECONDS);
-        let mut select_rowid_range =
-            db.prepare_cached("SELECT min(lowest), max(highest) FROM periods WHERE period BETWEEN ? AND ?")?;
-        let rowid_range = select_rowid_range.query_row(periods, |row| Ok(Option::zip(row.get(0)?, row.get(1)?)))?;
-        let Some((conditions, rowid_range)) = self.conditions().zip(rowid_range) else { return Ok(Vec::new()) };
-        let mut scan = Scan {
-            query: self,
-            readable: readable.iter().map(|entry| (terms::channel_hash(&entry.0), entry)).collect(),
-            user_hash: terms::user_hash(&self.uid),
-            now_ms: super::now_ms(),
-            deadline,
-            limit: limits::MATCH_COUNT_MAX.max(self.skip + self.limit + 1),
-            rowid_range,
-            matches: Vec::new(),
-        };
-        let scopes: BTreeSet<String> = readable.iter().map(|(channel, _)| self.scope_term(channel)).collect();
-        let scopes = Vec::from_iter(scopes);
-        // If there are too many scopes for one SQL statement, first try a statement without scopes. It scans a limited
-        // number of matches from all channels, and skips in memory those that the user may not read. This is cheaper
-        // for a rare word, or for a user who can read a large part of all messages. If the scan reaches its limit, the
-        // statements with scopes continue where it stopped.
-        if scopes.len() > limits::SCOPES_PER_STATEMENT_MAX
-            && !conditions.is_empty()
-            && scan.collect(db, &conditions.join(" AND "), scopes.len() * limits::MATCHES_PER_SCOPE)?
-        {
-            return Ok(scan.finish());
-        }
-        for scopes in scopes.chunks(limits::SCOPES_PER_STATEMENT_MAX) {
-            let clauses: Vec<String> =
-                conditions.iter().cloned().chain(join_terms(scopes.iter().cloned(), " OR ")).collect();
-            scan.collect(db, &clauses.join(" AND "), usize::MAX)?;
-        }
-        Ok(scan.finish())
-    }
-}
-
-/// The state of a query that runs as one or more SQL statements.
-struct Scan<'a> {
-    query: &'a Query,
-    /// The channels that the user may read, by channel hash. Each has the seq above which the user may read.
-    readable: HashMap<i64, &'a (ChannelKey, u64)>,
-    user_hash: [u8; 8],
-    now_ms: u64,
-    deadline: Instant,
-    /// The number of matches to return.
-    limit: usize,
-    /// The lowest and highest rowid that still need to be scanned.
-    rowid_range: (i64, i64),
-    /// The matches so far. There can be more than `limit` of them, because all matches of the oldest millisecond are
-    /// kept. Their order within that millisecond is not known until `finish` sorts them.
-    matches: Vec<Match>,
-}
-
-impl Scan<'_> {
-    /// Adds the newest visible matches of an FTS5 expression to `self.matches`. Returns `false` if the scan stopped
-    /// early, after `row_limit` rows. In that case, later calls scan only the rows that this call did not reach.
-    fn collect(&mut self, db: &Connection, expression: &str, row_limit: usize) -> Result<bool, Error> {
-        if Instant::now() >= self.deadline {
-            return Err(Error::Timeout);
-        }
-        let mut statement = db.prepare_cached(MATCHES_SQL)?;
-        let mut rows = statement.query(params![expression, self.rowid_range.0, self.rowid_range.1])?;
-        let (target_len, mut rows_scanned) = (self.matches.len() + self.limit, 0);
-        while let Some(row) = rows.next()? {
-            let rowid: i64 = row.get(0)?;
-            // Stop after `limit` new matches, but only when the millisecond of the oldest one has been scanned
-            // completely.
-            if self.matches.get(target_len - 1).is_some_and(|oldest| rowid < oldest.base_rowid) {
-                break;
-            }
-            if rows_scanned == row_limit {
-                self.rowid_range.1 = rowid;
-                return Ok(false);
-            }
-            rows_scanned += 1;
-            self.matches.extend(self.match_if_visible(row)?);
-        }
-        self.matches.sort_by_key(|hit| Reverse(hit.base_rowid));
-        if let Some(oldest) = self.matches.get(self.limit - 1) {
-            self.rowid_range.0 = oldest.base_rowid;
-            self.matches.retain(|hit| hit.base_rowid >= self.rowid_range.0);
-        }
-        Ok(true)
-    }
-
-    fn finish(self) -> Vec<Match> {
-        let mut matches = order::sort_newest_first(self.matches);
-        matches.truncate(self.limit);
-        matches
-    }
-
-    fn match_if_visible(&self, row: &Row) -> rusqlite::Result<Option<Match>> {
-        let Some((channel, floor_seq)) = self.readable.get(&row.get::<_, i64>(1)?) else { return Ok(None) };
-        let (rowid, _, seq, second, bytes, expires_ms, audience): (_, i64, u64, i64, _, Option<u64>, Option<Vec<u8>>) =
-            row.try_into()?;
-        let is_visible = seq > *floor_seq
-            && self.query.time_range_secs.contains(&second)
-            && expires_ms.is_none_or(|expires_at| expires_at >= self.now_ms)
-            && audience
-                .is_none_or(|user_hashes| user_hashes.chunks(self.user_hash.len()).any(|hash| hash == self.user_hash));
-        let (message_id, base_rowid) = (row.get(7)?, order::base_rowid_of(rowid));
-        Ok(is_visible.then(|| Match { message_id, base_rowid, channel: channel.clone(), seq, bytes }))
+        let all_terms = field_terms.iter().flat_map(|(_, terms)| terms);
+        let required_terms = all_terms.filter(|term| field_terms.iter().all(|(_, terms)| terms.contains(*term)));
+        let required_term = required_terms.max_by_key(|term| term.len()).cloned().unwrap_or_default();
+        let hash = |name: &str| (!name.is_empty()).then(|| name_hash(name));
+        Some(Filter {
+            field_terms,
+            required_term,
+            payload_types: self.payload_types.clone(),
+            sender: hash(&self.from_uid),
+            topic: hash(&self.topic),
+            time_range_secs: self.time_range_secs.clone(),
+            user: name_hash(&self.uid),
+            now_ms,
+        })
     }
 }

@@ -112,13 +112,16 @@ pub fn mask_url(url: &str) -> String {
 
 /// Decodes percent-encoding. A `%` that is not followed by two hex digits is kept unchanged.
 pub(super) fn percent_decode(text: &str) -> Vec<u8> {
-    let mut parts = text.split('%');
-    let mut bytes = Vec::from(parts.next().unwrap_or_default());
-    for part in parts {
-        let escaped = part.split_at_checked(2).and_then(|(hex, rest)| Some((u8::from_str_radix(hex, 16).ok()?, rest)));
-        let (byte, rest) = escaped.unwrap_or((b'%', part));
-        bytes.push(byte);
-        bytes.extend_from_slice(rest.as_bytes());
+    percent_encoding::percent_decode_str(text).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn password_keeps_percent_sign_without_two_hex_digits() {
+        let address = Address::http("http://ann:a%+1%2%41%25@backend/").unwrap();
+        assert_eq!(address.credentials.unwrap(), b"ann:a%+1%2A%");
     }
-    bytes
 }

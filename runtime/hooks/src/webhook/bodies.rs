@@ -74,6 +74,10 @@ struct StreamEnd<'a> {
     subscribers: Vec<&'a str>,
     event_key: &'a str,
     stream_status: &'static str,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    incomplete: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    visibility: Option<&'static str>,
     text: String,
     snapshot: Option<&'a RawValue>,
 }
@@ -118,7 +122,7 @@ impl BodyOptions {
 
     fn write_item(&self, out: &mut Vec<u8>, item: &HookItem) -> io::Result<()> {
         let body = match item {
-            HookItem::Stored { channel, record } => return write_stored(out, channel, record),
+            HookItem::Stored { channel, record, .. } => return write_stored(out, channel, record),
             HookItem::Offline { channel, record, to: recipients } => {
                 let mut message = Message::new(record, &channel.id, channel.kind);
                 // `Message::new` hides the uid of the system account, but `msg.offline` includes it.
@@ -177,6 +181,8 @@ fn stream_end(ended: &EndedStream) -> StreamEnd<'_> {
         subscribers: ended.audience.iter().map(Text::as_str).collect(),
         event_key: &ended.event_key,
         stream_status: ended.status.name(),
+        incomplete: ended.incomplete,
+        visibility: ended.private.then_some("private"),
         text: parse_text(&ended.snapshot).map(|text| text.to_string()).unwrap_or_default(),
         snapshot: serde_json::from_slice(&ended.snapshot).ok(),
     }

@@ -35,6 +35,7 @@ pub fn send_check_request(send: &SendCheck) -> Value {
     let device = send.device.as_ref().map(|d| {
         json!({
             "conn_id": connection_id(d.conn),
+            "conn_id_str": connection_id(d.conn).to_string(),
             "device_id": d.id.as_str(),
             "device_flag": d.flag,
             "device_level": d.level,

@@ -6,15 +6,18 @@ use super::settings::Settings;
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::Uri;
-use hyper_rustls::{ConfigBuilderExt, HttpsConnector};
+use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::{self, connect::HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
-use rustls::pki_types::{CertificateDer, pem::PemObject};
-use rustls::{ClientConfig, RootCertStore};
-use std::path::Path;
+use rustls::ClientConfig;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tonic::codegen::{BoxFuture, Service, StdError};
+use wukong_client::tls::{self, Verifier};
+use wukong_net::tls::read_certificates;
+
+/// The setting that holds the trusted certificates.
+const CA_SETTING: &str = "webhook.caFile";
 
 /// An HTTP client with a connection pool. It resends a request only if the connection closed before any part of the
 /// request was written.
@@ -23,32 +26,19 @@ pub type Client = legacy::Client<Connector, Full<Bytes>>;
 /// Builds the TLS configuration. It trusts the certificates in `webhook.caFile` if that is set, and otherwise the
 /// system's root certificates. The system's roots are not loaded if no backend uses TLS.
 pub fn tls_config(settings: &Settings) -> Result<ClientConfig, String> {
-    #[allow(deprecated, reason = "ring has no post-quantum key exchange, but other providers build too slowly")]
-    let provider = rustls::crypto::ring::default_provider();
-    let builder = ClientConfig::builder_with_provider(provider.into())
-        .with_safe_default_protocol_versions()
-        .map_err(|e| format!("failed to set up TLS: {e}."))?;
-    let builder = match &settings.ca_file {
-        Some(path) => builder.with_root_certificates(load_root_certs(path).map_err(|e| {
-            format!("cannot use webhook.caFile {}: {e}. Specify a file with PEM certificates.", path.display())
-        })?),
-        None if settings.receivers.iter().any(|(address, _)| address.has_tls()) => {
-            builder.with_native_roots().map_err(|e| {
-                format!("cannot call a backend over TLS: {e}. Install ca-certificates, or set webhook.caFile.")
-            })?
-        }
-        // No backend uses TLS, so the system does not need to have root certificates.
-        None => builder.with_root_certificates(RootCertStore::empty()),
+    let Some(path) = &settings.ca_file else {
+        return tls::client_config(settings.receivers.iter().any(|(address, _)| address.has_tls()))
+            .map_err(|e| format!("cannot call a backend over TLS: {e}, or set {CA_SETTING}."));
     };
-    Ok(builder.with_no_client_auth())
+    read_certificates(path)
+        .and_then(|certificates| Verifier::new(certificates).map_err(|e| e.to_string()))
+        .and_then(Verifier::into_client_config)
+        .map_err(|e| format!("cannot use {CA_SETTING} {}: {e}.", path.display()))
 }
 
-fn load_root_certs(path: &Path) -> Result<RootCertStore, StdError> {
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_file_iter(path)? {
-        roots.add(certificate?)?;
-    }
-    if roots.is_empty() { Err("the file contains no certificate".into()) } else { Ok(roots) }
+/// Returns the innermost cause of a failed call. For a TLS error, the text includes the remedy.
+pub fn describe_error(error: &(dyn std::error::Error + 'static)) -> String {
+    tls::describe_error(error, CA_SETTING)
 }
 
 /// Builds a client. `concurrency` only caps the number of idle connections, not the number of calls. `timeout` is the

@@ -1,7 +1,7 @@
 //! Makes a single call to a backend over HTTP or gRPC, and classifies failures (webhooks-and-config 1.3, 1.4).
 
 use super::address::{Address, Protocol, percent_decode};
-use super::connect::Client;
+use super::connect::{Client, describe_error};
 use super::grpc;
 use super::limits::{DRAIN_TIMEOUT, EXCERPT_CHARS_MAX, RESPONSE_BYTES_MAX};
 use super::settings::Secret;
@@ -50,8 +50,7 @@ impl CallFailure {
 
     /// Creates a failure from the root cause of `error`. The outer errors are too generic to help an operator.
     fn from_error(context: &str, error: &(dyn Error + 'static)) -> Self {
-        let cause = std::iter::successors(Some(error), |&e| e.source()).last().unwrap_or(error);
-        Self::new(format!("{context}: {cause}"))
+        Self::new(format!("{context}: {}", describe_error(error)))
     }
 }
 

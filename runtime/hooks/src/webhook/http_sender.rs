@@ -52,7 +52,8 @@ impl HttpSender {
             request.headers_mut().insert(header::AUTHORIZATION, basic.parse()?);
         }
         let exchange = async {
-            let (head, body) = self.client.request(request.map(Full::new)).await?.into_parts();
+            let response = self.client.request(request.map(Full::new)).await;
+            let (head, body) = response.map_err(|e| connect::describe_error(&e))?.into_parts();
             Ok(Response::from_parts(head, Limited::new(body, response_bytes_max).collect().await?.to_bytes()))
         };
         tokio::time::timeout(self.timeout, exchange).await?

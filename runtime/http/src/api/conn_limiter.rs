@@ -5,6 +5,7 @@
 //! times. A busy connection is never evicted. Idle time counts from the last response, or from the time of the accept
 //! if there has been no response. A partial request does not reset the idle time.
 
+use crate::auth::ManagerClient;
 use slab::Slab;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -83,7 +84,13 @@ impl ConnLimiter {
                 evicted,
                 evict_signal: evict_signal.clone(),
             });
-            return Some(ConnPermit { peer, limiter: self.clone(), key, evict_signal });
+            return Some(ConnPermit {
+                peer,
+                manager_client: ManagerClient::default(),
+                limiter: self.clone(),
+                key,
+                evict_signal,
+            });
         }
         if !conns.iter().any(|(_, conn)| conn.evicted)
             && let Some(key) = self.pick_victim(&conns)
@@ -147,6 +154,8 @@ fn majority<I: Iterator<Item = Network>>(networks: impl Fn() -> I) -> Option<Net
 pub struct ConnPermit {
     /// The client's IP address.
     pub peer: IpAddr,
+    /// The client that may keep using the manager token on this connection while its address is throttled.
+    pub manager_client: ManagerClient,
     limiter: Arc<ConnLimiter>,
     key: usize,
     evict_signal: Arc<Notify>,

@@ -44,6 +44,11 @@ fn parse_json(body: &[u8]) -> Result<Json<'_>, HttpError> {
     Json::parse(body).map_err(|e| HttpError::new(format!("the body is not valid JSON: {e}")))
 }
 
+/// Returns `true` if `name` is a spelling of the field or query parameter `dry_run`.
+pub fn is_dry_run(name: &str) -> bool {
+    ["dry_run", "dryrun", "dry-run"].iter().any(|spelling| spelling.eq_ignore_ascii_case(name))
+}
+
 /// Parses a body that is a JSON array of at most `limit` strings. `null` is read as an empty array.
 ///
 /// # Errors
@@ -112,9 +117,30 @@ impl<'a> Fields<'a> {
     /// Parses a request body. `null` is read as an empty object.
     ///
     /// # Errors
-    /// Fails if the body is empty, is not a JSON object, or has more than `FIELDS_MAX` fields.
+    /// Fails if the body is empty, is not a JSON object, or has more than `FIELDS_MAX` fields. Also fails if it asks
+    /// for a dry run, because a route that ignored that field would make a change that the caller does not expect.
     pub fn parse(body: &'a [u8]) -> Result<Self, HttpError> {
-        Self::from_json("the body", parse_json(body)?)
+        let fields = Self::from_json("the body", parse_json(body)?)?;
+        if fields.0.iter().any(|(name, value)| is_dry_run(name) && !value.is_null() && value.boolean() != Some(false)) {
+            return Err(HttpError::new("this route does not support dry_run; omit the field to make the change"));
+        }
+        Ok(fields)
+    }
+
+    /// Parses the body of a request that cannot be undone. `allowed` holds the lists of the route's fields.
+    ///
+    /// # Errors
+    /// Fails if the body is not a JSON object, or has a field that is `null` or not allowed.
+    pub fn parse_strict(body: &'a [u8], allowed: &[&[&str]]) -> Result<Self, HttpError> {
+        let (fields, allowed) = (Self::from_json("the body", parse_json(body)?)?, allowed.concat());
+        if let Some(name) = fields.names().find(|name| !allowed.iter().any(|k| k.eq_ignore_ascii_case(name))) {
+            let allowed = if allowed.is_empty() { "no fields".to_owned() } else { allowed.join(", ") };
+            return Err(HttpError::new(format!("unknown field {name:.64}; this route accepts {allowed}")));
+        }
+        if let Some(name) = fields.names().find(|name| !fields.has(name)) {
+            return Err(HttpError::new(format!("{name} must not be null; set a value or omit the field")));
+        }
+        Ok(fields)
     }
 
     fn from_json(name: &str, value: Json<'a>) -> Result<Self, HttpError> {
@@ -149,7 +175,7 @@ impl<'a> Fields<'a> {
         self.get(name).map_or_else(|| Ok(Self::default()), |value| Self::from_json(name, value))
     }
 
-    fn array<T>(
+    pub(super) fn array<T>(
         &self,
         name: &str,
         limit: usize,
@@ -197,7 +223,7 @@ impl<'a> Fields<'a> {
     ///
     /// An exact match of the name takes precedence over a case-insensitive match. Among case-insensitive matches, the
     /// name that sorts first wins. If that name is repeated, its last value is used.
-    fn get(&self, name: &str) -> Option<Json<'a>> {
+    pub(super) fn get(&self, name: &str) -> Option<Json<'a>> {
         let candidates = self.0.iter().filter(|(key, _)| key.eq_ignore_ascii_case(name));
         let (_, value) = candidates.max_by(|(a, _), (b, _)| (a == name).cmp(&(b == name)).then_with(|| b.cmp(a)))?;
         (!value.is_null()).then_some(*value)
@@ -229,6 +255,14 @@ impl<'a> Fields<'a> {
         match self.get(name) {
             None => Ok(0),
             Some(value) => value.number().and_then(|n| n.as_i64()).ok_or_else(|| type_error(name, "an integer")),
+        }
+    }
+
+    /// Returns an integer that may exceed 2^53, and that may therefore also be given as a decimal string.
+    pub fn large_i64(&self, name: &str) -> Result<i64, HttpError> {
+        match self.get(name).and_then(Json::string) {
+            Some(digits) => digits.parse().map_err(|_| type_error(name, "an integer or a string with its digits")),
+            None => self.i64(name),
         }
     }
 

@@ -21,6 +21,11 @@ impl<'a> Json<'a> {
         serde_json::from_slice::<&RawValue>(text).map(|raw| Self(raw.get()))
     }
 
+    /// Returns the JSON text of the value.
+    pub const fn as_text(self) -> &'a str {
+        self.0
+    }
+
     pub fn is_null(self) -> bool {
         self.0 == "null"
     }

@@ -1,12 +1,14 @@
 //! Builds the router and the middleware that every request passes through: the cross-origin check, CORS, authentication
 //! and reading the body. Also handles unknown paths and methods.
 //!
-//! Requests authenticate with the *manager token*, a shared secret in the `token` header. If no manager token is
+//! Requests authenticate with the *manager token*, a shared secret that [`crate::auth`] checks. If no manager token is
 //! configured, the *cross-origin check* keeps web pages of other origins from calling the API through a browser.
 
 use super::conn_limiter::ConnPermit;
+use super::input::is_dry_run;
 use super::response::{self, HttpError};
 use super::{Api, routes};
+use crate::auth::{self, AuthError, Token};
 use crate::metrics::Metric;
 use axum::Router;
 use axum::body::Body;
@@ -18,10 +20,7 @@ use axum::response::{IntoResponse, Response};
 use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
-use subtle::ConstantTimeEq;
 use wukong_util::access::{CrossOriginError, INVALID_HEADER, OriginHeaders};
-use wukong_util::sync::lock;
 
 /// Paths that need no token: the health probes and the API documentation. The documentation reveals nothing private,
 /// because it is the same on every server.
@@ -31,6 +30,12 @@ const PUBLIC_PATHS: [&str; 5] = ["/health", "/healthz", "/readyz", "/docs", "/op
 const ROUTE_PATH: &str = "/route";
 /// The prefix of the routes for load generators, which can have their own token.
 const BENCH_PREFIX: &str = "/bench/v1/";
+/// The only path that the metrics token allows.
+pub(crate) const METRICS_PATH: &str = "/metrics";
+
+/// A request extension that marks a request as authorized by the console. Such a request needs no token.
+#[derive(Clone, Copy)]
+pub(crate) struct Authorized;
 
 /// The request headers that CORS allows. The list is the same as upstream's.
 const ALLOW_HEADERS: &str = "Content-Type, Authorization, Content-Length, Accept-Encoding, X-CSRF-Token, token, \
@@ -95,13 +100,13 @@ fn method_not_allowed(endpoints: &[(Method, &'static str)], request: &Request) -
 }
 
 /// Checks the origin and the token, responds to CORS preflight requests, and adds the CORS headers.
-async fn check_access(State(api): State<Arc<Api>>, request: Request, next: Next) -> Response {
+async fn check_access(State(api): State<Arc<Api>>, mut request: Request, next: Next) -> Response {
     api.counters.requests.fetch_add(1, Ordering::Relaxed);
     let cross_origin_error = check_origin(&api, &request).err();
     let mut response = match &cross_origin_error {
         Some(error) => with_connection_close(reject_cross_origin(&api, error)),
         None if request.method() == Method::OPTIONS => response::empty(StatusCode::NO_CONTENT),
-        None => match authenticate(&api, &request) {
+        None => match authenticate(&api, &mut request) {
             Ok(()) => next.run(request).await,
             Err(rejection) => with_connection_close(*rejection),
         },
@@ -109,6 +114,7 @@ async fn check_access(State(api): State<Arc<Api>>, request: Request, next: Next)
     if !response.status().is_success() {
         api.counters.refused.fetch_add(1, Ordering::Relaxed);
     }
+    routes::add_restore_epoch(&api, &mut response);
     // A rejected origin gets no CORS headers, so that the browser does not let the page read the response.
     if cross_origin_error.is_none() {
         response.headers_mut().extend(CORS_HEADERS);
@@ -128,7 +134,7 @@ fn with_connection_close(mut response: Response) -> Response {
 fn check_origin(api: &Api, request: &Request) -> Result<(), CrossOriginError> {
     let (uri, headers) = (request.uri(), request.headers());
     let path = uri.path();
-    if api.manager_token.is_some()
+    if api.auth.has(Token::Manager)
         || PUBLIC_PATHS.contains(&path)
         || path.strip_suffix('/').unwrap_or(path) == ROUTE_PATH
     {
@@ -149,43 +155,47 @@ fn reject_cross_origin(api: &Api, error: &CrossOriginError) -> Response {
     HttpError::with_code(StatusCode::FORBIDDEN, error.to_string()).into_response()
 }
 
-/// Checks the manager token, if one is configured. `PUBLIC_PATHS` do not require it. If a bench token is configured,
-/// the bench routes require that token instead.
-fn authenticate(api: &Api, request: &Request) -> Result<(), Box<Response>> {
-    let (path, headers) = (request.uri().path(), request.headers());
-    let header_bytes = |name: &str| headers.get(name).map(HeaderValue::as_bytes).unwrap_or_default();
-    // Compare in constant time, so that timing does not reveal where the tokens differ.
-    let tokens_match = |a: &str, b: &[u8]| bool::from(a.as_bytes().ct_eq(b));
-    if let Some(expected) =
-        api.settings.bench.as_ref().and_then(|bench| bench.token.as_ref()).filter(|_| path.starts_with(BENCH_PREFIX))
-    {
-        let bearer = header_bytes("authorization").strip_prefix(b"Bearer ").unwrap_or_default();
-        let error_body = || json!({"error": "the Authorization header must be `Bearer <value of bench.apiToken>`"});
-        return match tokens_match(expected, bearer) {
-            true => Ok(()),
-            false => Err(Box::new(response::json(StatusCode::UNAUTHORIZED, &error_body()))),
-        };
+/// Checks the manager token, if one is configured. `PUBLIC_PATHS` do not require it, and `/metrics` also accepts the
+/// metrics token. If a bench token is configured, the bench routes require that token instead.
+fn authenticate(api: &Api, request: &mut Request) -> Result<(), Box<Response>> {
+    let path = request.uri().path();
+    if path.starts_with(BENCH_PREFIX) && api.auth.has(Token::Bench) {
+        return authenticate_bench(api, request);
     }
-    let Some(expected) = &api.manager_token else { return Ok(()) };
-    if tokens_match(expected, header_bytes("token")) {
-        if let Some(permit) = conn_permit(request) {
-            permit.mark_authenticated();
-        }
+    if !api.auth.has(Token::Manager)
+        || PUBLIC_PATHS.contains(&path)
+        || request.extensions().get::<Authorized>().is_some()
+    {
         return Ok(());
     }
-    match PUBLIC_PATHS.contains(&path) {
-        true => Ok(()),
-        false => {
-            let problem = if headers.contains_key("token") { "is incorrect" } else { "is missing" };
-            let reason =
-                format!("the `token` header {problem}; it must match this server's managerToken (WK_MANAGERTOKEN)");
-            if let Some(peer) = conn_permit(request).map(|permit| permit.peer.to_canonical())
-                && lock(&api.auth_log_limiter).should_log(peer, Instant::now())
-            {
-                tracing::warn!(%peer, %reason, "HTTP API rejected an unauthenticated request");
-            }
-            Err(Box::new(HttpError::with_code(StatusCode::UNAUTHORIZED, reason).into_response()))
+    let reject = |error: HttpError| Box::new(error.into_response());
+    let caller = api.caller(request.extensions(), request.headers());
+    let Some(token) = auth::request_token(request.headers()) else {
+        api.auth.report_missing_token(caller.source);
+        return Err(reject(HttpError::bad_token("is missing")));
+    };
+    let kind =
+        api.auth.verify_token(&caller, token, &[Token::Manager, Token::Metrics]).map_err(|e| reject(e.into()))?;
+    if kind == Token::Metrics && path != METRICS_PATH {
+        return Err(reject(HttpError::metrics_only()));
+    }
+    if let Some(permit) = conn_permit(request) {
+        permit.mark_authenticated();
+    }
+    auth::remove_token(request.headers_mut());
+    Ok(())
+}
+
+fn authenticate_bench(api: &Api, request: &Request) -> Result<(), Box<Response>> {
+    let caller = api.caller(request.extensions(), request.headers());
+    let token = auth::bearer_token(request.headers()).ok_or(AuthError::Wrong);
+    match token.and_then(|token| api.auth.verify_token(&caller, token, &[Token::Bench])) {
+        Ok(_) => Ok(()),
+        Err(AuthError::Wrong) => {
+            let body = json!({"error": "the Authorization header must be `Bearer <value of bench.apiToken>`"});
+            Err(Box::new(response::json(StatusCode::UNAUTHORIZED, &body)))
         }
+        Err(error) => Err(Box::new(HttpError::from(error).into_response())),
     }
 }
 
@@ -198,6 +208,10 @@ fn conn_permit(request: &Request) -> Option<&Arc<ConnPermit>> {
 /// Reads the complete body, subject to the body budget, and then runs the handler.
 async fn read_body(State(api): State<Arc<Api>>, request: Request, next: Next) -> Response {
     let (parts, body) = request.into_parts();
+    // No route reads `dry_run` from the query. Ignoring it would make a change that the caller does not expect.
+    if parts.uri.query().is_some_and(|query| query.split('&').filter_map(|p| p.split('=').next()).any(is_dry_run)) {
+        return HttpError::new("dry_run is not a query parameter; put it in the JSON body").into_response();
+    }
     let content_length = parts.headers.get(header::CONTENT_LENGTH).and_then(|v| v.to_str().ok()?.parse().ok());
     match api.body_budget.read(body, content_length).await {
         // The reservation is held until the handler returns.

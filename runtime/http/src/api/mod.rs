@@ -9,6 +9,7 @@ mod conn_limiter;
 mod https;
 mod input;
 mod json;
+mod message_id;
 mod middleware;
 mod response;
 mod routes;
@@ -21,38 +22,39 @@ mod tests;
 pub use conn_limiter::CONNECTIONS_MAX;
 pub(crate) use conn_limiter::ConnPermit;
 pub use middleware::router;
+pub(crate) use middleware::{Authorized, METRICS_PATH};
 pub(crate) use response::HttpError;
 pub use routes::{HookContext, run_monitor, serve_node_rpc};
 pub use serve::{HEAD_TIMEOUT, serve};
 pub use startup::serve_during_startup;
 
+use crate::auth::{Authenticator, Caller, Revocations, SecretHash, Token};
 use crate::inspect::Inspector;
 use crate::metrics::Metric;
 use crate::monitor::Monitor;
 use crate::retention::Retention;
+use axum::http::{Extensions, HeaderMap};
 use body_budget::BodyBudget;
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use streaming::ResponseBudget;
 use wukong_api::ids::channel::MANAGER_UID;
-use wukong_backup::BackupSnapshots;
+use wukong_backup::{BackupSnapshots, RestoreHistory};
 use wukong_hooks::plugins::Plugins;
 use wukong_hooks::search::Search;
 use wukong_net::cluster::{Addresses, Cluster};
 use wukong_net::shards::ShardApi;
-use wukong_util::access::CrossOriginPolicy;
-use wukong_util::log_limiter::LogLimiter;
+use wukong_util::access::{CrossOriginPolicy, TrustedProxies};
 
 /// The state shared by all HTTP handlers.
 pub struct Api {
     /// The interface to this node's shards.
     pub core: Arc<dyn ShardApi>,
-    /// The token that requests must send in the `token` header. Health probes and the API documentation are exempt, and
-    /// so are the `/bench/v1` routes if they have their own token. `None` means that no `token` header is required.
-    pub manager_token: Option<String>,
+    /// Checks the tokens of requests. If it has no manager token, requests need no token.
+    pub(crate) auth: Authenticator,
     /// The id of this node.
     pub node_id: u64,
     /// The addresses at which chat clients connect to this node, as returned by `/route`.
@@ -64,7 +66,7 @@ pub struct Api {
     /// Returns the warnings that `/readyz` includes when the node is ready.
     health_warnings: HealthWarningsFn,
     /// `None` if the node is standalone.
-    cluster: Option<Arc<Cluster>>,
+    pub(crate) cluster: Option<Arc<Cluster>>,
     /// `None` if search is disabled.
     search: Option<Arc<Search>>,
     retention: Arc<Retention>,
@@ -73,8 +75,8 @@ pub struct Api {
     last_cpu_sample: Mutex<(Instant, Duration)>,
     counters: HttpCounters,
     hooks: HookContext,
-    /// Limits how often authentication failures are logged for each IP address.
-    auth_log_limiter: Mutex<LogLimiter<IpAddr>>,
+    /// The console sessions that were signed out. `None` on a standalone node without a console.
+    revocations: Option<Arc<Revocations>>,
     /// The origins and host names that are allowed if no manager token is configured.
     cross_origin_policy: CrossOriginPolicy,
     /// The plugin manager. `None` in tests that run without a node.
@@ -103,6 +105,8 @@ pub struct Settings {
     pub command_sync: bool,
     /// The settings of the `/bench/v1` routes. `None` disables these routes.
     pub bench: Option<BenchSettings>,
+    /// The token that allows only `/metrics`. `None` if it is not configured.
+    pub metrics_token: Option<SecretHash>,
     /// The name of the console account whose password is the manager token. The HTTP API uses it only to report it in
     /// `/varz`.
     pub manager_uid: String,
@@ -110,6 +114,11 @@ pub struct Settings {
     pub head_timeout: Duration,
     /// The maximum time that `POST /message/send` waits for the outcome of a message.
     pub send_wait_timeout: Duration,
+    /// Identifies the data directories of this node or cluster. It is the same on all nodes, and differs after a
+    /// directory was recreated or restored. `wukongim import` uses it to recognize the server of its previous pass.
+    pub data_id: String,
+    /// The restore epoch and the skipped seqs, which `GET /restore` reports.
+    pub restore_history: RestoreHistory,
 }
 
 /// The default value of [`Settings::send_wait_timeout`] (http-api 4.1).
@@ -120,10 +129,27 @@ impl Default for Settings {
         Self {
             command_sync: true,
             bench: None,
+            metrics_token: None,
             manager_uid: MANAGER_UID.to_owned(),
             head_timeout: HEAD_TIMEOUT,
             send_wait_timeout: SEND_WAIT_TIMEOUT,
+            data_id: String::new(),
+            restore_history: RestoreHistory::default(),
         }
+    }
+}
+
+impl Settings {
+    /// Returns the authenticator for `manager_token` and the tokens in these settings.
+    #[must_use]
+    pub fn authenticator(&self, manager_token: Option<&str>, proxies: TrustedProxies) -> Authenticator {
+        let bench_token = self.bench.as_ref().and_then(|bench| bench.token.as_ref()).filter(|token| !token.is_empty());
+        let tokens = [
+            (Token::Manager, manager_token.map(SecretHash::new)),
+            (Token::Metrics, self.metrics_token),
+            (Token::Bench, bench_token.map(SecretHash::new)),
+        ];
+        Authenticator::new(&tokens, proxies)
     }
 }
 
@@ -156,7 +182,7 @@ impl Api {
     #[must_use]
     pub fn new(
         core: Arc<dyn ShardApi>,
-        manager_token: Option<String>,
+        auth: Authenticator,
         node_id: u64,
         addresses: Addresses,
         extra_metrics: Box<dyn Fn() -> Vec<Metric> + Send + Sync>,
@@ -168,7 +194,7 @@ impl Api {
         Self {
             retention: Retention::new(core.clone(), 0, 0, std::sync::Weak::new(), None),
             core,
-            manager_token,
+            auth,
             node_id,
             addresses,
             settings,
@@ -180,7 +206,7 @@ impl Api {
             last_cpu_sample,
             counters,
             hooks: HookContext::default(),
-            auth_log_limiter: Mutex::default(),
+            revocations: None,
             cross_origin_policy,
             plugins: None,
             snapshots: None,
@@ -190,6 +216,21 @@ impl Api {
             body_budget,
             response_budget: ResponseBudget::default(),
         }
+    }
+
+    /// Returns the caller of a request, for authentication.
+    pub(crate) fn caller<'a>(&self, extensions: &'a Extensions, headers: &HeaderMap) -> Caller<'a> {
+        let permit = extensions.get::<Arc<ConnPermit>>();
+        Caller {
+            source: self.auth.source(permit.map(|permit| permit.peer), headers),
+            manager_client: permit.map(|permit| &permit.manager_client),
+        }
+    }
+
+    /// Sets the list of console sessions that were signed out, which the other nodes query.
+    #[must_use]
+    pub fn with_revocations(self, revocations: Option<Arc<Revocations>>) -> Self {
+        Self { revocations, ..self }
     }
 
     /// Replaces the default settings.

@@ -1,5 +1,6 @@
 //! Builds HTTP responses, including the JSON envelopes (standard response shapes) that http-api 2.1 defines and names.
 
+use crate::auth::AuthError;
 use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
@@ -51,6 +52,32 @@ impl HttpError {
     /// size limits and request timeouts.
     pub fn with_code(code: StatusCode, msg: impl Into<String>) -> Self {
         Self { code, status: code.as_u16(), msg: msg.into() }
+    }
+
+    /// Creates the error for a missing or wrong manager token. `problem` continues a sentence about "the token".
+    pub fn bad_token(problem: &str) -> Self {
+        let reason = format!(
+            "the token {problem}; send this server's managerToken (WK_MANAGERTOKEN) as `Authorization: Bearer TOKEN` \
+             or in the `token` header"
+        );
+        Self::with_code(StatusCode::UNAUTHORIZED, reason)
+    }
+
+    /// Creates the error for a request that uses the metrics token for another route.
+    pub fn metrics_only() -> Self {
+        Self::with_code(StatusCode::FORBIDDEN, "the metricsToken allows only /metrics; use the managerToken")
+    }
+}
+
+impl From<AuthError> for HttpError {
+    fn from(error: AuthError) -> Self {
+        match error {
+            AuthError::Wrong => Self::bad_token("is incorrect"),
+            AuthError::Throttled => Self::with_code(
+                StatusCode::TOO_MANY_REQUESTS,
+                "too many wrong tokens or passwords came from this address; try again in a minute",
+            ),
+        }
     }
 }
 

@@ -1,69 +1,12 @@
-//! Console accounts, their permissions, and the routes that the console forwards to the HTTP API (http-api 15.2, 15.3).
+//! Console accounts (http-api 15.2).
 
-use axum::http::Method;
-use sha2::{Digest, Sha256};
+use super::permissions::{Permission, parse_grant};
+use crate::auth::SecretHash;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
-use subtle::ConstantTimeEq;
 
 const ALL_PERMISSIONS: &str = "*:*";
-
-/// The GET routes that the console forwards. The routes that plugins serve themselves (`/plugins/{*path}`) are
-/// excluded, because a page from a plugin would run with the console's origin and could act as the signed-in user.
-const READ_ROUTES: &[&str] = &[
-    "/channel/blacklist",
-    "/channel/info",
-    "/channel/max_message_seq",
-    "/channel/subscribers",
-    "/channel/whitelist",
-    "/channels",
-    "/cluster/slots",
-    "/cluster/status",
-    "/connz",
-    "/hooks",
-    "/hooks/calls",
-    "/hooks/dead_letter",
-    "/hooks/dead_letters",
-    "/message/locate",
-    "/metrics",
-    "/plugin/files",
-    "/plugins",
-    "/readyz",
-    "/stats",
-    "/stats/history",
-    "/timeline",
-    "/user/channels",
-    "/user/devices",
-    "/user/membership",
-    "/users",
-    "/varz",
-    "/varz/setting",
-];
-
-/// The permission that an account needs to call an API route.
-#[derive(Clone, Copy)]
-pub enum RouteAccess {
-    /// Any signed-in account may call the route.
-    Login,
-    /// The account needs write permission (`w`) on the named resource. A resource is a name for a group of routes, such
-    /// as `hooks`.
-    Write(&'static str),
-}
-
-impl RouteAccess {
-    /// Returns the permission that a route needs, or `None` if the console does not forward the route.
-    pub fn for_route(method: &Method, path: &str) -> Option<Self> {
-        if method != Method::POST {
-            return (method == Method::GET && READ_ROUTES.contains(&path)).then_some(Self::Login);
-        }
-        match path {
-            "/channel/messagesync" | "/messages" | "/user/onlinestatus" => Some(Self::Login),
-            "/cluster/transfer" => Some(Self::Write("slotMigrate")),
-            "/hooks/test" | "/hooks/retry" | "/hooks/drop" => Some(Self::Write("hooks")),
-            _ => path.starts_with("/pluginconfig/").then_some(Self::Write("pluginConfigUpdate")),
-        }
-    }
-}
 
 /// A console account, parsed from an entry of `auth.users`.
 ///
@@ -71,8 +14,7 @@ impl RouteAccess {
 #[derive(Clone)]
 pub struct Account {
     pub(super) name: String,
-    /// The SHA-256 hash of the password. Comparing hashes takes the same time for passwords of any length.
-    pub(super) password_hash: [u8; 32],
+    pub(super) password_hash: SecretHash,
     /// Comma-separated `resource:actions` pairs. The actions are `r` (read), `w` (write) or `*` (all), and the resource
     /// `*` matches every resource.
     pub(super) permissions: String,
@@ -83,20 +25,35 @@ impl Account {
     pub(super) fn admin(name: &str, password: &str) -> Self {
         Self {
             name: name.to_owned(),
-            password_hash: Sha256::digest(password).into(),
+            password_hash: SecretHash::new(password),
             permissions: ALL_PERMISSIONS.to_owned(),
         }
     }
 
-    pub(super) fn has_password(&self, password: &[u8]) -> bool {
-        self.password_hash[..].ct_eq(&Sha256::digest(password)).into()
+    /// Creates the account as which a request with the metrics token runs.
+    pub(super) fn metrics_reader() -> Self {
+        Self { permissions: "cluster:r".to_owned(), ..Self::admin("", "") }
     }
 
-    pub(super) fn can_write(&self, resource: &str) -> bool {
-        let mut grants = self.permissions.split(',').filter_map(|grant| grant.split_once(':'));
-        grants.any(|(granted_resource, actions)| {
-            (granted_resource == "*" || granted_resource == resource) && actions.contains(['w', '*'])
-        })
+    fn grants(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.permissions.split(',').filter_map(|grant| grant.split_once(':'))
+    }
+
+    /// Returns all permissions that the account has.
+    pub(super) fn granted(&self) -> BTreeSet<Permission> {
+        self.grants().filter_map(|(name, actions)| parse_grant(name, actions)).flatten().collect()
+    }
+
+    /// Logs a warning for each unknown resource name. It is not an error, because upstream accepts any name.
+    pub(super) fn warn_about_unknown_resources(&self) {
+        for (resource, _) in self.grants().filter(|(name, actions)| parse_grant(name, actions).is_none()) {
+            tracing::warn!(
+                account = ?self.name,
+                resource,
+                "unknown resource in auth.users grants nothing; use cluster, channels, users, messages, hooks or \
+                 plugins"
+            );
+        }
     }
 }
 

@@ -1,38 +1,39 @@
 //! The web console (docs/operations/console.md): serves its page, handles logins, and forwards a fixed set of routes to
 //! the HTTP API.
 //!
-//! The console is a client of the API. It has no access to the node except through the API's router, which it calls
-//! like a backend does. If a *manager token* (the secret that protects the HTTP API) is configured, the console
-//! authenticates these calls with it.
+//! The console is a client of the API. It checks the caller's permissions, and then calls the API's router like a
+//! backend does.
 
 mod access;
 mod accounts;
 pub mod limits;
+mod permissions;
 mod sessions;
 
 pub use accounts::Account;
 
-use crate::api::{ConnPermit, HttpError};
+use crate::api::{Api, Authorized, ConnPermit, HttpError, METRICS_PATH};
+use crate::auth::{self, AuthError, Revocations, Secret, SessionState, Token};
 use crate::web::Page;
-use access::LoginLimiter;
-use accounts::RouteAccess;
+use axum::body::to_bytes;
 use axum::extract::{Request, State};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
-use axum::response::{IntoResponse, Response};
+use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
+use permissions::{Permission, Resource};
 use serde::Deserialize;
-use serde_json::json;
-use sessions::{Claims, Sessions};
+use serde_json::{Value, json};
+use sessions::{SessionToken, Sessions};
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
-use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
-use wukong_util::sync::lock;
+use wukong_util::access::Origin;
 
 /// The default listen address of the console.
 pub const DEFAULT_ADDR: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 5300));
@@ -44,9 +45,12 @@ static PAGE: Page = crate::web::page!("console");
 pub struct ConsoleOptions {
     /// The listen address. With `None`, the console listens on [`DEFAULT_ADDR`] if that address is free.
     pub addr: Option<SocketAddr>,
+    /// The origin at which browsers open the console behind a proxy (`external.managerAddr`), if it is configured.
+    pub public_origin: Option<Origin>,
     /// The accounts that may sign in (`auth.users`).
     pub accounts: Vec<Account>,
-    /// The secret that signs session tokens (`jwt.secret`). `None` means the generated secret in the data directory.
+    /// The secret that signs session tokens (`jwt.secret`). `None` means a hash of the cluster secret, or on a
+    /// standalone node the generated secret in the data directory.
     pub secret: Option<String>,
     /// How long a session is valid after login.
     pub session_lifetime: Duration,
@@ -64,16 +68,22 @@ impl fmt::Debug for ConsoleOptions {
     }
 }
 
-/// The console of one node, with its accounts, sessions and login rate limiter.
+/// The console of one node, with its accounts and sessions.
 pub struct Console {
     /// The accounts that may sign in. If there are none, local clients need no login and all other clients are
     /// rejected.
     accounts: Vec<Account>,
-    /// The name of the account whose password is the manager token.
-    manager_uid: String,
-    manager_token: Option<HeaderValue>,
+    /// The account whose password is the manager token. It is also the last entry of `accounts`.
+    manager: Option<Account>,
+    public_origin: Option<Origin>,
     sessions: Sessions,
-    login_limiter: Mutex<LoginLimiter>,
+}
+
+/// The state of the console's handlers.
+struct Port {
+    console: Console,
+    api: Arc<Api>,
+    api_router: Router,
 }
 
 type HandlerResult = Result<Response, HttpError>;
@@ -91,88 +101,117 @@ fn internal_error(message: impl fmt::Display) -> HttpError {
     HttpError::with_code(StatusCode::INTERNAL_SERVER_ERROR, message.to_string())
 }
 
+fn unavailable(message: impl Into<String>) -> HttpError {
+    HttpError::with_code(StatusCode::SERVICE_UNAVAILABLE, message)
+}
+
+fn invalid_session() -> HttpError {
+    unauthorized("the session is invalid or has expired; sign in again")
+}
+
+/// Returns the session token of a request. Like upstream, also accepts it without the scheme `Bearer`.
+fn session_token(headers: &HeaderMap) -> Option<SessionToken<'_>> {
+    SessionToken::parse(auth::bearer_token(headers).or_else(|| Some(headers.get(header::AUTHORIZATION)?.as_bytes()))?)
+}
+
 impl Console {
-    /// Creates the console and loads its session state from `data_dir`.
+    /// Creates the console. `cluster_secret` is `None` on a standalone node.
     ///
     /// If `manager_token` is set, it becomes the password of an additional account named `manager_uid`. This ensures
     /// that the console requires a login. A console without accounts would let any local client use the API without
     /// knowing the token.
-    ///
-    /// # Errors
-    /// Fails if the signing secret cannot be generated or stored.
-    pub fn open(
+    #[must_use]
+    pub fn new(
         options: &ConsoleOptions,
-        data_dir: &Path,
+        revocations: Arc<Revocations>,
+        cluster_secret: Option<&str>,
         manager_uid: &str,
         manager_token: Option<&str>,
-    ) -> Result<Self, String> {
-        Ok(Self {
-            accounts: options
-                .accounts
-                .iter()
-                .cloned()
-                .chain(manager_token.map(|manager_token| Account::admin(manager_uid, manager_token)))
-                .collect(),
-            manager_uid: manager_uid.to_owned(),
-            manager_token: manager_token.and_then(|manager_token| manager_token.parse().ok()),
-            sessions: Sessions::open(data_dir, options)?,
-            login_limiter: Mutex::default(),
-        })
+    ) -> Self {
+        options.accounts.iter().for_each(Account::warn_about_unknown_resources);
+        let manager = manager_token.map(|manager_token| Account::admin(manager_uid, manager_token));
+        Self {
+            accounts: options.accounts.iter().chain(&manager).cloned().collect(),
+            manager,
+            public_origin: options.public_origin.clone(),
+            sessions: Sessions::new(options, cluster_secret, revocations),
+        }
     }
 
     /// Returns the router for the console's port, to pass to [`crate::api::serve`]. Requests for API routes are
-    /// forwarded to `api`.
-    pub fn router(self, api: Router) -> Router {
+    /// forwarded to `api_router`.
+    pub fn router(self, api: Arc<Api>, api_router: Router) -> Router {
+        let port = Arc::new(Port { console: self, api, api_router });
         Router::new()
             .route("/manager/login", post(login))
             .route("/manager/logout", post(logout))
             .route("/manager/session", get(session))
-            .fallback(move |State(console), Extension(permit), request| forward_to_api(console, api, permit, request))
-            .layer(middleware::from_fn(reject_cross_origin))
-            .with_state(Arc::new(self))
+            .fallback(forward_to_api)
+            .layer(middleware::from_fn_with_state(port.clone(), reject_cross_origin))
+            .with_state(port)
+            // Upstream serves its console at `/web`. The targets are relative, so that they work behind any proxy.
+            .route("/web", get(|| async { Redirect::temporary("./") }))
+            .route("/web/", get(|| async { Redirect::temporary("../") }))
             .merge(PAGE.router("'self'"))
     }
+}
 
-    /// Checks a username and password, subject to the rate limit on failed logins.
-    fn sign_in(&self, permit: &ConnPermit, name: &str, password: &[u8]) -> Result<&Account, HttpError> {
-        let (peer, mut login_limiter) = (permit.peer.to_canonical(), lock(&self.login_limiter));
-        if !login_limiter.allows_attempt(peer) {
-            return Err(HttpError::with_code(
-                StatusCode::TOO_MANY_REQUESTS,
-                "too many failed logins; try again in a minute",
-            ));
-        }
-        self.accounts.iter().find(|account| account.has_password(password) && account.name == name).ok_or_else(|| {
-            if login_limiter.record_failure(peer) {
-                tracing::warn!(%peer, "console login failed: wrong username or password");
+impl Port {
+    /// Checks a username and password, subject to the limit on wrong guesses.
+    fn sign_in(&self, head: &Parts, name: &str, password: &str) -> Result<&Account, AuthError> {
+        let Console { accounts, manager, .. } = &self.console;
+        let secret = match accounts.iter().position(|account| account.name == name) {
+            _ if manager.as_ref().is_some_and(|manager| manager.name == name) => Secret::Token,
+            Some(index) => Secret::Password(index),
+            None => {
+                let group = crc32fast::hash(name.as_bytes()) as usize % limits::UNKNOWN_NAME_GROUPS;
+                Secret::Password(accounts.len() + group)
             }
-            unauthorized("wrong username or password")
+        };
+        let source = self.api.caller(&head.extensions, &head.headers).source;
+        self.api.auth.verify(secret, source, false, password.as_bytes(), |hash| {
+            accounts.iter().find(|account| account.password_hash.matches(hash) && account.name == name)
         })
     }
 
-    fn verify_session(&self, headers: &HeaderMap) -> Result<(&Account, Claims), HttpError> {
-        let authorization = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-        let authorization =
-            authorization.ok_or_else(|| unauthorized("not signed in; get a session token with POST /manager/login"))?;
-        let token = authorization.strip_prefix("Bearer ").unwrap_or(authorization);
-        self.sessions
-            .verify(token, &self.accounts)
-            .ok_or_else(|| unauthorized("the session is invalid or has expired; sign in again"))
+    /// Returns the account of a session that is valid and was not signed out at any node.
+    async fn verify_session(&self, token: &SessionToken<'_>) -> Result<&Account, HttpError> {
+        let Console { accounts, sessions, .. } = &self.console;
+        let account = sessions.verify(token, accounts).ok_or_else(invalid_session)?;
+        match sessions.state(self.api.cluster.as_ref(), token).await {
+            Some(SessionState::Active) => Ok(account),
+            Some(SessionState::Revoked | SessionState::Unknown) => Err(invalid_session()),
+            None => Err(unavailable(
+                "this node cannot reach a majority of the cluster to check the session; sign in again to use this node",
+            )),
+        }
     }
 
-    /// Returns the account that makes a request. The request identifies it by a session token, or by the manager token
-    /// in the `token` header. If no accounts are configured, a local client gets full access.
-    fn authenticate(&self, permit: &ConnPermit, headers: &HeaderMap) -> Result<Account, HttpError> {
-        let account = match (self.accounts.is_empty(), headers.get("token")) {
-            (true, _) if access::is_local(permit.peer.to_canonical(), headers) => Account::admin("", ""),
+    /// Returns the account for a request that has the manager token, or the metrics token and the path `/metrics`.
+    fn verify_token(&self, head: &Parts) -> Result<Account, HttpError> {
+        let token = auth::request_token(&head.headers)
+            .ok_or_else(|| unauthorized("not signed in; get a session token with POST /manager/login"))?;
+        let caller = self.api.caller(&head.extensions, &head.headers);
+        match (self.api.auth.verify_token(&caller, token, &[Token::Manager, Token::Metrics])?, &self.console.manager) {
+            (Token::Manager, Some(manager)) => Ok(manager.clone()),
+            _ if head.uri.path() == METRICS_PATH => Ok(Account::metrics_reader()),
+            _ => Err(HttpError::metrics_only()),
+        }
+    }
+
+    /// Returns the account that makes a request. The request identifies it by a session token or by a configured token.
+    /// If no accounts are configured, a local client gets full access.
+    async fn authenticate(&self, permit: &ConnPermit, head: &Parts) -> Result<Account, HttpError> {
+        let account = match (self.console.accounts.is_empty(), session_token(&head.headers)) {
+            (true, _) if access::is_local(permit.peer, head) => Account::admin("", ""),
             (true, _) => {
                 return Err(forbidden(
                     "no accounts are configured, so the console accepts only local requests to 127.0.0.1 or \
                      localhost; set auth.users to allow remote access",
                 ));
             }
-            (false, Some(token)) => self.sign_in(permit, &self.manager_uid, token.as_bytes())?.clone(),
-            (false, None) => self.verify_session(headers)?.0.clone(),
+            (false, Some(token)) => self.verify_session(&token).await?.clone(),
+            (false, None) => self.verify_token(head)?,
         };
         // At the connection limit, the server prefers to close unauthenticated connections.
         permit.mark_authenticated();
@@ -182,13 +221,17 @@ impl Console {
 
 /// Rejects cross-origin requests, and sets response headers so that other origins cannot read the response and browsers
 /// do not cache it.
-async fn reject_cross_origin(request: Request, next: Next) -> Response {
-    let mut response = match access::is_cross_origin(request.headers()) {
-        true => {
-            forbidden("the console rejects cross-origin requests; if you use a proxy, make it forward the Host header")
-                .into_response()
-        }
-        false => next.run(request).await,
+async fn reject_cross_origin(State(port): State<Arc<Port>>, request: Request, next: Next) -> Response {
+    let Console { accounts, public_origin, .. } = &port.console;
+    // Without accounts, these checks are the only protection, so they make no exception for proxies.
+    let is_allowed = !access::is_cross_origin(request.headers())
+        || (!accounts.is_empty() && access::is_proxied_page(request.headers(), public_origin.as_ref()));
+    let mut response = match is_allowed {
+        true => next.run(request).await,
+        false => forbidden(
+            "the console rejects cross-origin requests; behind a proxy, set auth.users and external.managerAddr",
+        )
+        .into_response(),
     };
     let headers = response.headers_mut();
     headers.remove(header::ACCESS_CONTROL_ALLOW_ORIGIN);
@@ -206,71 +249,73 @@ struct LoginRequest {
 }
 
 /// `POST /manager/login`: checks a username and password and returns a session token.
-async fn login(
-    State(console): State<Arc<Console>>,
-    Extension(permit): PermitExtension,
-    request: Request,
-) -> HandlerResult {
-    let read_body = axum::body::to_bytes(request.into_body(), limits::LOGIN_BYTES_MAX);
+async fn login(State(port): State<Arc<Port>>, request: Request) -> HandlerResult {
+    let (head, body) = request.into_parts();
+    let read_body = to_bytes(body, limits::LOGIN_BYTES_MAX);
     let body =
         tokio::time::timeout(limits::LOGIN_READ_TIMEOUT, read_body).await.ok().and_then(Result::ok).unwrap_or_default();
     let LoginRequest { username, password } = serde_json::from_slice(&body)
         .map_err(|_| HttpError::new("the request body must be a JSON object with username and password"))?;
-    // Upstream responds to wrong credentials with 400, not 401.
-    let to_upstream_status =
-        |error: HttpError| if error.code == StatusCode::UNAUTHORIZED { HttpError::new(error.msg) } else { error };
-    let account = console.sign_in(&permit, &username, password.as_bytes()).map_err(to_upstream_status)?;
-    let (token, exp) = console.sessions.issue_token(account).map_err(internal_error)?;
+    let account = port.sign_in(&head, &username, &password).map_err(|error| match error {
+        // Upstream responds to wrong credentials with 400, not 401.
+        AuthError::Wrong => HttpError::new("wrong username or password"),
+        AuthError::Throttled => HttpError::from(error),
+    })?;
+    let (token, exp) = port.console.sessions.issue_token(port.api.cluster.as_ref(), account).map_err(internal_error)?;
     Ok(Json(json!({"username": username, "token": token, "exp": exp, "permissions": account.permissions}))
         .into_response())
 }
 
-/// `POST /manager/logout`: revokes the caller's session.
-async fn logout(State(console): State<Arc<Console>>, headers: HeaderMap) -> HandlerResult {
-    let (_, claims) = console.verify_session(&headers)?;
-    tokio::task::spawn_blocking(move || console.sessions.revoke(claims))
-        .await
-        .map_err(internal_error)?
-        .map_err(internal_error)?;
+/// `POST /manager/logout`: revokes the caller's session on all nodes. A caller can repeat a sign-out that failed.
+async fn logout(State(port): State<Arc<Port>>, headers: HeaderMap) -> HandlerResult {
+    let Console { accounts, sessions, .. } = &port.console;
+    let token = session_token(&headers).filter(|token| sessions.verify(token, accounts).is_some());
+    let token = token.ok_or_else(invalid_session)?;
+    sessions.revoke(port.api.cluster.as_ref(), &token).await.map_err(unavailable)?;
     Ok(Json(json!({"status": 200})).into_response())
 }
 
-/// `GET /manager/session`: returns the caller's username and permissions.
-async fn session(
-    State(console): State<Arc<Console>>,
-    Extension(permit): PermitExtension,
-    headers: HeaderMap,
-) -> HandlerResult {
-    let account = console.authenticate(&permit, &headers)?;
-    Ok(Json(json!({"username": account.name, "permissions": account.permissions})).into_response())
+/// `GET /manager/session`: returns the caller's username, the permissions as configured, and the permissions that they
+/// grant.
+async fn session(State(port): State<Arc<Port>>, Extension(permit): PermitExtension, head: Parts) -> HandlerResult {
+    let account = port.authenticate(&permit, &head).await?;
+    let granted: Vec<String> = account.granted().iter().map(Permission::to_string).collect();
+    Ok(Json(json!({"username": account.name, "permissions": account.permissions, "granted": granted})).into_response())
 }
 
-/// Checks the caller's permissions and forwards the request to the API. The browser's headers are dropped, and the
-/// manager token is added.
+/// Checks the caller's permissions and forwards the request to the API, without the browser's headers.
 async fn forward_to_api(
-    console: Arc<Console>,
-    api: Router,
-    permit: Arc<ConnPermit>,
+    State(port): State<Arc<Port>>,
+    Extension(permit): PermitExtension,
     request: Request,
 ) -> HandlerResult {
     let (head, body) = request.into_parts();
-    let (account, path) = (console.authenticate(&permit, &head.headers)?, head.uri.path());
-    let not_found =
-        || HttpError::with_code(StatusCode::NOT_FOUND, "the console does not serve this route; use the HTTP API port");
-    if let RouteAccess::Write(resource) = RouteAccess::for_route(&head.method, path).ok_or_else(not_found)? {
-        if !account.can_write(resource) {
-            return Err(forbidden(format!(
-                "this account does not have the permission {resource}:w; grant it in auth.users"
-            )));
-        }
-        tracing::info!(path, account = ?account.name, peer = %permit.peer, "forwarding console write request");
+    let account = port.authenticate(&permit, &head).await?;
+    let (granted, path) = (account.granted(), head.uri.path());
+    let required = permissions::required_for(&head.method, path).ok_or_else(|| {
+        HttpError::with_code(StatusCode::NOT_FOUND, "the console does not serve this route; use the HTTP API port")
+    })?;
+    if let Some(missing) = required.iter().find(|permission| !granted.contains(*permission)) {
+        return Err(forbidden(format!("this account does not have the permission {missing}; grant it in auth.users")));
+    }
+    if required.iter().any(|permission| matches!(permission, Permission::Write(_))) {
+        let client = port.api.caller(&head.extensions, &head.headers).source.client;
+        tracing::info!(path, account = ?account.name, %client, "forwarding console write request");
     }
     let mut request = Request::new(body);
     (*request.method_mut(), *request.uri_mut()) = (head.method, head.uri);
     request.extensions_mut().insert(permit);
-    if let Some(manager_token) = &console.manager_token {
-        request.headers_mut().insert("token", manager_token.clone());
-    }
-    let Ok(response) = TowerToHyperService::new(api).call(request).await;
-    Ok(response)
+    request.extensions_mut().insert(Authorized);
+    let Ok(response) = TowerToHyperService::new(port.api_router.clone()).call(request).await;
+    let must_redact = !granted.contains(&Permission::Read(Resource::Messages))
+        && required.iter().any(|permission| permission.shows_receiver_text());
+    if must_redact && response.status().is_success() { redact(response).await } else { Ok(response) }
+}
+
+/// Removes the text that a backend or a plugin wrote from a JSON response.
+async fn redact(response: Response) -> HandlerResult {
+    let body = to_bytes(response.into_body(), limits::REDACTED_BYTES_MAX).await.map_err(internal_error)?;
+    let mut json: Value = serde_json::from_slice(&body).map_err(internal_error)?;
+    permissions::redact_receiver_text(&mut json);
+    Ok(Json(json).into_response())
 }

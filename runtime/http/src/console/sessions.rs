@@ -3,92 +3,69 @@
 //! Only tokens that a console issued are valid, and a console always signs with the algorithm HS256. Verification
 //! therefore assumes HS256 and never parses the token's header.
 
-use super::limits::REVOKED_SESSIONS_MAX;
 use super::{Account, ConsoleOptions};
+use crate::auth::{Revocations, SessionId, SessionState};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use hmac::{Hmac, Mac};
 use serde::{Deserialize, Serialize};
-use sha2::Sha256;
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use sha2::{Digest, Sha256};
+use std::sync::Arc;
 use std::time::Duration;
-use wukong_storage::file;
+use wukong_net::cluster::Cluster;
 use wukong_util::clock::wall_ms;
-use wukong_util::sync::lock;
 
-/// The name of the state file in the data directory.
-const FILE: &str = "CONSOLE";
 const HEADER: &str = r#"{"alg":"HS256","typ":"JWT"}"#;
 
-/// The claims of a session token (RFC 7519). Times are in Unix seconds.
+/// The claims of a session token (RFC 7519).
 #[derive(Serialize, Deserialize)]
-pub struct Claims {
+struct Claims {
     iss: String,
-    iat: u64,
-    pub exp: u64,
-    jti: String,
-    username: String,
+    /// The expiry time in Unix seconds.
+    exp: u64,
+    #[serde(flatten)]
+    id: SessionId,
+    /// The node that issued the token, if that node could not reach a majority of the cluster. That node also accepts
+    /// the session without a majority, so that operators can use the console during an outage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    isolated_node: Option<u16>,
 }
 
-/// The content of [`FILE`].
-#[derive(Clone, Serialize, Deserialize)]
-struct StoredState {
-    /// The generated signing secret, used unless `jwt.secret` is set.
-    secret: String,
-    /// The revoked sessions by account name, each as `(iat, jti)`: the token's issue time and unique id. The sets are
-    /// limited in size. Each account has its own set, so that one account cannot evict the entries of another.
-    ended: BTreeMap<String, BTreeSet<(u64, String)>>,
+/// A parsed session token whose signature is not checked yet.
+pub struct SessionToken<'a> {
+    signing_input: &'a str,
+    signature: &'a str,
+    claims: Claims,
+}
+
+impl<'a> SessionToken<'a> {
+    /// Returns `None` if `token` does not have the form of a session token.
+    pub fn parse(token: &'a [u8]) -> Option<Self> {
+        let (signing_input, signature) = std::str::from_utf8(token).ok()?.rsplit_once('.')?;
+        let claims = serde_json::from_slice(&BASE64.decode(signing_input.split_once('.')?.1).ok()?).ok()?;
+        Some(Self { signing_input, signature, claims })
+    }
 }
 
 /// Issues, verifies and revokes session tokens.
 pub struct Sessions {
-    dir: PathBuf,
     secret: String,
     issuer: String,
     lifetime: Duration,
-    stored: Mutex<StoredState>,
-    /// Serializes writes to the file. This is a separate lock, so that token verification never waits for the disk.
-    write_lock: Mutex<()>,
-}
-
-fn random_token() -> Result<String, String> {
-    let mut bytes = [0; 32];
-    getrandom::fill(&mut bytes).map_err(|e| format!("failed to get random bytes from the operating system: {e}"))?;
-    Ok(BASE64.encode(bytes))
-}
-
-fn write_state(dir: &Path, stored: &StoredState) -> Result<(), String> {
-    let text = file::append_checksum(&format!("{}\n", serde_json::json!(stored)));
-    file::write_atomic(dir, FILE, text.as_bytes()).map_err(|e| e.to_string())
+    revocations: Arc<Revocations>,
 }
 
 impl Sessions {
-    /// Loads the session state from `dir`.
-    ///
-    /// If the file is missing or unreadable, starts with a new generated secret and no revoked sessions. The effect
-    /// depends on `jwt.secret`. If it is not set, users have to sign in again. If it is set, existing tokens stay
-    /// valid, and revoked ones become valid again (KI-13).
-    pub fn open(dir: &Path, options: &ConsoleOptions) -> Result<Self, String> {
-        let loaded =
-            file::read_checksummed(&dir.join(FILE)).ok().flatten().and_then(|text| serde_json::from_str(&text).ok());
-        let stored = match loaded {
-            Some(stored) => stored,
-            None => {
-                let new = StoredState { secret: random_token()?, ended: BTreeMap::new() };
-                write_state(dir, &new)?;
-                new
-            }
-        };
-        Ok(Self {
-            dir: dir.to_owned(),
-            secret: options.secret.clone().unwrap_or_else(|| stored.secret.clone()),
+    /// Uses the first of these signing secrets that exists: `jwt.secret`, a hash of the cluster secret, and the
+    /// generated secret. All nodes of a cluster therefore accept each other's tokens.
+    pub fn new(options: &ConsoleOptions, cluster_secret: Option<&str>, revocations: Arc<Revocations>) -> Self {
+        let derived = cluster_secret.map(|secret| BASE64.encode(Sha256::digest(format!("console sessions {secret}"))));
+        Self {
+            secret: options.secret.clone().or(derived).unwrap_or_else(|| revocations.generated_secret()),
             issuer: options.issuer.clone(),
             lifetime: options.session_lifetime,
-            stored: Mutex::new(stored),
-            write_lock: Mutex::default(),
-        })
+            revocations,
+        }
     }
 
     /// Returns the HMAC of `signing_input` for an account.
@@ -97,49 +74,40 @@ impl Sessions {
     /// account's sessions. Also, an attacker who knows only `jwt.secret` (for example, because it was copied from a
     /// public example) cannot forge a token.
     fn mac(&self, account: &Account, signing_input: &str) -> Hmac<Sha256> {
-        let key = [self.secret.as_bytes(), &account.password_hash].concat();
+        let key = [self.secret.as_bytes(), &account.password_hash.0].concat();
         Hmac::<Sha256>::new_from_slice(&key).expect("HMAC takes keys of any length").chain_update(signing_input)
     }
 
     /// Returns a new session token and its expiry time in Unix seconds.
-    pub fn issue_token(&self, account: &Account) -> Result<(String, u64), String> {
-        let iat = wall_ms() / 1_000;
-        let exp = iat + self.lifetime.as_secs();
-        let claims =
-            Claims { iss: self.issuer.clone(), iat, exp, jti: random_token()?, username: account.name.clone() };
+    pub fn issue_token(&self, cluster: Option<&Arc<Cluster>>, account: &Account) -> Result<(String, u64), String> {
+        let id = SessionId::new(&account.name)?;
+        let exp = id.iat + self.lifetime.as_secs();
+        let isolated_node = cluster.filter(|c| c.no_majority_error().is_some()).map(|cluster| cluster.node().0);
+        let claims = Claims { iss: self.issuer.clone(), exp, id, isolated_node };
         let signing_input =
             format!("{}.{}", BASE64.encode(HEADER), BASE64.encode(serde_json::json!(claims).to_string()));
         let signature = BASE64.encode(self.mac(account, &signing_input).finalize().into_bytes());
         Ok((format!("{signing_input}.{signature}"), exp))
     }
 
-    /// Returns the account and claims of a token, or `None` if the token is invalid, expired or revoked.
-    pub fn verify<'a>(&self, token: &str, accounts: &'a [Account]) -> Option<(&'a Account, Claims)> {
-        let (signing_input, signature) = token.rsplit_once('.')?;
-        let claims: Claims = serde_json::from_slice(&BASE64.decode(signing_input.split_once('.')?.1).ok()?).ok()?;
-        let signature = BASE64.decode(signature).ok()?;
-        let mut candidates = accounts.iter().filter(|account| account.name == claims.username);
-        let account = candidates.find(|account| self.mac(account, signing_input).verify_slice(&signature).is_ok())?;
-        let (id, stored) = ((claims.iat, claims.jti.clone()), lock(&self.stored));
-        let revoked = stored.ended.get(&claims.username);
-        // A full set may have dropped older entries, so all sessions older than its first entry count as revoked.
-        let is_revoked = revoked.is_some_and(|revoked| {
-            revoked.contains(&id) || (revoked.len() >= REVOKED_SESSIONS_MAX && Some(&id) < revoked.first())
-        });
-        (wall_ms() / 1_000 < claims.exp && !is_revoked).then_some((account, claims))
+    /// Returns the account of a token, or `None` if the token is forged or has expired.
+    pub fn verify<'a>(&self, token: &SessionToken<'_>, accounts: &'a [Account]) -> Option<&'a Account> {
+        let signature = BASE64.decode(token.signature).ok()?;
+        let mut candidates = accounts.iter().filter(|account| account.name == token.claims.id.username);
+        let account =
+            candidates.find(|account| self.mac(account, token.signing_input).verify_slice(&signature).is_ok());
+        account.filter(|_| wall_ms() / 1_000 < token.claims.exp)
     }
 
-    /// Revokes a session and persists the revocation, so that it survives a restart. Blocks on disk I/O.
-    pub fn revoke(&self, claims: Claims) -> Result<(), String> {
-        let _write_guard = lock(&self.write_lock);
-        let mut stored = lock(&self.stored);
-        let revoked = stored.ended.entry(claims.username).or_default();
-        revoked.insert((claims.iat, claims.jti));
-        if revoked.len() > REVOKED_SESSIONS_MAX {
-            revoked.pop_first();
-        }
-        let copy = stored.clone();
-        drop(stored);
-        write_state(&self.dir, &copy)
+    /// Returns whether a verified session was signed out, or `None` if too few nodes respond to decide that.
+    pub async fn state(&self, cluster: Option<&Arc<Cluster>>, token: &SessionToken<'_>) -> Option<SessionState> {
+        let Claims { id, isolated_node, .. } = &token.claims;
+        let is_own = cluster.is_some_and(|cluster| Some(cluster.node().0) == *isolated_node);
+        self.revocations.check(cluster, id).await.or_else(|| is_own.then(|| self.revocations.local_state(id)))
+    }
+
+    /// Revokes a verified session. Fails unless a majority of the nodes has stored the revocation.
+    pub async fn revoke(&self, cluster: Option<&Arc<Cluster>>, token: &SessionToken<'_>) -> Result<(), String> {
+        self.revocations.clone().revoke(cluster, token.claims.id.clone()).await
     }
 }

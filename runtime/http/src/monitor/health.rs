@@ -7,7 +7,9 @@ use super::limits::SLOW_P99_MS;
 use super::sample::{Sample, quantile};
 use crate::metrics::{MetricName, NodeMetrics};
 use serde::{Deserialize, Serialize};
+use wukong_api::limits::CLOCK_OFFSET_MAX_MS;
 use wukong_proto::ReasonCode;
+use wukong_util::clock;
 
 /// The kind of a health problem. Variants are ordered from most to least severe.
 ///
@@ -31,6 +33,10 @@ pub enum HealthCode {
     WritesStalled,
     /// Messages recently failed with `SystemError`. The count is the number of these messages.
     SendsFailing,
+    /// The node's clock differs from those of other nodes. The count is the difference in seconds.
+    ClockSkew,
+    /// The clock has jumped forward, and no operator has confirmed it. The count is the size of the jump in seconds.
+    ClockJumped,
     /// The circuit breaker of an interceptor (a hook that checks messages before they are accepted) is open. The count
     /// is the number of such interceptors.
     InterceptorFailing,
@@ -67,6 +73,8 @@ impl HealthCode {
             Self::SendsFailing => {
                 (format!("{} recently failed with SystemError", counted("message")), "Check its log for the cause.")
             }
+            Self::ClockSkew => (clock::describe_skew(count), clock::SKEW_REMEDY),
+            Self::ClockJumped => (clock::describe_jump(count), clock::JUMP_REMEDY),
             Self::InterceptorFailing => {
                 (format!("no response from {}", counted("interceptor")), "Run `wukongim hooks status`.")
             }
@@ -127,6 +135,8 @@ pub(super) fn detect_problems(
     let disk_full = flag(MetricName::StorageSpaceLow);
     let reserve = metric(MetricName::StorageReserveBytes).unwrap_or(0);
     let p99 = recent.and_then(|sample| quantile(&sample.sendack, 0.99));
+    let clock_offset = node_metrics.sum(MetricName::ClockOffsetSeconds).map(f64::abs);
+    let clock_offset = clock_offset.filter(|seconds| seconds * 1e3 > CLOCK_OFFSET_MAX_MS as f64);
     // Each check yields `Some(count)` if the problem is present.
     let checks = [
         (HealthCode::DiskFull, disk_full),
@@ -139,6 +149,8 @@ pub(super) fn detect_problems(
             HealthCode::SendsFailing,
             recent.and_then(|sample| sample.refusal_reasons.get(&ReasonCode::SYSTEM_ERROR.0).copied()),
         ),
+        (HealthCode::ClockSkew, clock_offset.map(|seconds| seconds.round() as u64)),
+        (HealthCode::ClockJumped, nonzero(MetricName::ClockJumpSeconds)),
         (HealthCode::InterceptorFailing, nonzero(MetricName::InterceptorBreakerOpen)),
         // Report a failing hook receiver only while events are pending. Without events, the receiver may never be
         // called again, so the failure might never be cleared. Both metrics are summed over all receivers, so the

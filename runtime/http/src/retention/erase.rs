@@ -5,18 +5,19 @@
 
 use super::{Retention, UNEXPECTED_RESPONSE};
 use serde::Serialize;
-use wukong_api::api::retention::{RetentionRequest, RetentionResponse, Selection};
+use wukong_api::api::retention::{Deletion, RetentionRequest, RetentionResponse, Selection};
 use wukong_api::api::{ApiRequest, ApiResponse, ListChange};
 use wukong_api::error::Refusal;
 use wukong_api::ids::{ChannelKey, SlotId, channel, kind};
 use wukong_api::store::lists::ListKind;
+use wukong_hooks::search::{Residue, Subject};
 use wukong_proto::Text;
 
 const ALL_MESSAGES: Selection = Selection::Range { from: 1, to: u64::MAX };
 
 /// The amount of data that an erasure deleted, or would delete in a dry run.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct EraseStats {
+struct EraseStats {
     /// The number of messages, including command messages (messages sent with `sync_once`).
     pub messages: u64,
     /// The number of entries in member, deny and allow lists.
@@ -26,12 +27,72 @@ pub struct EraseStats {
     pub conversations: u64,
     /// The number of the user's devices. Always 0 when erasing a channel.
     pub devices: u64,
+    /// The number of rows that hold the streamed text of a message or name the sender of a stream.
+    pub streams: u64,
+}
+
+/// The data of a channel or a user that still exists. An erasure is complete if all counts are 0.
+#[derive(Clone, Debug, Serialize)]
+struct RemainingData {
+    /// The data in the database.
+    #[serde(flatten)]
+    stored: EraseStats,
+    /// The number of entries in the search indexes of all nodes that responded.
+    search_entries: u64,
+    /// The number of nodes whose search index could not be checked, for example because they are down.
+    unchecked_nodes: usize,
+}
+
+/// The response to an erasure.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct EraseReport {
+    /// The data that was erased.
+    erased: EraseStats,
+    /// The data that a second scan has found.
+    left: RemainingData,
 }
 
 impl Retention {
+    /// Erases the data of `subject` unless `dry_run` is set, and then counts the data that remains.
+    pub(crate) async fn erase_and_verify(&self, subject: Subject, dry_run: bool) -> Result<EraseReport, Refusal> {
+        let erased = if dry_run { EraseStats::default() } else { self.erase(&subject, false).await? };
+        let stored = self.erase(&subject, true).await?;
+        let residue = match &self.search {
+            Some(search) => search.purge(subject).await.map_err(|error| Refusal::Invalid(error.to_string().into()))?,
+            None => Residue { entries: 0, unchecked_nodes: Vec::new() },
+        };
+        let (search_entries, unchecked_nodes) = (residue.entries, residue.unchecked_nodes.len());
+        Ok(EraseReport { erased, left: RemainingData { stored, search_entries, unchecked_nodes } })
+    }
+
+    async fn erase(&self, subject: &Subject, dry_run: bool) -> Result<EraseStats, Refusal> {
+        let scans = match subject {
+            Subject::Channel(key) => self.channel_row_scans(key),
+            Subject::User(uid) => {
+                channel::check_uid(uid).map_err(Refusal::invalid)?;
+                self.user_row_scans(uid)
+            }
+        };
+        // Count first, because the deletion of the messages removes most of these rows.
+        let streams = self.purge_event_rows(&scans, true).await?;
+        let stats = match subject {
+            Subject::Channel(key) => self.erase_channel(key, dry_run).await?,
+            Subject::User(uid) => self.erase_user(uid, dry_run).await?,
+        };
+        if streams > 0 && !dry_run {
+            self.purge_event_rows(&scans, false).await?;
+        }
+        Ok(EraseStats { streams, ..stats })
+    }
+
     /// Executes a request that changes data. Does nothing in a dry run.
     async fn apply_change(&self, request: ApiRequest, dry_run: bool) -> Result<(), Refusal> {
         if dry_run { Ok(()) } else { self.call_with_retries(request).await.map(drop) }
+    }
+
+    /// Erases the selected messages of a channel. Returns how many were erased, or would be erased in a dry run.
+    async fn erase_messages(&self, channel: ChannelKey, selection: Selection, dry_run: bool) -> Result<u64, Refusal> {
+        self.run_deletion(Deletion { dry_run, erase: true, ..Deletion::new(channel, selection) }).await
     }
 
     /// Clears the member, deny and allow lists of a channel. Returns the number of entries that they had.
@@ -51,14 +112,14 @@ impl Retention {
 
     /// Erases a channel's member, deny and allow lists, its messages and its retention rule. Members are removed first,
     /// so that they cannot send new messages during the erasure.
-    pub(crate) async fn erase_channel(&self, key: &ChannelKey, dry_run: bool) -> Result<EraseStats, Refusal> {
+    async fn erase_channel(&self, key: &ChannelKey, dry_run: bool) -> Result<EraseStats, Refusal> {
         // The ID of a person or agent channel names its two participants. Such a channel needs no member list, so this
         // function clears no lists for it.
         let list_entries = if kind::pair(key).is_some() { 0 } else { self.clear_lists(key, dry_run).await? };
         // Command messages are stored in a separate channel.
         let command_channel = ChannelKey { id: channel::command_id(&key.id), kind: key.kind };
-        let messages = self.delete(key.clone(), ALL_MESSAGES, dry_run).await?
-            + self.delete(command_channel, ALL_MESSAGES, dry_run).await?;
+        let messages = self.erase_messages(key.clone(), ALL_MESSAGES, dry_run).await?
+            + self.erase_messages(command_channel, ALL_MESSAGES, dry_run).await?;
         let remove_rule = RetentionRequest::SetRule { scope: key.clone(), rule: None };
         self.apply_change(ApiRequest::Retention(Box::new(remove_rule)), dry_run).await?;
         Ok(EraseStats { messages, list_entries, ..EraseStats::default() })
@@ -67,8 +128,7 @@ impl Retention {
     /// Erases a user's devices, messages and conversations, clears the user's own deny and allow lists, and removes the
     /// user from the lists of all channels. Scans every channel, because a user may have sent messages to a channel
     /// without ever being a member.
-    pub(crate) async fn erase_user(&self, uid: &Text, dry_run: bool) -> Result<EraseStats, Refusal> {
-        channel::check_uid(uid).map_err(Refusal::invalid)?;
+    async fn erase_user(&self, uid: &Text, dry_run: bool) -> Result<EraseStats, Refusal> {
         // Sign out all devices first: this removes their tokens and closes their connections.
         self.apply_change(ApiRequest::QuitDevices { uid: uid.clone(), flags: (0..=u8::MAX).collect() }, dry_run)
             .await?;
@@ -128,7 +188,7 @@ impl Retention {
                 let is_own_channel =
                     kind::participants(&key, false).chain(kind::visitor(&key)).any(|participant| participant == &**uid);
                 let selection = if is_own_channel { ALL_MESSAGES } else { Selection::Sender(uid.clone()) };
-                count += self.delete(key, selection, dry_run).await?;
+                count += self.erase_messages(key, selection, dry_run).await?;
             }
         }
         Ok(count)

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 /// The maximum number of attempts for an API request to a shard that fails temporarily.
 pub const ATTEMPTS_MAX: u32 = 20;
+/// The maximum number of attempts to truncate the log of a slot that is catching up with its leader.
+pub const TRUNCATE_ATTEMPTS_MAX: u32 = 60;
 /// The delay between attempts.
 pub const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Throttles a pass, which deletes messages in small steps. After each step, the pass sleeps for this multiple of the

@@ -8,10 +8,10 @@
 //! This module persists no state. A deletion that a crash interrupts must be repeated from the beginning. Messages that
 //! were deleted before the crash stay deleted.
 
+mod compact;
 mod erase;
+mod event_rows;
 mod limits;
-
-pub use erase::EraseStats;
 
 use serde::Serialize;
 use std::sync::{Arc, Mutex, Weak};
@@ -27,7 +27,7 @@ use wukong_api::store::retention::RetentionRule;
 use wukong_hooks::search::Search;
 use wukong_net::shards::{ShardApi, refusal_text};
 use wukong_proto::{ReasonCode, Text};
-use wukong_storage::{CompactionSummary, Storage};
+use wukong_storage::Storage;
 use wukong_util::sync::lock;
 
 const UNEXPECTED_RESPONSE: Refusal = Refusal::invalid("internal error: unexpected response type from the shard");
@@ -46,11 +46,18 @@ pub struct RetentionOptions {
 pub struct PassStats {
     /// The number of channels that were checked.
     pub channels: u64,
-    /// The number of messages that were deleted.
+    /// `true` if the pass only counted the messages that it would delete.
+    pub dry_run: bool,
+    /// The number of messages that were deleted, or would be deleted in a dry run.
     pub deleted: u64,
+    /// The number of these messages that were in a dead letter, so that a hook receiver will never get them.
+    pub undelivered: u64,
     /// The number of channels that keep more messages than their rule allows, because a hook receiver (such as a
     /// webhook) has not received these messages yet.
     pub blocked_by_hooks: u64,
+    /// The number of channels in which no message could be deleted by age, because the node that leads the channel does
+    /// not trust its clock.
+    pub blocked_by_clock: u64,
     /// The number of channels and slots that could not be processed.
     pub failed: u64,
     /// The last error. Empty if there was none.
@@ -144,15 +151,8 @@ impl Retention {
         if let RetentionResponse::Delete(next) = response { Ok(next) } else { Err(UNEXPECTED_RESPONSE) }
     }
 
-    /// Deletes the selected messages of a channel. Returns how many were deleted, or would be deleted in a dry run.
-    pub(crate) async fn delete(
-        &self,
-        channel: ChannelKey,
-        selection: Selection,
-        dry_run: bool,
-    ) -> Result<u64, Refusal> {
-        let mut deletion = Deletion::new(channel, selection);
-        deletion.dry_run = dry_run;
+    /// Runs all steps of a deletion. Returns how many messages were deleted, or would be deleted in a dry run.
+    pub(crate) async fn run_deletion(&self, mut deletion: Deletion) -> Result<u64, Refusal> {
         while !deletion.is_done() {
             deletion = self.advance_deletion(deletion).await?;
         }
@@ -215,19 +215,22 @@ impl Retention {
                 sleep(limits::RETRY_DELAY).await;
                 continue;
             }
-            self.run_pass(false).await;
+            self.run_pass(false, false).await;
             sleep(interval).await;
         }
     }
 
     /// Enforces the retention rules in all slots if `all_slots` is `true`, and otherwise in the slots that this node
-    /// leads.
-    pub(crate) async fn run_pass(&self, all_slots: bool) -> PassStats {
+    /// leads. A dry run only counts the messages.
+    pub(crate) async fn run_pass(&self, all_slots: bool, dry_run: bool) -> PassStats {
         let _guard = self.pass_lock.lock().await;
-        let (started, mut stats) = (Instant::now(), PassStats::default());
+        let (started, mut stats) = (Instant::now(), PassStats { dry_run, ..PassStats::default() });
         for slot in (0..self.slots).map(SlotId) {
             let result = self.enforce_slot(slot, all_slots, &mut stats).await;
             stats.record_result(|| format!("slot {slot}"), result);
+        }
+        if dry_run {
+            return PassStats { took_ms: started.elapsed().as_millis() as u64, ..stats };
         }
         stats.record_result(|| "search".to_owned(), self.prune_index(false).await);
         stats.took_ms = started.elapsed().as_millis() as u64;
@@ -236,6 +239,18 @@ impl Retention {
                 failed = stats.failed,
                 last_error = %stats.error,
                 "retention failed for some channels or slots; the next pass will retry them"
+            );
+        }
+        if stats.undelivered > 0 {
+            tracing::warn!(
+                messages = stats.undelivered,
+                "retention deleted messages that were in dead letters; their hook receivers will not get them"
+            );
+        }
+        if stats.blocked_by_clock > 0 {
+            tracing::warn!(
+                channels = stats.blocked_by_clock,
+                "deletion by age is suspended because a clock is not trusted; run `wukongim cluster status`"
             );
         }
         if stats.deleted + stats.blocked_by_hooks > 0 {
@@ -277,16 +292,19 @@ impl Retention {
             Selection::Rule(rule.map(|(_, rule)| *rule).unwrap_or_default())
         };
         let mut deletion = Deletion::new(channel.clone(), default_selection(rules));
+        deletion.dry_run = stats.dry_run;
         stats.channels += 1;
         loop {
-            let (started, count_before) = (Instant::now(), deletion.count);
+            let (started, count_before, undelivered_before) = (Instant::now(), deletion.count, deletion.undelivered);
             deletion = self.advance_deletion(deletion).await?;
             stats.deleted += deletion.count - count_before;
+            stats.undelivered += deletion.undelivered - undelivered_before;
             stats.pending_delay += started.elapsed() * limits::THROTTLE_FACTOR;
             if stats.pending_delay >= limits::THROTTLE_DELAY_MIN {
                 sleep(std::mem::take(&mut stats.pending_delay).min(limits::RETRY_DELAY)).await;
             }
             if deletion.is_done() {
+                stats.blocked_by_clock += u64::from(deletion.blocked_by_clock);
                 stats.blocked_by_hooks += u64::from(deletion.blocked_by_hooks);
                 return Ok(());
             }
@@ -297,26 +315,11 @@ impl Retention {
     }
 
     /// Removes deleted messages from this node's search index. If `compact` is `true`, also rewrites the index file, so
-    /// that the file no longer contains the words of those messages.
+    /// that the file no longer contains the text of those messages.
     async fn prune_index(&self, compact: bool) -> Result<(), Refusal> {
         let Some(search) = &self.search else { return Ok(()) };
         let to_refusal = |error: wukong_hooks::search::Error| Refusal::Invalid(error.to_string().into());
-        for slot in (0..self.slots).map(SlotId) {
-            let mut cursor = Some(0);
-            while let Some(from) = cursor {
-                let response = self.call_retention(RetentionRequest::Deletions { slot, from }).await?;
-                let RetentionResponse::Deletions { page, next } = response else { return Err(UNEXPECTED_RESPONSE) };
-                search.prune(page).await.map_err(to_refusal)?;
-                cursor = next;
-            }
-        }
+        search.remove_deleted().await.map_err(to_refusal)?;
         if compact { search.compact().await.map_err(to_refusal) } else { Ok(()) }
-    }
-
-    /// Compacts this node's database and search index, which removes pruned data from the files.
-    pub(crate) async fn compact(&self) -> Result<CompactionSummary, Refusal> {
-        let completion = self.storage.upgrade().ok_or(Refusal::Busy)?.compact();
-        let summary = completion.await.map_err(|_| Refusal::Busy)?.map_err(|error| Refusal::Invalid(error.into()))?;
-        self.prune_index(true).await.map(|()| summary)
     }
 }

@@ -511,6 +511,11 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
             Observation::InvalidHandshake { conn, description } => {
                 self.log_refusal(*conn, RefusalCause::InvalidHandshake, (*description).to_owned())
             }
+            Observation::ClockChanged { from, status } => match wukong_util::clock::describe_problem(*status) {
+                Some(problem) => tracing::warn!(state = ?status.state, %problem, "the clock is not trusted"),
+                None if *from == wukong_api::clock::ClockState::Starting => {}
+                None => tracing::info!("the clock is trusted; deletion by age has resumed"),
+            },
             Observation::SlotStopped { slot, reason } => {
                 tracing::error!(shard, slot = slot.0, %reason, "slot stopped")
             }

@@ -4,6 +4,7 @@
 //! suppress repeated log lines.
 
 use rustls::{AlertDescription as Alert, CertificateError as Certificate, Error, InvalidMessage};
+use wukong_client::tls::certificate_problem;
 
 /// The prefix of every message about a failed TLS connection.
 pub const PREFIX: &str = "TLS: ";
@@ -57,39 +58,23 @@ pub fn node_error(error: &Error) -> String {
     }
 }
 
-/// Describes an error in a certificate's validity period, or returns `None` for any other error. The text continues a
-/// sentence that starts with "the certificate".
-pub fn validity_error(error: &Error) -> Option<&'static str> {
-    match error {
-        Error::InvalidCertificate(Certificate::Expired | Certificate::ExpiredContext { .. }) => {
-            Some("has expired. Renew it, or correct the clock")
-        }
-        Error::InvalidCertificate(Certificate::NotValidYet | Certificate::NotValidYetContext { .. }) => {
-            Some("is not valid yet. Wait, or correct the clock")
-        }
-        _ => None,
-    }
+/// Returns `true` if `error` means that a certificate has expired or is not valid yet.
+pub fn is_validity_error(error: &Error) -> bool {
+    use Certificate::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
+    matches!(
+        error,
+        Error::InvalidCertificate(Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. })
+    )
 }
 
 /// Describes why a node's certificate is invalid. The text continues a sentence that starts with "the certificate".
 pub fn certificate_error(error: &Error) -> String {
     match error {
-        Error::InvalidCertificate(Certificate::UnknownIssuer | Certificate::BadSignature) => {
-            "is not signed by a CA in this node's cluster.caFile. Configure the same CAs on all nodes".to_owned()
-        }
-        Error::InvalidCertificate(Certificate::NotValidForNameContext { expected, .. }) => {
-            format!(
-                "is not valid for {}, the name that was dialed. Add that name to its subjectAltName",
-                expected.to_str()
-            )
-        }
         Error::InvalidCertificate(Certificate::InvalidPurpose | Certificate::InvalidPurposeContext { .. }) => {
             "must be valid for both server and client authentication. Set extendedKeyUsage=serverAuth,clientAuth"
                 .to_owned()
         }
-        _ => validity_error(error).map_or_else(
-            || format!("cannot be used ({error}). See docs/operations/tls.md for how to create one"),
-            str::to_owned,
-        ),
+        _ => certificate_problem(error, "this node's cluster.caFile")
+            .unwrap_or_else(|| format!("cannot be used ({error})")),
     }
 }

@@ -2,11 +2,13 @@
 
 use super::explain;
 use super::limits::FILE_BYTES_MAX;
+use super::node_verifier::NodeVerifier;
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::server::ParsedCertificate;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, Error, RootCertStore, ServerConfig};
@@ -14,6 +16,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use wukong_client::tls::{KEY_REMEDY, Verifier, provider};
 
 /// The paths of a certificate and its related PEM files.
 #[derive(Clone, Debug)]
@@ -46,13 +49,44 @@ pub(super) struct LoadedConfigs {
     pub client: Option<Arc<ClientConfig>>,
 }
 
-fn provider() -> Arc<CryptoProvider> {
-    #[allow(deprecated, reason = "ring has no post-quantum key exchange, but the alternatives are too slow to build")]
-    ring::default_provider().into()
-}
-
 fn setup_error(error: impl std::fmt::Display) -> String {
     format!("failed to set up TLS: {error}.")
+}
+
+fn read_file(path: &Path) -> Result<Vec<u8>, String> {
+    let mut bytes = Vec::new();
+    match File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)) {
+        Err(e) => Err(format!("{e}. Specify a file that the server's user can read")),
+        Ok(read) if read as u64 > FILE_BYTES_MAX => Err("the file is larger than 1 MiB. Specify a PEM file".to_owned()),
+        Ok(_) => Ok(bytes),
+    }
+}
+
+/// Reads the certificates of a PEM file. The result is never empty.
+///
+/// # Errors
+/// Returns the problem and its remedy, without the path.
+pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    let certs: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read_file(path)?).collect();
+    certs.ok().filter(|certs| !certs.is_empty()).ok_or_else(|| {
+        "the file has no certificate or a malformed one. Specify a PEM file with a BEGIN CERTIFICATE block. To convert \
+         a DER file, run `openssl x509 -inform der -in FILE -out cert.pem`"
+            .to_owned()
+    })
+}
+
+fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
+    let bytes = read_file(path)?;
+    // PKCS#8 has the word in the label of the block, and the traditional format has it in a `Proc-Type` header.
+    let text = String::from_utf8_lossy(&bytes);
+    let is_encrypted = text.contains("ENCRYPTED PRIVATE KEY") || text.contains("4,ENCRYPTED");
+    PrivateKeyDer::from_pem_slice(&bytes).map_err(|_| {
+        let problem = match is_encrypted {
+            true => "the key is encrypted. To remove its password",
+            false => "the file has no private key in PEM format. To convert a key",
+        };
+        format!("{problem}, run `openssl pkey -in {} -out plain-key.pem`", path.display())
+    })
 }
 
 impl CertFiles {
@@ -64,33 +98,14 @@ impl CertFiles {
         self.file_error("certFile", &self.cert, &format!("the certificate {reason}"))
     }
 
-    fn read_file(&self, config_key: &str, path: &Path) -> Result<Vec<u8>, String> {
-        let mut bytes = Vec::new();
-        match File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)) {
-            Err(e) => {
-                Err(self.file_error(config_key, path, &format!("{e}. Specify a file that the server's user can read")))
-            }
-            Ok(read) if read as u64 > FILE_BYTES_MAX => {
-                Err(self.file_error(config_key, path, "the file is larger than 1 MiB. Specify a PEM file"))
-            }
-            Ok(_) => Ok(bytes),
-        }
-    }
-
     fn read_certificates(&self, config_key: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-        let certs: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&self.read_file(config_key, path)?).collect();
-        let reason =
-            "the file has no certificate or a malformed one. Specify a PEM file with a BEGIN CERTIFICATE block";
-        certs.ok().filter(|certs| !certs.is_empty()).ok_or_else(|| self.file_error(config_key, path, reason))
+        read_certificates(path).map_err(|reason| self.file_error(config_key, path, &reason))
     }
 
     pub(super) fn read(&self) -> Result<PemContents, String> {
-        let no_key = |_| {
-            self.file_error("keyFile", &self.key, "the file has no private key. Specify a PEM file without a password")
-        };
         Ok(PemContents {
             chain: self.read_certificates("certFile", &self.cert)?,
-            key: PrivateKeyDer::from_pem_slice(&self.read_file("keyFile", &self.key)?).map_err(no_key)?,
+            key: read_key(&self.key).map_err(|reason| self.file_error("keyFile", &self.key, &reason))?,
             ca_certs: self.ca.as_ref().map_or(Ok(Vec::new()), |path| self.read_certificates("caFile", path))?,
         })
     }
@@ -102,11 +117,12 @@ impl CertFiles {
         let result = ParsedCertificate::try_from(&contents.chain[0]).and_then(|leaf| {
             verify_server_cert_signed_by_trust_anchor(&leaf, &RootCertStore::empty(), &[], UnixTime::now(), &[])
         });
-        result
-            .err()
-            .as_ref()
-            .and_then(explain::validity_error)
-            .map_or(Ok(()), |reason| Err(self.certificate_error(reason)))
+        match result {
+            Err(error) if explain::is_validity_error(&error) => {
+                Err(self.certificate_error(&explain::certificate_error(&error)))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Builds the rustls configurations from `contents`. Fails if the key or a certificate cannot be used.
@@ -118,11 +134,7 @@ impl CertFiles {
                 self.key.display()
             )),
             Error::InvalidCertificate(_) => self.certificate_error(&explain::certificate_error(&error)),
-            _ => self.file_error(
-                "keyFile",
-                &self.key,
-                "unsupported key. Use P-256, P-384, Ed25519, or RSA with 2048 to 4096 bits",
-            ),
+            _ => self.file_error("keyFile", &self.key, &format!("unsupported key. {KEY_REMEDY}")),
         })?));
         if let Some(ca) = &self.ca {
             return self.load_mutual(contents, ca, resolver);
@@ -142,28 +154,26 @@ impl CertFiles {
         ca: &Path,
         resolver: Arc<SingleCertAndKey>,
     ) -> Result<LoadedConfigs, String> {
-        let mut roots = RootCertStore::empty();
-        for ca_cert in &contents.ca_certs {
-            roots.add(ca_cert.clone()).map_err(|e| self.file_error("caFile", ca, &e.to_string()))?;
-        }
-        let roots = Arc::new(roots);
-        let verifier =
-            WebPkiClientVerifier::builder_with_provider(roots.clone(), provider()).build().map_err(setup_error)?;
+        let verifier = Verifier::new(contents.ca_certs.clone());
+        let verifier = Arc::new(verifier.map_err(|e| self.file_error("caFile", ca, &e.to_string()))?);
+        let node_verifier = Arc::new(NodeVerifier::new(verifier.clone()).map_err(setup_error)?);
         // Verify this node's own certificate as the other nodes will: as a client certificate and as a server
         // certificate.
         let (leaf, intermediates, now) = (&contents.chain[0], &contents.chain[1..], UnixTime::now());
-        let algorithms = provider().signature_verification_algorithms.all;
-        verifier
+        node_verifier
             .verify_client_cert(leaf, intermediates, now)
-            .and_then(|_| ParsedCertificate::try_from(leaf))
-            .and_then(|leaf| verify_server_cert_signed_by_trust_anchor(&leaf, &roots, intermediates, now, algorithms))
+            .and_then(|_| verifier.verify_chain(leaf, intermediates, now))
             .map_err(|error| self.certificate_error(&explain::certificate_error(&error)))?;
 
         let server = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
         let mut server =
-            server.map_err(setup_error)?.with_client_cert_verifier(verifier).with_cert_resolver(resolver.clone());
+            server.map_err(setup_error)?.with_client_cert_verifier(node_verifier).with_cert_resolver(resolver.clone());
         let client = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
-        let mut client = client.map_err(setup_error)?.with_root_certificates(roots).with_client_cert_resolver(resolver);
+        let mut client = client
+            .map_err(setup_error)?
+            .dangerous()
+            .with_custom_certificate_verifier(verifier)
+            .with_client_cert_resolver(resolver);
         // Disable resumption, because a resumed session skips certificate verification.
         (server.send_tls13_tickets, client.resumption) = (0, Resumption::disabled());
         Ok(LoadedConfigs { contents, server: server.into(), client: Some(client.into()) })

@@ -19,6 +19,8 @@ mod files;
 #[cfg(not(madsim))]
 mod limits;
 #[cfg(not(madsim))]
+mod node_verifier;
+#[cfg(not(madsim))]
 mod session;
 mod stream;
 #[cfg(not(madsim))]
@@ -29,7 +31,7 @@ pub use stream::MaybeTlsStream;
 pub use {
     config::{HttpPort, Tls, TlsConfig},
     credentials::Credentials,
-    files::CertFiles,
+    files::{CertFiles, read_certificates},
     limits::RELOAD_INTERVAL,
 };
 

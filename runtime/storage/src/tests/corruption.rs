@@ -68,6 +68,26 @@ fn assert_has_remedy(text: &str) {
     }
 }
 
+#[test]
+fn check_reports_corrupt_block_that_holds_first_remaining_row() {
+    for slot_prefix in ["\0\x07", "ke"] {
+        let scratch = ScratchDir::new();
+        let mut world = World::start(&scratch);
+        world.persist(0, put(&format!("{slot_prefix}y"), &row_value(1))).unwrap();
+        world.close().unwrap();
+        // The next start flushes the WAL to an SST file, which begins with its only data block.
+        World::start(&scratch).close().unwrap();
+        let files = fs::read_dir(scratch.join("db")).unwrap().map(|e| e.unwrap().path());
+        for sst_file in files.filter(|p| p.extension().is_some_and(|e| e == "sst")) {
+            let mut bytes = fs::read(&sst_file).unwrap();
+            bytes[10] ^= 1;
+            fs::write(&sst_file, bytes).unwrap();
+        }
+        let (_, report) = check_data(&scratch, &mut |_| {}).unwrap();
+        assert!(report.problems.iter().any(|problem| problem.contains("cannot be read")), "{report:?}");
+    }
+}
+
 /// Copies a directory recursively.
 fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();

@@ -63,6 +63,20 @@ fn only_cluster_member_uses_newer_format() {
 }
 
 #[test]
+fn cluster_identity_without_bootstrap_state_is_rejected() {
+    let scratch = ScratchDir::new();
+    drop(open(&scratch).unwrap());
+    let text = fs::read_to_string(scratch.join("IDENTITY")).unwrap().replace("\nformat 2\n", "\nformat 3\n");
+    // The last line is the checksum.
+    let (body, _) = text.trim_end().rsplit_once('\n').unwrap();
+    for name in ["IDENTITY", "IDENTITY.copy"] {
+        fs::write(scratch.join(name), crate::file::append_checksum(&format!("{body}\n"))).unwrap();
+    }
+    let error = open_error(&scratch);
+    assert!(error.contains("\"standing\" is missing"), "{error}");
+}
+
+#[test]
 fn unsupported_format_is_named_in_error() {
     let scratch = ScratchDir::new();
     drop(open(&scratch).unwrap());

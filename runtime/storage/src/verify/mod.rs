@@ -18,9 +18,10 @@ use rocksdb::ReadOptions;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::Path;
 use wukong_api::ids::{ChannelKey, SlotId};
-use wukong_api::store::Family;
 use wukong_api::store::retention::SeqSet;
 use wukong_api::store::rows::ChannelHead;
+use wukong_api::store::{Family, keys};
+use wukong_util::limits::SLOTS;
 
 /// Maximum number of problems that are listed individually. Further problems are only counted.
 pub const LISTED_PROBLEMS_MAX: usize = 200;
@@ -128,15 +129,29 @@ impl Verifier<'_> {
         }
     }
 
-    /// Returns the first slot at or after `from` that has rows in any column family.
+    /// Returns the first slot at or after `from` that has rows, or may have unreadable rows, in any column family.
     fn first_slot(&mut self, from: SlotId) -> Option<SlotId> {
-        let first = |family| {
-            let mut rows = self.rocks.db().raw_iterator_cf_opt(self.rocks.cf_handle(family), ReadOptions::default());
-            rows.seek(from.0.to_be_bytes());
-            let key = rows.key()?;
-            Some(SlotId(u16::from_be_bytes([*key.first()?, *key.get(1)?])))
+        Family::ALL.into_iter().filter_map(|family| self.first_slot_in(family, from)).min()
+    }
+
+    fn first_slot_in(&mut self, family: Family, from: SlotId) -> Option<SlotId> {
+        let rocks = self.rocks;
+        let mut rows = rocks.db().raw_iterator_cf_opt(rocks.cf_handle(family), ReadOptions::default());
+        rows.seek(from.0.to_be_bytes());
+        let Err(error) = rows.status() else {
+            return rows.key().and_then(|key| key.first_chunk()).map(|id| SlotId(u16::from_be_bytes(*id)));
         };
-        Family::ALL.into_iter().filter_map(first).min()
+        // The failed seek does not show which slots have rows, so check each one. Their scans report the error.
+        if from.0 <= SLOTS {
+            return Some(from);
+        }
+        // Only the node's metadata follows the cluster slot. The scans skip the unused ids between, so report it here.
+        if self.reported_errors.is_empty() {
+            let error = self.describe_error(&error, &from.0.to_be_bytes(), &[0xff; 3]);
+            self.report_problem(format!("{}: rows starting at slot {from} cannot be read: {error}", family.name()));
+            self.reported_errors.insert(error);
+        }
+        Some(keys::NODE_SLOT)
     }
 
     /// Checks all rows of `slot`. The order of the steps matters, because later steps use the state that earlier steps

@@ -53,6 +53,7 @@ pub fn run(target: &Target, messages: &MessageFactory, count: usize, payload: us
     let before = metrics.as_deref().and_then(Counters::read);
     let mut latency = new_latency();
     let mut body = vec![0; payload];
+    let first_seq = target.skipped_seqs() + 1;
     for no in 0..count as u64 {
         messages.fill_payload(0, no, &mut body);
         let message = OutgoingMessage {
@@ -66,12 +67,14 @@ pub fn run(target: &Target, messages: &MessageFactory, count: usize, payload: us
         let start = Instant::now();
         match send_and_wait(&mut net, &message, ACK_TIMEOUT).map_err(|reason| format!("message {no}: {reason}"))? {
             Some((ack, at))
-                if ack.reason == ReasonCode::SUCCESS && ack.message_seq == 1 && u64::from(ack.client_seq) == no + 1 =>
+                if ack.reason == ReasonCode::SUCCESS
+                    && ack.message_seq == first_seq
+                    && u64::from(ack.client_seq) == no + 1 =>
             {
                 latency.saturating_record((at.duration_since(start).as_micros() as u64).max(1));
             }
             Some((ack, _)) => {
-                report.add_violation("wrong SENDACK", 1, format!("message {no}: {ack:?}, expected seq 1"))
+                report.add_violation("wrong SENDACK", 1, format!("message {no}: {ack:?}, expected seq {first_seq}"))
             }
             None => {
                 report.add_violation("no SENDACK", 1, format!("message {no} after {} s", ACK_TIMEOUT.as_secs()));

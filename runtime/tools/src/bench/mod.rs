@@ -176,6 +176,9 @@ fn check_args(args: &Args) -> Result<(), String> {
     if args.channels() == 0 || args.receivers() == 0 {
         return Err("--channels and --receivers must be above 0".into());
     }
+    if args.workload == Workload::SlowReaders && args.receivers() < 2 {
+        return Err("--receivers 1: the slow-readers workload needs at least 2, one stalled and one reading".into());
+    }
     if args.payload == 0 || args.payload > PAYLOAD_MAX {
         return Err(format!("--payload {}: expected 1 to {PAYLOAD_MAX} bytes", args.payload));
     }

@@ -32,7 +32,7 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Re
     let (mut violations, expected) = channels.finish();
 
     let api = target.api("offline-sync")?;
-    let metrics = target.metrics();
+    let (metrics, skipped_seqs) = (target.metrics(), target.skipped_seqs());
     let before = metrics.as_deref().and_then(Counters::read);
     let cpu = || target.process.and_then(|p| p.cpu_seconds().ok());
     let cpu_before = cpu();
@@ -50,7 +50,7 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Re
         sync_latency.saturating_record((elapsed.as_micros() as u64).max(1));
         if call == 0 || call + 1 == args.repeat() {
             let list = serde_json::from_slice(&response).unwrap_or(Value::Null);
-            check_conversations(&list, messages, &expected, &mut violations);
+            check_conversations(&list, messages, &expected, skipped_seqs, &mut violations);
         }
     }
     let sync_cpu = cpu_before.zip(cpu()).map(|(before, after)| after - before);
@@ -87,11 +87,13 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Re
 }
 
 /// Checks a `/conversation/sync` response. `list` must contain each expected conversation exactly once. In each
-/// conversation, all messages must be unread, and `recents` must hold only the last message.
+/// conversation, all messages must be unread, and `recents` must hold only the last message. Each channel
+/// starts after `skipped_seqs` unused seqs.
 fn check_conversations(
     list: &Value,
     messages: &MessageFactory,
     expected: &[ExpectedChannel],
+    skipped_seqs: u64,
     violations: &mut Violations,
 ) {
     let Some(list) = list.as_array() else {
@@ -107,7 +109,7 @@ fn check_conversations(
             continue;
         };
         let count = expected.accepted();
-        if (row["last_msg_seq"].as_u64(), row["unread"].as_u64()) != (Some(count), Some(count)) {
+        if (row["last_msg_seq"].as_u64(), row["unread"].as_u64()) != (Some(skipped_seqs + count), Some(count)) {
             violations.add("sync: unread", || {
                 format!("{key:?}: {count} messages, last_msg_seq {}, unread {}", row["last_msg_seq"], row["unread"])
             });
@@ -151,7 +153,7 @@ mod tests {
             [ExpectedChannel::all_accepted(0, &spec("g0"), 3), ExpectedChannel::all_accepted(1, &spec("g1"), 2)];
         let kinds = |list: Value| {
             let mut violations = Violations::default();
-            check_conversations(&list, &messages, &expected, &mut violations);
+            check_conversations(&list, &messages, &expected, 0, &mut violations);
             violations.counts().keys().copied().collect::<Vec<_>>()
         };
         let row = |id, index, last, unread| row(&messages, id, index, last, unread);

@@ -65,6 +65,15 @@ impl Target {
         Ok(Api::new(addr).with_manager_token(&self.http_token))
     }
 
+    /// Returns the number of seqs that a new channel skips because the server was restored from a backup. Returns 0 if
+    /// the API address is unknown or the server lacks the route, as upstream WuKongIM does.
+    #[must_use]
+    pub fn skipped_seqs(&self) -> u64 {
+        let response = self.api("reading the skipped seqs").ok().and_then(|api| api.get("/restore").ok());
+        let history = response.and_then(|text| serde_json::from_str::<serde_json::Value>(&text).ok());
+        history.and_then(|history| history["skipped_seqs"].as_u64()).unwrap_or(0)
+    }
+
     /// Returns one client per node for reading `/metrics`, or `None` if the address is unknown.
     #[must_use]
     pub fn metrics(&self) -> Option<Vec<Api>> {

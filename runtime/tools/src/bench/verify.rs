@@ -98,9 +98,9 @@ pub fn verify(
     violations: &mut Violations,
 ) -> Result<u64, String> {
     let api = target.api("reading the channels back")?;
-    let mut total = 0;
+    let (mut total, first_seq) = (0, target.skipped_seqs() + 1);
     for expected in expected {
-        let mut verifier = ChannelVerifier::new(expected);
+        let mut verifier = ChannelVerifier::new(expected, first_seq);
         loop {
             let (rows, more) = read_page(&api, expected, verifier.next_seq, PAGE_SIZE)?;
             for row in &rows {
@@ -167,8 +167,8 @@ struct ChannelVerifier<'a> {
 }
 
 impl ChannelVerifier<'_> {
-    fn new(expected: &ExpectedChannel) -> ChannelVerifier<'_> {
-        ChannelVerifier { expected, next_seq: 1, next_no: vec![0; expected.senders as usize], count: 0 }
+    fn new(expected: &ExpectedChannel, first_seq: u64) -> ChannelVerifier<'_> {
+        ChannelVerifier { expected, next_seq: first_seq, next_no: vec![0; expected.senders as usize], count: 0 }
     }
 
     fn on_row(&mut self, row: &Value, messages: &MessageFactory, violations: &mut Violations) {
@@ -221,7 +221,7 @@ mod tests {
         };
         let expected = ExpectedChannel { senders, ..ExpectedChannel::all_accepted(0, &spec, 3) };
         let mut violations = Violations::default();
-        let mut verifier = ChannelVerifier::new(&expected);
+        let mut verifier = ChannelVerifier::new(&expected, 1);
         for (no, seq) in rows {
             let row = json!({ "client_msg_no": messages.client_msg_no(0, *no).as_str(), "message_seq": seq });
             verifier.on_row(&row, &messages, &mut violations);

@@ -72,8 +72,8 @@ pub struct Args {
 
 /// Runs the chat until the user exits.
 ///
-/// The exit code is 0 if the server responded to every message, 1 if messages remain unconfirmed or the server ended
-/// the session, and 2 if the chat could not start.
+/// The exit code is 0 if the server accepted every message, 1 if a message was rejected or remains unconfirmed or if
+/// the server ended the session, and 2 if the chat could not start.
 #[must_use]
 pub fn run(args: &Args) -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {

@@ -51,6 +51,8 @@ pub struct ChatSession<'a, W> {
     /// The sends in flight. Each task returns its key in `pending` and its result.
     send_tasks: JoinSet<(u64, Result<Receipt, SendError>)>,
     typed_count: u64,
+    /// The number of messages that the server rejected or that could not be sent.
+    failed_count: u64,
 }
 
 impl<'a, W: Write> ChatSession<'a, W> {
@@ -76,6 +78,7 @@ impl<'a, W: Write> ChatSession<'a, W> {
             seen: None,
             send_tasks: JoinSet::new(),
             typed_count: 0,
+            failed_count: 0,
         };
         session.print_intro().await;
         Ok(session)
@@ -123,14 +126,18 @@ impl<'a, W: Write> ChatSession<'a, W> {
     /// messages are confirmed, keeps printing incoming messages until `linger` has passed since the end of input.
     ///
     /// # Errors
-    /// Fails if messages remain unconfirmed, or if the server ends the session.
+    /// Fails if a message was rejected, if messages remain unconfirmed, or if the server ends the session.
     pub async fn run(&mut self, input: &mut UnboundedReceiver<InputLine>, linger: Duration) -> Result<(), String> {
         let mut input_ended_at: Option<Instant> = None;
         loop {
             let timeout = if self.pending.is_empty() { linger } else { CONFIRM_TIMEOUT };
             let deadline = input_ended_at.map(|since| since + timeout);
             if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
-                return if self.pending.is_empty() { Ok(()) } else { Err(self.unconfirmed_error()) };
+                return match self.failed_count {
+                    _ if !self.pending.is_empty() => Err(self.unconfirmed_error()),
+                    0 => Ok(()),
+                    count => Err(format!("failed to send {}", pluralize(count, "message"))),
+                };
             }
             tokio::select! {
                 line = input.recv(), if input_ended_at.is_none() => match line {
@@ -169,6 +176,7 @@ impl<'a, W: Write> ChatSession<'a, W> {
             return;
         }
         let Some((_, text)) = self.pending.remove(&no) else { return };
+        self.failed_count += u64::from(result.is_err());
         match result {
             Ok(receipt) => {
                 self.mark_seen(receipt.message_seq);
@@ -183,7 +191,8 @@ impl<'a, W: Write> ChatSession<'a, W> {
         match notification {
             Some(Notification::Message(message)) => self.on_message(&message),
             Some(Notification::Streamed(stream)) => {
-                self.print_line(&sanitize(&format!("         {} (streamed): {}", stream.from, stream.text)));
+                let label = if stream.incomplete { "streamed, incomplete" } else { "streamed" };
+                self.print_line(&sanitize(&format!("         {} ({label}): {}", stream.from, stream.text)));
             }
             Some(Notification::Disconnected(reason)) => {
                 self.connected = false;

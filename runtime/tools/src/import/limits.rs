@@ -14,6 +14,9 @@ pub const UIDS_PER_CALL: usize = 5_000;
 /// channel. The response includes the newest message of each channel, so this number must be small enough that the
 /// response is not too large even if every message has the maximum size.
 pub const POSITIONS_PER_CALL: usize = 50;
+/// The number of messages per conversation that the import requests from the source to find deleted conversations. A
+/// deletion is found only if the channel has received fewer messages since.
+pub const DELETION_DEPTH: u64 = 20;
 /// The maximum gap between consecutive seqs of a channel on the source server. It is limited because the import stores
 /// a placeholder message for each missing seq.
 pub const SEQ_GAP_MAX: u64 = 100_000;
@@ -32,5 +35,5 @@ pub const PROBLEMS_MAX: usize = 20;
 /// The interval between progress lines when there is no terminal for a progress bar.
 pub const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(10);
 /// The allowed difference between the clocks of this host and the target server. A message that expires within this
-/// many seconds may already have expired on the target server, so the final check skips it.
+/// many seconds may already have expired on the target server, so it is not verified.
 pub const CLOCK_SKEW_SECONDS: u64 = 60;

@@ -1,9 +1,9 @@
 //! `wukongim import`: copies the data of a running upstream WuKongIM v2 server (the source) to this server (the
 //! target), through the HTTP APIs of both (docs/operations/import.md).
 //!
-//! The import has three stages: it discovers all users and channels, copies them, and then compares both servers.
-//! Discovery starts from the source's listings, which are paginated lists of users, devices and channels. The `worker`
-//! module defines the order of operations within each stage.
+//! A *pass* is one run of the command. It discovers all users and channels, and then copies and verifies the data that
+//! has changed on the source since the previous pass. Discovery starts from the source's listings, which are paginated
+//! lists of users, devices and channels. The `worker` module defines the order of operations for each user and channel.
 //!
 //! A problem is a difference between the servers, or data that cannot be imported. Problems do not stop the import, and
 //! are printed at the end.
@@ -26,12 +26,13 @@ use state::{Stage, State, WorkFilter};
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const NOT_IMPORTED_TEXT: &str = "\
 Not imported, because the source server's API does not expose them:
 - the flags send_ban, allow_stranger and large: users muted by send_ban can send until your backend sets it again
-- deletions of conversations: deleted conversations appear again
+- the header (red_dot) of the first message of each channel
+- deletions of conversations that have received 20 or more messages since
 - members and lists that a datasource supplies, and the join times of members
 - individual events of streamed messages (the resulting text is imported)
 Also not imported:
@@ -43,9 +44,8 @@ Expired messages (see `expire`) are hidden on the target server, although the so
 
 /// Copy users, tokens, channels, lists, read positions and messages from a running WuKongIM v2 server
 ///
-/// Messages keep their seqs, IDs and timestamps. If the import is interrupted, run the same command to resume it. After
-/// a complete run, the same command copies what has changed since. Do not write to the target server until the last run
-/// has finished.
+/// Messages keep their seqs, IDs and timestamps. Run the same command again to resume an interrupted import, or to copy
+/// what has changed on the source. Do not write to the target server until the last pass has finished.
 ///
 /// Exit codes: 0 copied with no differences, 1 stopped early, 2 invalid options, 3 finished with problems (listed in
 /// the output).
@@ -67,7 +67,7 @@ pub struct Args {
     #[arg(long, env = "WK_MANAGERTOKEN", value_name = "TOKEN", hide_env_values = true)]
     to_token: Option<String>,
 
-    /// The file that records progress, so that an interrupted import can resume
+    /// The file that records what has been copied, so that later passes skip unchanged data
     #[arg(long, value_name = "FILE", default_value = "wukongim-import.db")]
     state: PathBuf,
 
@@ -83,6 +83,10 @@ pub struct Args {
     /// How long to retry a failing request
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     retry_timeout: u32,
+
+    /// Compare all data again, including the data that earlier passes have verified
+    #[arg(long)]
+    full: bool,
 
     /// Only report how much data there is and what cannot be imported
     #[arg(long)]
@@ -116,101 +120,95 @@ fn print_line(line: impl std::fmt::Display) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
-/// Runs all stages and returns the number of problems found.
+/// Runs one pass and returns the number of problems found.
 fn import(args: &Args) -> Result<u64> {
-    let listings = check_servers(args)?;
+    let (source, target) = args.servers(0);
+    // Requests are not retried here, so that a wrong address is reported immediately.
+    let listings =
+        source.listing_paths().map_err(with_remedy("--from must be the HTTP API of a WuKongIM v2 server"))?;
     // A dry run must not change the state file. SQLite treats an empty path as a temporary database.
-    let state = State::open(if args.dry_run { "".as_ref() } else { &args.state })?;
+    let state = if args.dry_run { State::open("".as_ref())? } else { open_state(args, &target)? };
     print_line(NOT_IMPORTED_TEXT);
-    // If the state file contains an interrupted run, first finish the discovery and copy stages of that run.
-    if state.listed_servers()?.is_some() {
-        discover(args, &state, &listings)?;
-        run_stage(args, &state, "Copying", Stage::Copy)?;
-        // The saved state may be days old, but the final check must cover the source's current data. So after finishing
-        // the copy stage of the interrupted run, start a complete new run.
-        print_line("Finished copying the interrupted run. Now importing the changes since it started.");
-        state.clear()?;
-    }
+    let ((source, target), start) = (args.servers(args.retry_timeout), Instant::now());
     discover(args, &state, &listings)?;
-    print_line(format!("To copy: {}.", totals(&state, Stage::Copy)?));
+    print_line(format!("On the source: {}.", totals(&state, Stage::Copy)?));
     if args.dry_run {
-        return state.for_each_problem(print_line);
+        return report(&state);
     }
-    let (source, target) = args.servers(args.retry_timeout);
     records::copy_system_uids(&source, &target, &state)?;
-    run_stage(args, &state, "Copying", Stage::Copy)?;
-    run_stage(args, &state, "Checking", Stage::Check)?;
-    let problems = state.for_each_problem(print_line)?;
+    let mut time_if_unchanged = start.elapsed();
+    for (label, users) in [("Copying channels and messages", false), ("Copying users", true)] {
+        let filter = WorkFilter { stage: Stage::Copy, users };
+        let (count, messages) = state.count(filter)?;
+        let progress = Progress::new(label, Some(count + messages));
+        time_if_unchanged += worker::run(args, &state, filter, &progress)?;
+        progress.finish();
+    }
+    report_new_messages(&source, &state, &listings)?;
+    let problems = report(&state)?;
+    print_line(format!(
+        "Expected downtime: another pass takes about {} s, plus the time to copy what changes until then.",
+        time_if_unchanged.as_secs() + 1
+    ));
     let summary =
         if problems == 0 { "No differences.".to_owned() } else { format!("Problems (listed above): {problems}.") };
     print_line(format!("Copied and checked: {}. {summary}", totals(&state, Stage::Done)?));
-    state.clear()?;
     Ok(problems)
 }
 
-/// Runs a stage for all channels and then for all users. `action` is the verb in the progress label.
-fn run_stage(args: &Args, state: &State, action: &str, stage: Stage) -> Result<()> {
-    for (subject, users) in [("channels and messages", false), ("users", true)] {
-        let (count, messages) = state.count(WorkFilter { stage, users })?;
-        let progress = Progress::new(&format!("{action} {subject}"), Some(count + messages));
-        worker::run(args, state, WorkFilter { stage, users }, &progress)?;
-        progress.finish();
-    }
-    Ok(())
-}
-
-/// Checks that both servers are reachable and have the required API. Requests are not retried, so that a wrong address
-/// is reported immediately. Returns the URL paths of the source server's listings.
-fn check_servers(args: &Args) -> Result<Vec<String>> {
-    let with_remedy = |error, remedy| match error {
+/// Returns a function that makes an error fatal, and adds `remedy` to it, if the server responded unexpectedly.
+fn with_remedy(remedy: &str) -> impl Fn(Error) -> Error {
+    move |error| match error {
         Error::Unimportable(message) => Error::Fatal(format!("{message}: {remedy}")),
         other => other,
-    };
-    let (source, target) = args.servers(0);
-    let listings = source
-        .listing_paths()
-        .map_err(|e| with_remedy(e, "--from must be the HTTP API address of a WuKongIM v2 server"))?;
-    if !args.dry_run {
-        let remedy = "--to must be the HTTP API address of a server with the same version as this command";
-        let routes: serde_json::Value = target.get("/openapi.json").map_err(|e| with_remedy(e, remedy))?;
-        if routes["paths"]["/message/import"].is_null() {
-            return Err(Error::Fatal(remedy.to_owned()));
-        }
-        // This route requires the manager token, so it verifies `--to-token`.
-        target.get::<serde_json::Value>("/varz/setting")?;
     }
-    Ok(listings)
+}
+
+/// Opens the state file, and checks that it describes the data that the target server has now. Otherwise the pass would
+/// skip data that the target lacks.
+fn open_state(args: &Args, target: &ServerApi) -> Result<State> {
+    let remedy = "--to must be the HTTP API address of a server with the same version as this command";
+    let settings: serde_json::Value = target.get("/varz/setting").map_err(with_remedy(remedy))?;
+    let data_id = settings["data_id"].as_str().ok_or_else(|| Error::Fatal(remedy.to_owned()))?;
+    if target.get::<serde_json::Value>("/restore")?["skipped_seqs"].as_u64().is_some_and(|skipped| skipped > 0) {
+        return Err(Error::Fatal(
+            "the target server was restored from a backup and skips seqs, so messages cannot keep their seqs; import \
+             into a new server, or restore with --seq-skip 0"
+                .to_owned(),
+        ));
+    }
+    let (state, file) = (State::open(&args.state)?, args.state.display());
+    let servers = format!("from {} to the data directories with ID {data_id}", args.from);
+    match state.servers()? {
+        None => state.set_servers(&servers)?,
+        Some(saved) if saved != servers => {
+            return Err(Error::Fatal(format!(
+                "{file} records an import {saved}, but this import is {servers}; delete the file, or pass a different \
+                 --state"
+            )));
+        }
+        Some(_) if args.full => {}
+        Some(_) => print_line(format!("Skipping the data that is unchanged since it was recorded in {file}.")),
+    }
+    state.add_verified_subjects()?;
+    if args.full {
+        state.invalidate_all()?;
+    }
+    Ok(state)
 }
 
 /// Records all users and channels of the source server in the state file.
 fn discover(args: &Args, state: &State, listings: &[String]) -> Result<()> {
-    let servers = format!("--from {} --to {}", args.from, args.to);
-    match state.listed_servers()? {
-        Some(saved) if saved == servers => {
-            print_line(format!("Resuming the import recorded in {}.", args.state.display()))
-        }
-        Some(saved) => {
-            let file = args.state.display();
-            return Err(Error::Fatal(format!(
-                "{file} belongs to another import ({saved}); delete it, or pass a different --state"
-            )));
-        }
-        None => {
-            state.clear()?;
-            let (source, progress) =
-                (args.servers(args.retry_timeout).0, Progress::new("Listing users and channels", None));
-            for path in listings {
-                source.scan_listing(path, |rows| {
-                    progress.add(rows.len() as u64);
-                    state.add_users(rows.iter().filter_map(source::Row::user_uid))?;
-                    let channels = rows.iter().filter(|row| row.user_uid().is_none());
-                    state.add_subjects(channels.map(|row| (row.subject(), row.last_message_seq)))
-                })?;
-            }
-            state.set_listed_servers(&servers)?;
-            progress.finish();
-        }
+    let (source, progress) = (args.servers(args.retry_timeout).0, Progress::new("Listing users and channels", None));
+    for path in listings {
+        source.scan_listing(path, |rows| {
+            progress.add(rows.len() as u64);
+            state.add_users(rows.iter().filter_map(source::Row::user_uid))?;
+            let channels = rows.iter().filter(|row| row.user_uid().is_none());
+            state.add_subjects(channels.map(|row| (row.subject(), row.last_message_seq)))
+        })?;
     }
+    progress.finish();
     let progress = Progress::new("Discovering users and channels", None);
     let [channels, users] = [false, true].map(|users| WorkFilter { stage: Stage::Discover, users });
     // A channel can reveal more users, and a user can reveal more channels. Repeat until nothing new is found.
@@ -220,6 +218,36 @@ fn discover(args: &Args, state: &State, listings: &[String]) -> Result<()> {
     }
     progress.finish();
     Ok(())
+}
+
+/// Reports a problem if the source has stored messages that this pass has not seen. In the final pass, this shows that
+/// clients or backends can still reach the source.
+fn report_new_messages(source: &Source, state: &State, listings: &[String]) -> Result<()> {
+    let mut active = None;
+    for path in listings.iter().filter(|path| path.starts_with("/cluster/nodes/")) {
+        source.scan_listing(path, |rows| {
+            for (row, channel) in rows.iter().map(|row| (row, row.subject())) {
+                if channel.omission_category().is_none() && row.last_message_seq > state.last_seq(&channel)? {
+                    active.get_or_insert(channel);
+                }
+            }
+            Ok(())
+        })?;
+    }
+    active.map_or(Ok(()), |channel| {
+        state.add_problem(&format!(
+            "the source server stored new messages during this pass, for example in {channel}; block access to it and \
+             run the import again"
+        ))
+    })
+}
+
+/// Prints the omitted data and the problems. Returns the number of problems.
+fn report(state: &State) -> Result<u64> {
+    for (category, count, example) in state.omissions()? {
+        print_line(format!("Omitted {category}: {count}, for example {example}."));
+    }
+    state.for_each_problem(print_line)
 }
 
 /// Formats the number of users, channels and messages that are in `stage`.

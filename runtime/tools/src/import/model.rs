@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use wukong_api::ids::{ChannelKey, channel, channel_type};
 use wukong_api::limits;
+use wukong_proto::Setting;
 
 /// A channel or a user. A channel is identified by its type and its internal ID, which is `uid1@uid2` for a person
 /// channel.
@@ -33,11 +34,17 @@ impl Channel {
         self.kind == channel_type::PERSON && !self.id.contains('@')
     }
 
-    /// Returns `false` for command channels, temporary channels (the recipient lists of commands), the system user and
-    /// empty IDs.
-    pub fn should_import(&self) -> bool {
-        let is_system = self.is_user() && self.id == channel::SYSTEM_UID;
-        !(is_system || self.id.is_empty() || self.id.ends_with(channel::CMD_SUFFIX) || self.kind == channel_type::TEMP)
+    /// Returns `false` for the system user and for an empty uid, which have no data of their own.
+    pub fn is_chat_user(&self) -> bool {
+        !self.id.is_empty() && self.id != channel::SYSTEM_UID
+    }
+
+    /// Returns the kind of channel, for the final report, if the import omits this channel by design.
+    pub fn omission_category(&self) -> Option<&'static str> {
+        if self.id.ends_with(channel::CMD_SUFFIX) || self.kind == channel_type::TEMP {
+            return Some("command channels and temporary channels");
+        }
+        (self.id.is_empty() || self.is_user() && !self.is_chat_user()).then_some("records of the system user")
     }
 
     /// Returns `true` if the target server allows this ID.
@@ -84,7 +91,8 @@ impl Channel {
             "login_uid": login_uid, "channel_id": id, "channel_type": self.kind,
             "start_message_seq": from, "limit": limit, "pull_mode": 1, "event_summary_mode": "full",
         });
-        Ok(server.post::<Page>("/channel/messagesync", &body)?.messages.unwrap_or_default())
+        let messages = server.post::<Page>("/channel/messagesync", &body)?.messages.unwrap_or_default();
+        Ok(messages.into_iter().filter(|message| message.is_deleted == 0).collect())
     }
 }
 
@@ -120,6 +128,12 @@ pub struct Message {
     /// The state of the lanes of a streamed message, or `null` if the message is not streamed.
     #[serde(default, skip_serializing)]
     event_meta: Value,
+    /// 1 if the target server returned this entry in place of a message that it hides.
+    #[serde(default, skip_serializing)]
+    is_deleted: u8,
+    /// The visibility of each lane that is not public, by `event_key`. It comes from a separate request.
+    #[serde(skip)]
+    pub private_lanes: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,6 +146,8 @@ fn text_or_null<'de, D: serde::Deserializer<'de>>(deserializer: D) -> std::resul
     Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
+/// The name under which a difference in the streamed content is reported.
+const STREAM_FIELD: &str = "event_meta";
 /// The JSON fields that hold the final state of a lane.
 const LANE_FIELDS: [&str; 3] = ["snapshot", "end_reason", "error"];
 
@@ -158,6 +174,28 @@ impl Message {
         !self.event_meta.is_null()
     }
 
+    /// Returns `true` if the message can receive more events on the source.
+    pub fn is_unfinished_stream(&self) -> bool {
+        Setting(self.setting).stream() && !self.is_completed()
+    }
+
+    fn is_completed(&self) -> bool {
+        self.event_meta["completed"] == true
+    }
+
+    /// Returns the fields that change when the message receives an event.
+    pub fn stream_state(&self) -> impl Serialize {
+        (self.is_completed(), self.lane_states(&BTreeMap::new()))
+    }
+
+    /// Returns `true` if `copy` may lack some of this message's streamed content. The target does not show private
+    /// lanes, so they count as missing until the copy is completed.
+    pub fn needs_events(&self, copy: Option<&Self>) -> bool {
+        copy.is_some_and(|copy| {
+            self.differing_field(copy) == Some(STREAM_FIELD) || !(self.private_lanes.is_empty() || copy.is_completed())
+        })
+    }
+
     /// Returns the size of the decoded payload.
     pub fn payload_bytes(&self) -> usize {
         self.payload.trim_end_matches('=').len() * 3 / 4
@@ -171,18 +209,35 @@ impl Message {
             && self.topic.len() <= limits::CHANNEL_ID_MAX
     }
 
-    /// Returns the fields that must be equal in the original message and its copy.
-    pub fn comparable_content(&self) -> impl PartialEq {
-        let texts = [&self.from_uid, &self.client_msg_no, &self.topic, &self.payload, &self.stream_data];
-        let completed = self.event_meta["completed"] == true;
-        let lanes = self.lanes().map(|lane| {
+    /// Returns the name of the first field in which `copy` differs from this message, or `None` if they are equal.
+    pub fn differing_field(&self, copy: &Self) -> Option<&'static str> {
+        let stream = |message: &Self| (message.is_completed(), message.lane_states(&self.private_lanes));
+        let fields = [
+            ("message_id", self.message_id == copy.message_id),
+            ("timestamp", self.timestamp == copy.timestamp),
+            ("from_uid", self.from_uid == copy.from_uid),
+            ("client_msg_no", self.client_msg_no == copy.client_msg_no),
+            ("header", self.header == copy.header),
+            ("setting", self.setting == copy.setting),
+            ("expire", self.expire == copy.expire),
+            ("topic", self.topic == copy.topic),
+            ("payload", self.payload == copy.payload),
+            (STREAM_FIELD, stream(self) == stream(copy)),
+            ("stream_data", self.stream_data == copy.stream_data || self.private_lanes.contains_key("main")),
+        ];
+        fields.into_iter().find(|(_, is_equal)| !is_equal).map(|(name, _)| name)
+    }
+
+    /// Returns the state of each lane by `event_key`, except for the lanes that are keys of `excluded`.
+    fn lane_states(&self, excluded: &BTreeMap<String, String>) -> BTreeMap<String, Value> {
+        let state = |lane: &Value| {
             // When a stream finishes, the target server closes the lanes that are still open, but the source server
             // does not. Treat such lanes as closed on both servers.
-            let end_event = end_event_type(lane).or(completed.then_some("stream.close"));
-            (lane["event_key"].as_str(), (end_event, LANE_FIELDS.map(|name| &lane[name])))
-        });
-        let stream = (completed, lanes.collect::<BTreeMap<_, _>>());
-        (self.message_seq, self.message_id, self.timestamp, self.expire, self.setting, &self.header, texts, stream)
+            let end_event = end_event_type(lane).or(self.is_completed().then_some("stream.close"));
+            let key = lane["event_key"].as_str().unwrap_or_default().to_owned();
+            (key, json!([end_event, LANE_FIELDS.map(|name| &lane[name])]))
+        };
+        self.lanes().map(state).filter(|(key, _)| !excluded.contains_key(key)).collect()
     }
 
     /// Returns the lanes of a streamed message. `__finish__` is not a real lane: it only marks the message as completed
@@ -191,24 +246,33 @@ impl Message {
         self.event_meta["events"].as_array().into_iter().flatten().filter(|lane| lane["event_key"] != "__finish__")
     }
 
-    /// Returns the `/message/event` request bodies that recreate the current state of each lane of a streamed message
-    /// (http-api 5.1, 5.4).
-    pub fn event_requests(&self, channel: &Channel) -> Vec<Value> {
+    /// Returns the request fields that identify this message in the routes for events (http-api 5.1, 5.3).
+    pub fn event_target(&self, channel: &Channel) -> Value {
         // In a person channel, the request names the sender in `from_uid` and the other user in `channel_id`.
         let (from_uid, id) = match channel.reader() {
             (reader, peer) if channel.kind == channel_type::PERSON && peer != self.from_uid => (reader, peer),
             (reader, peer) if channel.kind == channel_type::PERSON => (peer, reader),
             (_, id) => (self.from_uid.as_str(), id),
         };
+        json!({
+            "channel_id": id, "channel_type": channel.kind, "from_uid": from_uid, "message_id": self.message_id,
+            "client_msg_no": self.client_msg_no,
+        })
+    }
+
+    /// Returns the `/message/event` request bodies that recreate the current state of each lane of a streamed message
+    /// (http-api 5.1, 5.4).
+    pub fn event_requests(&self, channel: &Channel) -> Vec<Value> {
         let event = |key: &Value, kind: &str, payload: Value| {
-            // The event ID includes a hash of the payload. Otherwise the target would discard updated text as a
-            // duplicate event.
-            let event_id = format!("import {kind} {:x}", crc32fast::hash(payload.to_string().as_bytes()));
-            json!({
-                "channel_id": id, "channel_type": channel.kind, "from_uid": from_uid, "message_id": self.message_id,
-                "client_msg_no": self.client_msg_no, "occurred_at": self.timestamp.saturating_mul(1000),
-                "event_id": event_id, "event_key": key, "event_type": kind, "payload": payload,
-            })
+            let mut body = self.event_target(channel);
+            // The event ID includes a hash of the lane and its payload. Otherwise the target would discard updated text
+            // as a duplicate event.
+            let hash = crc32fast::hash(format!("{key}{payload}").as_bytes());
+            (body["event_id"], body["event_type"]) = (json!(format!("import {kind} {hash:x}")), json!(kind));
+            body["visibility"] = json!(key.as_str().and_then(|key| self.private_lanes.get(key)));
+            body["occurred_at"] = json!(self.timestamp.saturating_mul(1000));
+            (body["event_key"], body["payload"]) = (key.clone(), payload);
+            body
         };
         let lane_event = |lane: &Value| {
             let Some(kind) = end_event_type(lane) else {
@@ -217,7 +281,7 @@ impl Message {
             let fields = LANE_FIELDS.into_iter().filter_map(|name| Some((name, lane.get(name)?.clone())));
             event(&lane["event_key"], kind, fields.collect())
         };
-        let finish = (self.event_meta["completed"] == true).then(|| event(&Value::Null, "stream.finish", Value::Null));
+        let finish = self.is_completed().then(|| event(&Value::Null, "stream.finish", Value::Null));
         self.lanes().map(lane_event).chain(finish).collect()
     }
 }

@@ -1,4 +1,4 @@
-//! Copies records, lists and system accounts from the source server to the target server, and compares them.
+//! Copies records, lists and system accounts from the source server to the target server, and verifies them.
 //!
 //! Channels and users both have a record and lists (http-api 6). The record holds flags, such as `ban`. The lists are
 //! the member, deny and allow lists.
@@ -6,8 +6,8 @@
 use super::limits;
 use super::model::Channel;
 use super::server_api::{Result, ServerApi, url_encode};
-use super::source::Source;
-use super::state::State;
+use super::source::{Row, Source};
+use super::state::{Part, State};
 use super::worker::Worker;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -26,6 +26,8 @@ pub struct UidList {
     route_prefix: &'static str,
     /// The request field that holds the uids.
     uids_field: &'static str,
+    /// Tells the operator what happens, and what to do, if the list cannot be imported.
+    if_missing: &'static str,
 }
 
 pub const MEMBERS: UidList = UidList {
@@ -33,11 +35,22 @@ pub const MEMBERS: UidList = UidList {
     target_name: "subscribers",
     route_prefix: "subscriber",
     uids_field: "subscribers",
+    if_missing: "members are missing; add them from your backend, and run the import again for their read positions",
 };
-pub const DENIED: UidList =
-    UidList { source_name: "denylist", target_name: "blacklist", route_prefix: "blacklist", uids_field: "uids" };
-pub const ALLOWED: UidList =
-    UidList { source_name: "allowlist", target_name: "whitelist", route_prefix: "whitelist", uids_field: "uids" };
+pub const DENIED: UidList = UidList {
+    source_name: "denylist",
+    target_name: "blacklist",
+    route_prefix: "blacklist",
+    uids_field: "uids",
+    if_missing: "the deny list is missing, so it blocks no sender until your backend sets it again",
+};
+pub const ALLOWED: UidList = UidList {
+    source_name: "allowlist",
+    target_name: "whitelist",
+    route_prefix: "whitelist",
+    uids_field: "uids",
+    if_missing: "the allow list is missing until your backend sets it again",
+};
 
 impl UidList {
     /// Returns `true` if `channel` can have this list. A channel between two users has no lists, and a user has no
@@ -47,7 +60,7 @@ impl UidList {
     }
 }
 
-/// Adds the system accounts that are missing on the target, except those whose uid the target does not allow.
+/// Adds the system accounts that are missing on the target.
 ///
 /// Accounts that exist only on the target are reported but not removed, because the operator may have added them on
 /// purpose.
@@ -57,8 +70,11 @@ pub fn copy_system_uids(source: &Source, target: &ServerApi, state: &State) -> R
         let remedy = "remove it with POST /user/systemuids_remove if it is not needed";
         state.add_problem(&format!("user {uid:?}: is a system account only on the target server; {remedy}"))?;
     }
-    let mut missing = on_source.difference(&on_target).filter(|uid| channel::check_uid(uid).is_ok());
-    missing.try_for_each(|uid| target.post_ok("/user/systemuids_add", &json!({"uids": [uid]})))
+    on_source.difference(&on_target).try_for_each(|uid| match channel::check_uid(uid) {
+        Ok(()) => target.post_ok("/user/systemuids_add", &json!({"uids": [uid]})),
+        Err(_) if uid == channel::SYSTEM_UID => Ok(()),
+        Err(reason) => state.add_problem(&format!("user {uid:?}: not imported as a system account: {reason}")),
+    })
 }
 
 impl Worker<'_> {
@@ -68,21 +84,42 @@ impl Worker<'_> {
 
     /// Copies the flags that are set on the source, but never clears a flag on the target. Returns `true` if the
     /// channel or user is banned or disbanded on the target afterwards.
-    pub fn copy_flags(&self, channel: &Channel) -> Result<bool> {
-        let before = self.target_record(channel)?;
-        let mut updated = before.clone();
-        if let Some(on_source) = self.source.record(channel)? {
-            let flags = [("exists", 1), ("ban", on_source.ban), ("disband", on_source.disband)];
-            flags.into_iter().filter(|(_, set)| *set == 1).for_each(|(name, _)| updated[name] = json!(1));
-        }
-        if updated != before {
-            self.target.post_ok("/channel/info", &channel.request_body(updated.clone()))?;
-        }
-        Ok(updated["ban"] == 1 || updated["disband"] == 1)
+    pub fn copy_flags(&mut self, channel: &Channel) -> Result<bool> {
+        let record = self.source.record(channel)?;
+        let (exists, Row { ban, disband, .. }) = (u8::from(record.is_some()), record.unwrap_or_default());
+        let mut is_blocked = ban == 1 || disband == 1;
+        self.copy_if_changed(channel, Part::Flags, &(exists, ban, disband), |worker| {
+            let mut on_target = worker.target_record(channel)?;
+            let mut updated = on_target.clone();
+            let flags = [("exists", exists), ("ban", ban), ("disband", disband)];
+            flags.iter().filter(|(_, is_set)| *is_set == 1).for_each(|(name, _)| updated[name] = json!(1));
+            if updated != on_target {
+                worker.target.post_ok("/channel/info", &channel.request_body(updated))?;
+                on_target = worker.target_record(channel)?;
+            }
+            // The target may have a record where the source has none, because adding a member creates one.
+            for (flag, on_source) in flags.into_iter().skip(usize::from(exists == 0)) {
+                if on_target[flag] != on_source {
+                    worker.add_problem(format!(
+                        "{flag} is {} on the target server but {on_source} on the source; change it with POST \
+                         /channel/info",
+                        on_target[flag]
+                    ));
+                }
+            }
+            is_blocked = on_target["ban"] == 1 || on_target["disband"] == 1;
+            Ok(())
+        })?;
+        Ok(is_blocked)
     }
 
-    pub fn source_list(&self, channel: &Channel, list: &UidList) -> Result<BTreeSet<String>> {
-        if list.exists_for(channel) { self.source.uids(channel, list.source_name) } else { Ok(BTreeSet::new()) }
+    /// Returns a list from the source. If the source cannot return it, reports that and returns `None`.
+    pub fn source_list(&mut self, channel: &Channel, list: &UidList) -> Result<Option<BTreeSet<String>>> {
+        if !list.exists_for(channel) {
+            return Ok(Some(BTreeSet::new()));
+        }
+        let uids = self.source.uids(channel, list.source_name);
+        self.or_report(list.if_missing, uids)
     }
 
     fn target_list(&self, channel: &Channel, list: &UidList) -> Result<BTreeSet<String>> {
@@ -105,18 +142,41 @@ impl Worker<'_> {
         Ok(uids)
     }
 
-    /// Makes the target's list equal to the source's list, and returns the source's uids.
+    /// Makes the target's list equal to the source's list, and returns the uids. If the source cannot return the list,
+    /// leaves the target's list unchanged and returns that list. `denied` is the deny list if `list` is the member
+    /// list.
     ///
     /// Only the differences are applied, so a uid that is in the list on both servers is never removed, even briefly.
-    pub fn copy_list(&self, channel: &Channel, list: &UidList) -> Result<BTreeSet<String>> {
-        let (on_source, on_target) = (self.source_list(channel, list)?, self.target_list(channel, list)?);
-        self.change_list(channel, list, "add", on_source.difference(&on_target))?;
-        self.change_list(channel, list, "remove", on_target.difference(&on_source))?;
+    pub fn copy_list(
+        &mut self,
+        channel: &Channel,
+        list: &UidList,
+        denied: &BTreeSet<String>,
+    ) -> Result<BTreeSet<String>> {
+        let Some(on_source) = self.source_list(channel, list)? else { return self.target_list(channel, list) };
+        if !list.exists_for(channel) {
+            return Ok(on_source);
+        }
+        self.copy_if_changed(channel, Part::List(list.source_name), &on_source, |worker| {
+            let mut on_target = worker.target_list(channel, list)?;
+            if on_target != on_source {
+                worker.change_list(channel, list, "add", on_source.difference(&on_target))?;
+                worker.change_list(channel, list, "remove", on_target.difference(&on_source))?;
+                on_target = worker.target_list(channel, list)?;
+            }
+            // Adding a member creates a conversation for that member, but denied members must not have one. Adding them
+            // to the deny list again removes their conversations (http-api 6.7).
+            worker.change_list(channel, &DENIED, "add", on_source.intersection(denied))?;
+            for uid in on_source.symmetric_difference(&on_target) {
+                worker.add_problem(format!("{uid:?} is in its {} on only one of the servers", list.target_name));
+            }
+            Ok(())
+        })?;
         Ok(on_source)
     }
 
     /// Adds uids to a list on the target, or removes them. `verb` is `"add"` or `"remove"`.
-    pub fn change_list<'a>(
+    fn change_list<'a>(
         &self,
         channel: &Channel,
         list: &UidList,
@@ -124,33 +184,11 @@ impl Worker<'_> {
         uids: impl Iterator<Item = &'a String>,
     ) -> Result<()> {
         let path = format!("/channel/{}_{verb}", list.route_prefix);
-        // Uids that are too long are skipped here and reported by the check stage.
+        // Uids that are too long are skipped here, and reported when the list is verified.
         let uids: Vec<_> = uids.filter(|uid| uid.len() <= UID_MAX).collect();
+        // A change of a list resets the read positions of the affected users.
+        self.state.invalidate(uids.iter().map(|uid| Channel::user(uid)), Part::Position(channel))?;
         uids.chunks(limits::UIDS_PER_CALL)
             .try_for_each(|uids| self.target.post_ok(&path, &channel.request_body(json!({list.uids_field: uids}))))
-    }
-
-    /// Compares the flags and lists on both servers, and reports each difference as a problem.
-    pub fn check_record(&mut self, channel: &Channel) -> Result<()> {
-        let (on_source, on_target) = (self.source.record(channel)?, self.target_record(channel)?);
-        if on_source.is_some() && on_target["exists"] != 1 {
-            self.add_problem("its record is missing on the target server".to_owned());
-        }
-        let on_source = on_source.unwrap_or_default();
-        for (flag, on_source) in [("ban", on_source.ban), ("disband", on_source.disband)] {
-            if on_target[flag] != on_source {
-                self.add_problem(format!(
-                    "{flag} is {} on the target server but {on_source} on the source; change it with POST \
-                     /channel/info",
-                    on_target[flag]
-                ));
-            }
-        }
-        for list in [&MEMBERS, &DENIED, &ALLOWED] {
-            for uid in self.source_list(channel, list)?.symmetric_difference(&self.target_list(channel, list)?) {
-                self.add_problem(format!("{uid:?} is in its {} on only one of the servers", list.target_name));
-            }
-        }
-        Ok(())
     }
 }

@@ -59,6 +59,15 @@ impl ServerApi {
         self.parse(path, &self.with_retries(path, |api| Ok(api.post_for_bytes(path, body)))?)
     }
 
+    /// Like [`Self::post`], but retries only if the server is unreachable.
+    pub fn post_once<T: DeserializeOwned>(&self, path: &str, body: &Value) -> Result<T> {
+        let response = self.with_retries(path, |api| match api.post_for_bytes(path, body) {
+            Err(error @ ApiError::Status(..)) => Err(Error::Unimportable(self.error_message(path, &error))),
+            result => Ok(result),
+        })?;
+        self.parse(path, &response)
+    }
+
     /// Sends a POST request whose response contains only a status, and checks that the status is 200.
     pub fn post_ok(&self, path: &str, body: &Value) -> Result<()> {
         match self.post::<Value>(path, body)? {

@@ -6,9 +6,11 @@
 use super::limits;
 use super::model::{Channel, Message};
 use super::server_api::{Error, Result, ServerApi, url_encode};
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+use wukong_api::ids::{channel, channel_type};
 use wukong_api::limits::IMPORT_MESSAGES_MAX;
 
 /// A client for the source server, which runs upstream WuKongIM v2.
@@ -50,7 +52,8 @@ impl Row {
     }
 }
 
-#[derive(Deserialize)]
+/// A device of a user, with its login token.
+#[derive(Deserialize, Serialize)]
 pub struct Device {
     uid: String,
     pub token: String,
@@ -120,6 +123,12 @@ impl Source {
 
     /// Returns the uids in a channel's member, deny or allow list. `list` is the source server's name for the list.
     pub fn uids(&self, channel: &Channel, list: &str) -> Result<BTreeSet<String>> {
+        // The source decodes the URL path before it selects a route, so it has no route for an ID that contains `/`.
+        // Only the allow list has a second route, which takes the ID in the query.
+        if channel.id.contains('/') && list == "allowlist" {
+            let rows: Option<Vec<Value>> = self.0.get(&format!("/channel/whitelist?{}", channel.query()))?;
+            return Ok(rows.iter().flatten().filter_map(|row| row["uid"].as_str()).map(String::from).collect());
+        }
         self.fetch_uids(&format!("/cluster/channels/{}/{}/{list}", url_encode(&channel.id), channel.kind))
     }
 
@@ -132,10 +141,12 @@ impl Source {
         Ok(uids.filter(|uid| !uid.trim().is_empty()).collect())
     }
 
+    /// Returns the devices of a user, ordered by device flag.
     pub fn devices(&self, uid: &str) -> Result<Vec<Device>> {
         let rows: Vec<Device> =
             self.rows(&format!("/cluster/devices?uid={}&limit={}", url_encode(uid), limits::PAGE_ROWS))?;
-        Ok(rows.into_iter().filter(|device| device.uid == uid).collect())
+        let by_flag: BTreeMap<_, _> = rows.into_iter().filter(|d| d.uid == uid).map(|d| (d.device_flag, d)).collect();
+        Ok(by_flag.into_values().collect())
     }
 
     /// Returns, for each conversation of a user, the seq up to which the user has read.
@@ -157,18 +168,81 @@ impl Source {
         Ok(all)
     }
 
+    /// Returns, for each of the user's `channels`, the lower and upper bound of the seq up to which the user has
+    /// deleted the conversation. Both are `u64::MAX` if all messages are deleted. `None` means that the source's sync
+    /// does not cover the conversation.
+    ///
+    /// No route returns this seq. However, `/conversation/sync` omits the messages up to it, and omits a conversation
+    /// that has no later messages. Each of `channels` must have messages.
+    pub fn deletions(&self, uid: &str, channels: &[&Channel]) -> Result<Vec<Option<(u64, u64)>>> {
+        #[derive(Deserialize)]
+        struct Conversation {
+            #[serde(flatten)]
+            channel: Channel,
+            recents: Vec<Recent>,
+        }
+        #[derive(Deserialize)]
+        struct Recent {
+            message_seq: u64,
+        }
+        // A cluster with a manager token rejects most of these requests permanently, so a rejection is not retried.
+        let body = json!({"uid": uid, "msg_count": limits::DELETION_DEPTH});
+        let rows: Vec<Conversation> = self.0.post_once("/conversation/sync", &body)?;
+        let bounds = |row: &Conversation| {
+            let seqs = || row.recents.iter().map(|message| message.message_seq);
+            let (first, last) = (seqs().min().unwrap_or(0), seqs().max().unwrap_or(0));
+            let upper = first.saturating_sub(1);
+            (if last - first + 1 < limits::DELETION_DEPTH { upper } else { 0 }, upper)
+        };
+        let shown: BTreeMap<&Channel, _> = rows.iter().map(|row| (&row.channel, bounds(row))).collect();
+        // The sync names a person channel by the other user's uid.
+        let sync_names = channels.iter().map(|c| match channel::peer(&c.id, uid) {
+            Some(peer) if c.kind == channel_type::PERSON => Channel::user(peer),
+            _ => (*c).clone(),
+        });
+        let sync_names: Vec<Channel> = sync_names.collect();
+        // The sync also omits the chat with the system uid, and the conversations beyond `conversation.userMaxCount`.
+        // `/conversation/channels` has the same limit, but includes deleted conversations.
+        let mut covered = BTreeSet::<Channel>::new();
+        if sync_names.iter().any(|name| !shown.contains_key(name)) {
+            covered = self.0.post_once("/conversation/channels", &json!({"uid": uid}))?;
+        }
+        let deletion = |(channel, name): (&&Channel, &Channel)| {
+            let is_deleted = covered.contains(*channel) && name.id != channel::SYSTEM_UID;
+            shown.get(name).copied().or(is_deleted.then_some((u64::MAX, u64::MAX)))
+        };
+        Ok(channels.iter().zip(&sync_names).map(deletion).collect())
+    }
+
+    /// Returns the visibility of each lane of a streamed message that is not public, by `event_key`.
+    pub fn private_lanes(&self, channel: &Channel, message: &Message) -> Result<BTreeMap<String, String>> {
+        let mut body = message.event_target(channel);
+        (body["include_private"], body["limit"]) = (json!(1), json!(limits::PAGE_ROWS));
+        let response: Value = self.0.post("/message/eventsync", &body)?;
+        let private_lane = |event: &Value| {
+            let visibility = event["visibility"].as_str().filter(|v| matches!(*v, "private" | "restricted"))?;
+            Some((event["event_key"].as_str()?.to_owned(), visibility.to_owned()))
+        };
+        Ok(response["data"]["events"].as_array().into_iter().flatten().filter_map(private_lane).collect())
+    }
+
     /// Returns the next page of messages after `after_seq`, in ascending order. The page is empty at the end of the
     /// channel.
     pub fn messages(&self, channel: &Channel, after_seq: u64) -> Result<Vec<Message>> {
-        let mut limit = IMPORT_MESSAGES_MAX;
-        let page = loop {
-            match channel.read_messages(&self.0, after_seq.saturating_add(1), limit) {
+        // Upstream v2.2.5 returns the first message of every page with a zeroed header. The request therefore starts
+        // one message early, and that message is dropped. No request reveals the header of seq 1.
+        let (mut limit, overlap) = (IMPORT_MESSAGES_MAX, usize::from(after_seq > 0));
+        let mut page = loop {
+            match channel.read_messages(&self.0, after_seq.max(1), limit + overlap) {
                 // The response may have been too large: the source does not limit its size, but this client does. Retry
                 // with a smaller page.
                 Err(Error::Unimportable(_)) if limit > 1 => limit = limit.div_ceil(8),
                 page => break page?,
             }
         };
+        if page.first().is_some_and(|message| message.message_seq == after_seq) {
+            page.remove(0);
+        }
         let mut last = after_seq;
         for Message { message_seq, .. } in &page {
             if *message_seq <= last || message_seq - last > limits::SEQ_GAP_MAX {

@@ -1,8 +1,10 @@
-//! The import's state file: an SQLite database of all users and channels ("subjects") and the next stage for each. It
-//! also holds the problems found so far, which are differences between the servers or data that cannot be imported.
+//! The import's state file, an SQLite database with two kinds of tables.
 //!
-//! The only purpose of the file is to avoid repeating work, so losing it is harmless. Every stage is idempotent, and
-//! the import asks the target server how many messages of a channel are already copied.
+//! The tables of the current pass list all users and channels ("subjects"), and the problems found so far. The table
+//! `verified` outlives the pass. It records which [`Part`]s of each subject are known to be equal on both servers, so
+//! that later passes can skip them without a request to the target server.
+//!
+//! The only purpose of the file is to avoid repeating work, so losing it is harmless. Every write is idempotent.
 
 use super::model::Channel;
 use super::server_api::{Error, Result};
@@ -11,19 +13,25 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// SQL that takes an exclusive lock on the database and creates the tables. The lock prevents a second import from
-/// using the file until this process exits.
+/// SQL that takes an exclusive lock on the database and starts a new pass. The lock prevents a second import from using
+/// the file until this process exits.
 ///
-/// In `subjects`, `person` is 1 for a user and 0 for a channel, `step` is the next `Stage`, and `messages` is the
-/// channel's last known seq.
+/// In `subjects`, `is_user` is 0 for a channel, and `stage` is the next `Stage`. `listed_seq` is the channel's last seq
+/// in the source's listings, and `copied_seq` is its last seq on the target.
 const SCHEMA: &str = "
     PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
     BEGIN EXCLUSIVE;
-    CREATE TABLE IF NOT EXISTS listed (servers TEXT);
-    CREATE TABLE IF NOT EXISTS subjects (id TEXT, kind INT, person INT, step INT, messages INT, UNIQUE (id, kind));
-    CREATE INDEX IF NOT EXISTS due ON subjects (step, person);
-    CREATE TABLE IF NOT EXISTS members (id TEXT, kind INT, uid TEXT, PRIMARY KEY (id, kind, uid)) WITHOUT ROWID;
-    CREATE TABLE IF NOT EXISTS problems (text TEXT PRIMARY KEY) WITHOUT ROWID;
+    CREATE TABLE IF NOT EXISTS servers (description TEXT);
+    CREATE TABLE IF NOT EXISTS verified (id TEXT, kind INT, part TEXT, value INT, PRIMARY KEY (id, kind, part))
+        WITHOUT ROWID;
+    DROP TABLE IF EXISTS subjects; DROP TABLE IF EXISTS members;
+    DROP TABLE IF EXISTS problems; DROP TABLE IF EXISTS omissions;
+    CREATE TABLE subjects (id TEXT, kind INT, is_user INT, stage INT, listed_seq INT, copied_seq INT,
+        UNIQUE (id, kind));
+    CREATE INDEX due ON subjects (stage, is_user);
+    CREATE TABLE members (id TEXT, kind INT, uid TEXT, PRIMARY KEY (id, kind, uid)) WITHOUT ROWID;
+    CREATE TABLE problems (text TEXT PRIMARY KEY) WITHOUT ROWID;
+    CREATE TABLE omissions (category TEXT, item TEXT, PRIMARY KEY (category, item)) WITHOUT ROWID;
     COMMIT;";
 
 /// The next stage for a user or channel. The state file stores the discriminant.
@@ -31,9 +39,8 @@ const SCHEMA: &str = "
 pub enum Stage {
     Discover,
     Copy,
-    Check,
     Done,
-    /// A stage failed. The user or channel is skipped for the rest of this run.
+    /// A stage failed. The user or channel is skipped for the rest of this pass.
     Failed,
 }
 
@@ -43,6 +50,44 @@ pub struct WorkFilter {
     pub stage: Stage,
     /// `true` selects users, and `false` selects channels.
     pub users: bool,
+}
+
+/// A part of a user or channel that is copied and verified on its own. Unless noted otherwise, the state file stores a
+/// hash of the part's data.
+#[derive(Clone, Copy, Debug)]
+pub enum Part<'a> {
+    /// The record and its flags.
+    Flags,
+    /// The member, deny or allow list with this name.
+    List(&'static str),
+    /// The device tokens of a user.
+    Tokens,
+    /// A user's read position in this channel.
+    Position(&'a Channel),
+    /// The seq up to which a user has deleted the conversation in this channel.
+    DeletedTo(&'a Channel),
+    /// The seq up to which the messages of a channel are verified.
+    VerifiedSeq,
+    /// The seq up to which a channel has no unfinished stream and no problem. Later passes read only the messages after
+    /// this seq from the source.
+    StableSeq,
+    /// The streamed content of the message with this seq.
+    Stream(u64),
+}
+
+impl Part<'_> {
+    fn key(self) -> String {
+        match self {
+            Self::Flags => "flags".to_owned(),
+            Self::List(name) => name.to_owned(),
+            Self::Tokens => "tokens".to_owned(),
+            Self::Position(channel) => format!("position {} {}", channel.kind, channel.id),
+            Self::DeletedTo(channel) => format!("deleted {} {}", channel.kind, channel.id),
+            Self::VerifiedSeq => "verified".to_owned(),
+            Self::StableSeq => "stable".to_owned(),
+            Self::Stream(seq) => format!("stream {seq}"),
+        }
+    }
 }
 
 impl From<rusqlite::Error> for Error {
@@ -57,6 +102,7 @@ impl From<rusqlite::Error> for Error {
 pub struct State(Mutex<Connection>);
 
 impl State {
+    /// Opens the file and starts a new pass.
     pub fn open(path: &Path) -> Result<Self> {
         let db = Connection::open(path)?;
         db.busy_timeout(Duration::ZERO)?;
@@ -75,34 +121,62 @@ impl State {
         Ok(transaction.commit()?)
     }
 
-    /// Returns the `--from` and `--to` arguments of an unfinished run that has read all of the source server's listings
-    /// of users and channels. Returns `None` if there is no such run.
-    pub fn listed_servers(&self) -> Result<Option<String>> {
-        Ok(self.db().query_row("SELECT servers FROM listed", [], |row| row.get(0)).optional()?)
+    /// Returns the description of the two servers that the file belongs to, or `None` before the first pass.
+    pub fn servers(&self) -> Result<Option<String>> {
+        Ok(self.db().query_row("SELECT description FROM servers", [], |row| row.get(0)).optional()?)
     }
 
-    /// Records that the listings have been read completely. `servers` holds the `--from` and `--to` arguments.
-    pub fn set_listed_servers(&self, servers: &str) -> Result<()> {
-        self.write(|db| db.execute("INSERT INTO listed VALUES (?)", [servers]).map(drop))
+    /// Assigns a new file to the two servers that `description` names.
+    pub fn set_servers(&self, description: &str) -> Result<()> {
+        self.write(|db| db.execute("INSERT INTO servers VALUES (?)", [description]).map(drop))
     }
 
-    /// Deletes all state, so that the next run starts from the beginning.
-    pub fn clear(&self) -> Result<()> {
-        let sql = "DELETE FROM listed; DELETE FROM subjects; DELETE FROM members; DELETE FROM problems";
+    /// Returns the value that was stored when a part was last verified, or `None` if the part is not verified.
+    pub fn verified(&self, subject: &Channel, part: Part<'_>) -> Result<Option<u64>> {
+        let db = self.db();
+        let mut select = db.prepare_cached("SELECT value FROM verified WHERE id = ? AND kind = ? AND part = ?")?;
+        Ok(select.query_row(params![subject.id, subject.kind, part.key()], |row| row.get(0)).optional()?)
+    }
+
+    /// Records that a part is equal on both servers. `value` must be below 2^63.
+    pub fn set_verified(&self, subject: &Channel, part: Part<'_>, value: u64) -> Result<()> {
+        let values = params![subject.id, subject.kind, part.key(), value];
+        self.write(|db| db.prepare_cached("REPLACE INTO verified VALUES (?, ?, ?, ?)")?.execute(values).map(drop))
+    }
+
+    /// Marks a part of each subject as not verified. Call this before a write that can change the part on the target.
+    pub fn invalidate(&self, subjects: impl IntoIterator<Item = Channel>, part: Part<'_>) -> Result<()> {
+        self.write(|db| {
+            let mut delete = db.prepare_cached("DELETE FROM verified WHERE id = ? AND kind = ? AND part = ?")?;
+            subjects.into_iter().try_for_each(|s| delete.execute(params![s.id, s.kind, part.key()]).map(drop))
+        })
+    }
+
+    /// Marks all parts as not verified. Deletions of conversations are kept, because the source stops revealing them
+    /// after more messages have arrived.
+    pub fn invalidate_all(&self) -> Result<()> {
+        self.write(|db| db.execute_batch("DELETE FROM verified WHERE part NOT LIKE 'deleted %'"))
+    }
+
+    /// Adds the subjects of earlier passes to this pass. Discovery would miss, for example, an unlisted group whose
+    /// members were all removed since, and the members would stay on the target.
+    pub fn add_verified_subjects(&self) -> Result<()> {
+        let sql = "INSERT OR IGNORE INTO subjects
+                   SELECT DISTINCT id, kind, kind = 1 AND instr(id, '@') = 0, 0, 0, 0 FROM verified";
         self.write(|db| db.execute_batch(sql))
     }
 
-    /// Records users or channels, each with a lower bound on its number of messages. Skips those that should not be
-    /// imported.
+    /// Records users or channels, each with its last seq in the source's listings, or 0.
     pub fn add_subjects(&self, subjects: impl IntoIterator<Item = (Channel, u64)>) -> Result<()> {
         self.write(|db| {
-            let mut insert = db.prepare(
-                "INSERT INTO subjects VALUES (?1, ?2, ?3, 0, ?4) ON CONFLICT DO UPDATE SET messages = ?4 WHERE \
-                 messages < ?4",
+            let mut insert = db.prepare_cached(
+                "INSERT INTO subjects VALUES (?1, ?2, ?3, 0, ?4, 0)
+                 ON CONFLICT DO UPDATE SET listed_seq = ?4 WHERE listed_seq < ?4",
             )?;
-            let mut subjects = subjects.into_iter().filter(|(subject, _)| subject.should_import());
-            subjects
-                .try_for_each(|(s, messages)| insert.execute(params![s.id, s.kind, s.is_user(), messages]).map(drop))
+            subjects.into_iter().try_for_each(|(s, listed_seq)| match s.omission_category() {
+                Some(category) => insert_omission(db, category, &s.to_string()),
+                None => insert.execute(params![s.id, s.kind, s.is_user(), listed_seq]).map(drop),
+            })
         })
     }
 
@@ -113,7 +187,7 @@ impl State {
         for Channel { id, .. } in invalid {
             self.add_problem(&format!("user {id:?}: skipped: a uid must not contain @"))?;
         }
-        self.add_subjects(users.into_iter().map(|user| (user, 0)))
+        self.add_subjects(users.into_iter().filter(Channel::is_chat_user).map(|user| (user, 0)))
     }
 
     /// Records a problem for the final report. Problems that a worker finds for a subject are recorded by
@@ -122,16 +196,28 @@ impl State {
         self.write(|db| db.execute("INSERT OR IGNORE INTO problems VALUES (?)", [problem]).map(drop))
     }
 
-    /// Returns the last seq of a channel. Until the channel is copied, this is the value from the source's listings, or
-    /// 0 if the channel was not listed.
+    /// Records an item that the import omits by design. The final report counts the items of each `category`.
+    pub fn add_omission(&self, category: &str, item: &str) -> Result<()> {
+        self.write(|db| insert_omission(db, category, item))
+    }
+
+    /// Returns each category of omitted items, with the number of items and one example.
+    pub fn omissions(&self) -> Result<Vec<(String, u64, String)>> {
+        let db = self.db();
+        let mut select = db.prepare("SELECT category, count(*), min(item) FROM omissions GROUP BY category")?;
+        Ok(select.query_map([], |row| row.try_into())?.collect::<rusqlite::Result<_>>()?)
+    }
+
+    /// Returns the highest seq of a channel that this pass has seen on the source, or 0 if the channel is unknown.
     pub fn last_seq(&self, channel: &Channel) -> Result<u64> {
-        let sql = "SELECT messages FROM subjects WHERE id = ? AND kind = ?";
+        let sql = "SELECT ifnull(max(max(listed_seq, copied_seq)), 0) FROM subjects WHERE id = ? AND kind = ?";
         Ok(self.db().query_row(sql, params![channel.id, channel.kind], |row| row.get(0))?)
     }
 
     /// Returns the number of subjects that match `filter`, and their total number of messages.
     pub fn count(&self, filter: WorkFilter) -> Result<(u64, u64)> {
-        let sql = "SELECT count(*), ifnull(sum(messages), 0) FROM subjects WHERE step = ? AND person = ?";
+        let sql = "SELECT count(*), ifnull(sum(max(listed_seq, copied_seq)), 0) FROM subjects
+                   WHERE stage = ? AND is_user = ?";
         Ok(self.db().query_row(sql, params![filter.stage as u8, filter.users], |row| row.try_into())?)
     }
 
@@ -139,7 +225,7 @@ impl State {
     pub fn next_subject(&self, filter: WorkFilter, cursor: &Mutex<i64>) -> Result<Option<Channel>> {
         let mut cursor = cursor.lock().unwrap_or_else(PoisonError::into_inner);
         let sql =
-            "SELECT rowid, id, kind FROM subjects WHERE step = ? AND person = ? AND rowid > ? ORDER BY rowid LIMIT 1";
+            "SELECT rowid, id, kind FROM subjects WHERE stage = ? AND is_user = ? AND rowid > ? ORDER BY rowid LIMIT 1";
         let row = self.db().query_row(sql, params![filter.stage as u8, filter.users, *cursor], |row| row.try_into());
         Ok(row.optional()?.map(|(rowid, id, kind)| {
             *cursor = rowid;
@@ -150,7 +236,7 @@ impl State {
     /// Moves a subject to the stage `to`, and records the problems of the stage that has ended.
     pub fn advance(&self, subject: &Channel, to: Stage, problems: &[String]) -> Result<()> {
         self.write(|db| {
-            let sql = "UPDATE subjects SET step = ? WHERE id = ? AND kind = ?";
+            let sql = "UPDATE subjects SET stage = ? WHERE id = ? AND kind = ?";
             db.execute(sql, params![to as u8, subject.id, subject.kind])?;
             let sql = "INSERT OR IGNORE INTO problems VALUES (?)";
             problems.iter().try_for_each(|problem| db.execute(sql, [format!("{subject}: {problem}")]).map(drop))
@@ -167,9 +253,8 @@ impl State {
     ) -> Result<()> {
         let Channel { id, kind } = channel;
         self.write(|db| {
-            db.execute("UPDATE subjects SET messages = ? WHERE id = ? AND kind = ?", params![last, id, kind])?;
-            db.execute("DELETE FROM members WHERE id = ? AND kind = ?", params![id, kind])?;
-            let mut insert = db.prepare("INSERT INTO members VALUES (?, ?, ?)")?;
+            db.execute("UPDATE subjects SET copied_seq = ? WHERE id = ? AND kind = ?", params![last, id, kind])?;
+            let mut insert = db.prepare_cached("INSERT INTO members VALUES (?, ?, ?)")?;
             members.try_for_each(|uid| insert.execute(params![id, kind, uid]).map(drop))
         })
     }
@@ -177,10 +262,10 @@ impl State {
     /// Returns the last seq of a copied channel, and whether `uid` is one of the members recorded by
     /// [`Self::set_copied`]. Returns `None` if the channel is not copied.
     pub fn copied_channel(&self, channel: &Channel, uid: &str) -> Result<Option<(u64, bool)>> {
-        let sql = "SELECT messages, EXISTS (SELECT 1 FROM members WHERE id = ?1 AND kind = ?2 AND uid = ?3)
-                   FROM subjects WHERE id = ?1 AND kind = ?2 AND NOT person AND step IN (?4, ?5)";
-        let values = params![channel.id, channel.kind, uid, Stage::Check as u8, Stage::Done as u8];
-        Ok(self.db().query_row(sql, values, |row| row.try_into()).optional()?)
+        let sql = "SELECT copied_seq, EXISTS (SELECT 1 FROM members WHERE id = ?1 AND kind = ?2 AND uid = ?3)
+                   FROM subjects WHERE id = ?1 AND kind = ?2 AND NOT is_user AND stage = ?4";
+        let values = params![channel.id, channel.kind, uid, Stage::Done as u8];
+        Ok(self.db().prepare_cached(sql)?.query_row(values, |row| row.try_into()).optional()?)
     }
 
     /// Calls `visit` for each recorded problem and returns the number of problems.
@@ -192,4 +277,8 @@ impl State {
         }
         Ok(count)
     }
+}
+
+fn insert_omission(db: &Connection, category: &str, item: &str) -> rusqlite::Result<()> {
+    db.prepare_cached("INSERT OR IGNORE INTO omissions VALUES (?, ?)")?.execute([category, item]).map(drop)
 }

@@ -6,10 +6,13 @@ use super::progress::Progress;
 use super::records::{ALLOWED, DENIED, MEMBERS};
 use super::server_api::{Error, Result, ServerApi};
 use super::source::Source;
-use super::state::{Stage, State, WorkFilter};
+use super::state::{Part, Stage, State, WorkFilter};
 use super::{Args, limits};
+use serde::Serialize;
+use sha2::{Digest, Sha256};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
 use wukong_api::ids::kind;
 
 /// Processes one user or channel at a time, using its own connections to both servers.
@@ -20,6 +23,10 @@ pub struct Worker<'a> {
     pub progress: &'a Progress,
     /// The problems found for the current subject, such as differences between the servers.
     problems: Vec<String>,
+    /// The number of problems that this worker has found, including those that are not listed.
+    pub problem_count: u64,
+    /// The time that this worker has spent on data that had changed since the previous pass.
+    pub time_on_changes: Duration,
 }
 
 /// The state that all workers of a stage share.
@@ -31,16 +38,23 @@ struct SharedState {
     consecutive_refusals: AtomicUsize,
     /// The first error that stops the import.
     fatal: OnceLock<Error>,
+    /// The total time that the workers spent on unchanged data.
+    time_on_unchanged: Mutex<Duration>,
 }
 
-/// Runs `filter.stage` for all users or channels that match `filter`, on `--jobs` threads.
-pub fn run(args: &Args, state: &State, filter: WorkFilter, progress: &Progress) -> Result<()> {
+/// Runs `filter.stage` for all users or channels that match `filter`, on `--jobs` threads. Returns an estimate of how
+/// long the stage takes if nothing has changed.
+pub fn run(args: &Args, state: &State, filter: WorkFilter, progress: &Progress) -> Result<Duration> {
     let shared = SharedState::default();
     let work = || {
-        let (source, target) = args.servers(args.retry_timeout);
-        if let Err(error) = (Worker { source, target, state, progress, problems: Vec::new() }).work(filter, &shared) {
+        let ((source, target), start) = (args.servers(args.retry_timeout), Instant::now());
+        let (problems, problem_count, time_on_changes) = Default::default();
+        let mut worker = Worker { source, target, state, progress, problems, problem_count, time_on_changes };
+        if let Err(error) = worker.work(filter, &shared) {
             shared.fatal.get_or_init(|| error);
         }
+        *shared.time_on_unchanged.lock().unwrap_or_else(PoisonError::into_inner) +=
+            start.elapsed().saturating_sub(worker.time_on_changes);
     };
     std::thread::scope(|scope| {
         for _ in 0..args.jobs {
@@ -51,12 +65,20 @@ pub fn run(args: &Args, state: &State, filter: WorkFilter, progress: &Progress) 
             }
         }
     });
-    shared.fatal.into_inner().map_or(Ok(()), Err)
+    let time = shared.time_on_unchanged.into_inner().unwrap_or_else(PoisonError::into_inner) / args.jobs.into();
+    shared.fatal.into_inner().map_or(Ok(time), Err)
+}
+
+/// Returns a 63-bit hash of `data`, which fits an SQLite integer.
+pub fn fingerprint(data: &impl Serialize) -> u64 {
+    let digest = Sha256::digest(serde_json::to_vec(data).unwrap_or_default());
+    digest.iter().take(8).fold(0, |hash, byte| hash << 8 | u64::from(*byte)) >> 1
 }
 
 impl Worker<'_> {
     /// Records a problem of the current user or channel for the final report.
     pub fn add_problem(&mut self, text: String) {
+        self.problem_count += 1;
         match self.problems.len() {
             ..limits::PROBLEMS_MAX => self.problems.push(text),
             limits::PROBLEMS_MAX => self.problems.push("more problems were found but are not listed".to_owned()),
@@ -65,17 +87,49 @@ impl Worker<'_> {
         }
     }
 
+    /// Returns the value of `result`. If the data cannot be imported, reports it with the text `consequence` and
+    /// returns `None`, so that the caller can continue with the rest of the subject.
+    pub fn or_report<T>(&mut self, consequence: &str, result: Result<T>) -> Result<Option<T>> {
+        match result {
+            Err(Error::Unimportable(reason)) => {
+                self.add_problem(format!("{consequence}: {reason}"));
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+
+    /// Calls `copy`, unless an earlier pass has verified the part with the same source `data`. `copy` must write and
+    /// verify the part. If it reports a problem, every later pass calls it again, and so repeats the report.
+    pub fn copy_if_changed(
+        &mut self,
+        subject: &Channel,
+        part: Part<'_>,
+        data: &impl Serialize,
+        copy: impl FnOnce(&mut Self) -> Result<()>,
+    ) -> Result<()> {
+        let (hash, problem_count, start) = (fingerprint(data), self.problem_count, Instant::now());
+        match self.state.verified(subject, part)? {
+            Some(verified) if verified == hash => return Ok(()),
+            // If this pass is interrupted and the source changes back, the next pass must not skip the part.
+            Some(_) => self.state.invalidate([subject.clone()], part)?,
+            None => {}
+        }
+        copy(self)?;
+        self.time_on_changes += start.elapsed();
+        if self.problem_count == problem_count { self.state.set_verified(subject, part, hash) } else { Ok(()) }
+    }
+
     /// Runs the stage for one subject after another, until none is left or any worker has a fatal error. A subject that
-    /// fails is skipped and reported as a problem.
+    /// fails is reported as a problem.
     fn work(&mut self, filter: WorkFilter, shared: &SharedState) -> Result<()> {
         while shared.fatal.get().is_none()
             && let Some(subject) = self.state.next_subject(filter, &shared.cursor)?
         {
             let next = match filter.stage {
                 Stage::Discover => self.discover(&subject).map(|()| Stage::Copy),
-                Stage::Copy if filter.users => self.copy_user(&subject).map(|()| Stage::Check),
-                Stage::Copy => self.copy_channel(&subject).map(|()| Stage::Check),
-                _ => self.check(&subject).map(|()| Stage::Done),
+                _ if filter.users => self.copy_user(&subject).map(|()| Stage::Done),
+                _ => self.copy_channel(&subject).map(|()| Stage::Done),
             };
             match &next {
                 Ok(_) => shared.consecutive_refusals.store(0, Ordering::Relaxed),
@@ -100,40 +154,32 @@ impl Worker<'_> {
     /// The source server's listings (its paginated lists of users and channels) omit users without a token, and groups
     /// that were created only by adding members. This step finds such users through their channels, and such groups
     /// through their users' conversations.
-    fn discover(&self, subject: &Channel) -> Result<()> {
+    fn discover(&mut self, subject: &Channel) -> Result<()> {
         if !subject.is_valid() {
             return Err(Error::Unimportable(
                 "the ID is too long for the target server, is reserved, or contains @, # or &".to_owned(),
             ));
         }
         if subject.is_user() {
-            return self
-                .state
-                .add_subjects(self.source.positions(&subject.id)?.into_keys().map(|channel| (channel, 0)));
+            let channels = self.source_positions(&subject.id)?.into_keys();
+            return self.state.add_subjects(channels.map(|channel| (channel, 0)));
         }
-        let (key, members) = (subject.key(), self.source_list(subject, &MEMBERS)?);
+        let (key, members) = (subject.key(), self.source_list(subject, &MEMBERS)?.unwrap_or_default());
         let uids = members.iter().map(String::as_str).chain(kind::participants(&key, false)).chain(kind::visitor(&key));
         self.state.add_users(uids)
     }
 
     /// Copies a channel's messages, flags and lists.
     ///
-    /// Flags and the deny list are copied before the allow list and the members, so that an interrupted run never gives
-    /// a user additional rights.
+    /// Flags and the deny list are copied before the allow list and the members, so that an interrupted pass never
+    /// gives a user additional rights.
     fn copy_channel(&mut self, channel: &Channel) -> Result<()> {
-        let (listed, last) = (self.state.last_seq(channel)?, self.copy_messages(channel)?);
-        if last < listed {
-            self.add_problem(format!(
-                "the source server lists the last seq as {listed}, but returns no messages after seq {last}"
-            ));
-        }
+        let copied = self.copy_messages(channel);
+        let last = self.or_report("messages and read positions are missing", copied)?.unwrap_or(0);
         self.copy_flags(channel)?;
-        let denied = self.copy_list(channel, &DENIED)?;
-        self.copy_list(channel, &ALLOWED)?;
-        let members = self.copy_list(channel, &MEMBERS)?;
-        // Adding a member creates a conversation for that member, but denied members must not have one. Adding them to
-        // the deny list again removes their conversations (http-api 6.7).
-        self.change_list(channel, &DENIED, "add", members.intersection(&denied))?;
+        let denied = self.copy_list(channel, &DENIED, &Default::default())?;
+        self.copy_list(channel, &ALLOWED, &Default::default())?;
+        let members = self.copy_list(channel, &MEMBERS, &denied)?;
         self.state.set_copied(channel, last, members.difference(&denied))
     }
 
@@ -141,14 +187,10 @@ impl Worker<'_> {
     /// copied first.
     fn copy_user(&mut self, user: &Channel) -> Result<()> {
         let banned = self.copy_flags(user)?;
-        self.copy_list(user, &DENIED)?;
-        self.copy_list(user, &ALLOWED)?;
-        self.copy_tokens(&user.id, banned)?;
-        self.copy_positions(&user.id)
-    }
-
-    fn check(&mut self, subject: &Channel) -> Result<()> {
-        self.check_record(subject)?;
-        if subject.is_user() { self.check_positions(&subject.id) } else { self.check_messages(subject) }
+        self.copy_list(user, &DENIED, &Default::default())?;
+        self.copy_list(user, &ALLOWED, &Default::default())?;
+        let copied = self.copy_tokens(user, banned);
+        self.or_report("tokens are missing; set them with POST /user/token", copied)?;
+        self.copy_positions(user)
     }
 }

@@ -28,6 +28,9 @@ pub struct HookExchange {
     pub shard: u8,
     /// Time at which the shard made the call, in nanoseconds.
     pub at: u64,
+    /// The latest time, in Unix milliseconds, that any node may have used to check expiry until this call was made.
+    /// `u64::MAX` if no such bound is known.
+    pub wall_max_ms: u64,
     /// The call as the shard issued it.
     pub call: HookCall,
     /// Whether the receiver accepted the items, even if the shard never learned that.
@@ -151,6 +154,8 @@ pub struct HookHistory {
     pub repaired_at: Option<u64>,
     /// Time at which the operator's final listing of dead letters completed.
     pub final_listing_at: Option<u64>,
+    /// The value of [`HookExchange::wall_max_ms`] at the time `final_listing_at`.
+    pub final_wall_max_ms: u64,
 }
 
 impl HookHistory {

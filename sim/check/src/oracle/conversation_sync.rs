@@ -90,7 +90,8 @@ pub(super) fn may_exceed_limit(
     let order_keys = |c: ChannelIx, shown_seq: u64| {
         let (_, low, high) = call.bounds.iter().find(|(b, ..)| *b == c).copied().unwrap_or((c, 0, u64::MAX));
         let visible = log(c).iter().filter(|r| is_visible_to(&q.uid, r));
-        let low = visible.clone().rfind(|r| r.seq <= low).map_or(low, |r| r.seq);
+        // A conversation is ranked by its newest message that has not expired.
+        let low = visible.clone().rfind(|r| r.seq <= low && !r.is_expired(call.wall.1)).map_or(low, |r| r.seq);
         visible.filter(move |r| r.seq >= low.min(shown_seq) && r.seq <= high).map(Record::order_key)
     };
     let newest = order_keys(channel, u64::MAX).min();
@@ -129,14 +130,19 @@ fn row_state(
 
 /// Returns the lower and upper bound on the first seq that the response may show for `channel`. The result is a range
 /// because the read position and the hidden seqs in `state` may be uncertain.
-fn first_shown_seq(h: &History, channel: ChannelIx, q: &ConversationSync, state: &RowState) -> (u64, u64) {
+fn first_shown_seq(h: &History, call: &Call, channel: ChannelIx, q: &ConversationSync, state: &RowState) -> (u64, u64) {
     let user = h.user_ix(&q.uid).unwrap_or_default();
     let (name, kind) = (h.client_channel_id(channel, user), h.channels[channel as usize].key.kind);
     let client_last_seq = q.last_seqs.iter().find(|(id, k, _)| *id == name && *k == kind);
+    let is_incremental = q.version > 0 || q.only_unread;
+    let without_seq = if is_incremental { (state.read.low + 1, state.read.high.saturating_add(1)) } else { (0, 0) };
+    let (_, last_min, last_max) =
+        call.bounds.iter().find(|b| b.0 == channel).copied().unwrap_or((channel, 0, u64::MAX));
+    // The server ignores a client's seq that is beyond the end of the channel.
     let (low, high) = match client_last_seq {
-        Some((_, _, seq)) => (seq + 1, seq + 1),
-        None if q.version > 0 || q.only_unread => (state.read.low + 1, state.read.high.saturating_add(1)),
-        None => (0, 0),
+        Some((_, _, seq)) if *seq <= last_min => (seq + 1, seq + 1),
+        Some((_, _, seq)) if *seq <= last_max => (without_seq.0.min(seq + 1), without_seq.1.max(seq + 1)),
+        _ => without_seq,
     };
     (low.max(state.hidden_up_to.low + 1), high.max(state.hidden_up_to.high.saturating_add(1)))
 }
@@ -168,14 +174,11 @@ fn must_be_listed(
     else {
         return false;
     };
-    let (_, from) = first_shown_seq(h, channel, q, &state);
+    let (_, from) = first_shown_seq(h, call, channel, q, &state);
     let log = logs.get(channel as usize).map(Vec::as_slice).unwrap_or_default();
-    // The server omits the channel if its newest `msg_count` messages have all expired. The oracle therefore requires
-    // the channel only if none of these messages can expire.
-    let log: Vec<&Record> = log.iter().filter(|r| is_visible_to(&q.uid, r)).collect();
-    let older = log.partition_point(|r| r.seq <= low).saturating_sub(q.msg_count as usize);
-    let may_expire = log[older..].iter().any(|r| r.expire > 0);
-    state.live.is_certain() && !may_expire && log.iter().any(|r| r.seq <= low && r.seq >= from && r.expire == 0)
+    // Expired messages do not take the place of an older message that does not expire.
+    let is_lasting = |r: &Record| r.expire == 0 && is_visible_to(&q.uid, r);
+    state.live.is_certain() && log.iter().any(|r| r.seq <= low && r.seq >= from && is_lasting(r))
 }
 
 /// Checks the ids, recent messages and unread count of one conversation in a response.
@@ -212,7 +215,7 @@ fn check_conversation(
     if state.live.is_impossible() {
         return Err("listed although the user's membership row has ended".into());
     }
-    let (from, from_max) = first_shown_seq(h, channel, q, &state);
+    let (from, from_max) = first_shown_seq(h, call, channel, q, &state);
     let lowest = c.recents.last().map_or(0, |r| r.seq);
     // `short` means that the response has fewer recent messages than requested. If messages can expire, their number is
     // unpredictable, so it is not checked.
@@ -223,7 +226,7 @@ fn check_conversation(
     if lowest < from {
         return Err(format!("shows seq {lowest}, but must show nothing below seq {from}"));
     }
-    check_unread(log, q, c, &state, last, high)
+    check_unread(log, q, c, &state, (last, high), call.wall)
 }
 
 /// Checks that `recents` are stored messages, newest first, and that they skip only hidden or expiring messages.
@@ -250,21 +253,28 @@ fn check_recents(log: &[Record], recents: &[Record], q: &ConversationSync) -> Re
 /// Checks the unread count and read position of `c`.
 ///
 /// `last` is the seq of the newest message in `c`. `high` is the last seq that was written when the call ended.
+/// `wall` holds the earliest and the latest wall clock time during the call.
 fn check_unread(
     log: &[Record],
     q: &ConversationSync,
     c: &Conversation,
     state: &RowState,
-    last: u64,
-    high: u64,
+    (last, high): (u64, u64),
+    wall: (u64, u64),
 ) -> Result<(), String> {
+    // Counts the unread messages up to the seq `end` that have not expired at `wall_ms`.
+    let count_unread = |end: u64, wall_ms: u64| {
+        let is_unread = |r: &&Record| r.seq > c.read_to && is_visible_to(&q.uid, r) && !r.is_expired(wall_ms);
+        log.iter().take(end.min(log.len() as u64) as usize).filter(is_unread).count() as u64
+    };
     // The server counts unread messages up to the end of the log. If the last messages may have expired, the response
     // does not show where the log ended, so check only an upper bound.
     if log.iter().any(|r| r.seq > last && r.expire > 0) || log.get(last as usize - 1).is_some_and(|r| r.expire > 0) {
-        return if c.unread <= high {
+        let unread_max = count_unread(high, wall.0);
+        return if c.unread <= unread_max {
             Ok(())
         } else {
-            Err(format!("unread count {} exceeds the last seq {high}", c.unread))
+            Err(format!("unread count {} exceeds the {unread_max} unexpired messages after {}", c.unread, c.read_to))
         };
     }
     let prefix = log.get(..last as usize).ok_or("newest message is beyond the end of the log")?;
@@ -274,11 +284,11 @@ fn check_unread(
     let end =
         last + log[prefix.len()..].iter().take_while(|r| r.seq <= high && !is_visible_to(&q.uid, r)).count() as u64;
     let read_max = own_last_seq.max(state.read.high).max(state.hidden_up_to.high).min(end);
-    let unread = prefix.iter().filter(|r| r.seq > c.read_to && is_visible_to(&q.uid, r)).count() as u64;
+    let unread = count_unread(last, wall.1)..=count_unread(last, wall.0);
     // A message from this user may have been in flight during the call. Sending a message marks the conversation as
     // read, so the unread count may already be 0.
     let own_in_flight = high > end && c.unread == 0 && (last..=end).contains(&c.read_to);
-    if own_in_flight || (c.unread == unread && (low..=read_max).contains(&c.read_to)) {
+    if own_in_flight || (unread.contains(&c.unread) && (low..=read_max).contains(&c.read_to)) {
         return Ok(());
     }
     Err(format!(

@@ -26,7 +26,7 @@ fn deleted_last_seq(h: &History, logs: &Logs, channel: ChannelIx, at: u64) -> u6
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut marked_unread_at: BTreeMap<(u32, u32), u64> = BTreeMap::new();
     for call in &h.calls {
-        if let ApiRequest::MoveCursor { uid, to: CursorMove::Unread(_), .. } = &call.request
+        if let ApiRequest::MoveCursor { uid, to: CursorMove::Unread(_) | CursorMove::ReadTo(_), .. } = &call.request
             && let (Some(user), Some((channel, ..))) = (h.user_ix(uid), call.bounds.first())
         {
             marked_unread_at.entry((user, *channel)).or_insert(call.started);

@@ -1,6 +1,7 @@
 //! Checks INV-36: a client without local data can fetch every message that is stored for its user. To do so, the client
 //! lists its conversations (conversation sync) and reads each channel page by page (message sync).
 
+use super::access::{Viewer, has_access};
 use super::audience::is_visible_to;
 use super::membership_rows::has_rows;
 use super::{Logs, violation};
@@ -10,7 +11,6 @@ use crate::history::{Call, Event, History, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::api::{ApiRequest, ApiResponse, Conversation};
 use wukong_api::store::Record;
-use wukong_proto::Text;
 
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let Some(recovery_start) = h.events.iter().find(|(_, e)| *e == Event::RecoveryStarted).map(|(at, _)| *at) else {
@@ -21,21 +21,21 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let last_stored_at =
         h.events.iter().filter(|(_, e)| matches!(e, Event::Stored { .. })).map(|(at, _)| *at).max().unwrap_or(0);
     let calls = || h.calls.iter().filter(|c| c.started > recovery_start.max(last_stored_at) && c.ended.is_some());
-    // By channel: the uids that read it, and all seqs that their reads returned.
-    let mut reads: BTreeMap<u32, (BTreeSet<&Text>, BTreeSet<u64>)> = BTreeMap::new();
+    // By channel: the users who read it, and all seqs that their reads returned.
+    let mut reads: BTreeMap<u32, (Vec<Viewer<'_>>, BTreeSet<u64>)> = BTreeMap::new();
     for call in calls() {
         if let (Some(ApiResponse::Messages(page)), Some((channel, ..)), ApiRequest::MessageSync(q)) =
             (&call.response, call.bounds.first(), &call.request)
         {
             let (readers, seqs) = reads.entry(h.channel_of_generation(*channel)).or_default();
-            readers.insert(&q.login_uid);
+            readers.push(Viewer { uid: &q.login_uid, is_outsider: has_access(h, call, &q.login_uid).no });
             seqs.extend(page.messages.iter().map(|m| m.seq));
         }
     }
     let mut checked = 0;
     for (channel, (readers, seqs)) in &reads {
         let log = majority_log(h, logs, *channel);
-        for r in log.iter().filter(|r| r.expire == 0 && readers.iter().any(|uid| is_visible_to(uid, r))) {
+        for r in log.iter().filter(|r| r.expire == 0 && readers.iter().any(|viewer| viewer.sees(r))) {
             checked += 1;
             if !seqs.contains(&r.seq) {
                 let message = format!("no final message sync of {} returned seq {}", h.show_channel(*channel), r.seq);

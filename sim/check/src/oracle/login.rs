@@ -2,7 +2,8 @@
 //! and writes no malformed frame.
 //!
 //! A login is accepted (reason 1) only if its token is valid and the user is not banned. It is rejected with AuthFail
-//! (2) only if the token is invalid, and with Ban (19) only if the user is banned.
+//! (2) only if the token is invalid, and with Ban (19) only if the user is banned. It is rejected with RateLimit (22)
+//! only if it is a login as the manager, and enough such logins came before it.
 
 use super::{Logs, violation};
 use crate::history::model::verdict::is_visitor;
@@ -29,6 +30,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     1 => token_states.0 && ban_states.0,
                     2 => token_states.1,
                     19 => ban_states.1,
+                    22 => may_exceed_manager_guesses(h, conn, *at),
                     // Always allowed: QueryTokenError and SystemError (for example after a failed storage read), and
                     // ClientKeyIsEmpty (an invalid CONNECT).
                     14 | 15 | 21 => true,
@@ -46,6 +48,13 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         }
     }
     Ok(checked)
+}
+
+/// Returns whether `conn` logs in as the manager, and more such connections were opened up to `at` than a burst allows.
+fn may_exceed_manager_guesses(h: &History, conn: ConnIx, at: u64) -> bool {
+    let user = h.conns[conn as usize].user;
+    let logins = h.conns.iter().filter(|other| other.user == user && other.opened <= at).count();
+    h.users[user as usize] == *MANAGER_UID && logins > wukong_api::limits::MANAGER_GUESS_BURST as usize
 }
 
 /// Returns whether the connection's CONNECT may have been accepted at some time up to `at`.

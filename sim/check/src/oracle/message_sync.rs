@@ -1,7 +1,7 @@
 //! Checks INV-35 and INV-38: a message sync returns exactly the *window* (range of seqs) that semantics 6.6 defines for
 //! the request. This includes every message in the window that was acknowledged before the call.
 
-use super::audience::is_visible_to;
+use super::access::{Viewer, possible_viewers};
 use super::{Logs, violation};
 use crate::history::{History, Violation};
 use wukong_api::api::{ApiRequest, ApiResponse, MessageSync};
@@ -64,7 +64,15 @@ const fn limit(q: &MessageSync) -> u64 {
 /// Returns whether `seqs` and `more` are a correct response for a log that ends at seq `last`.
 ///
 /// `wall` is the latest wall-clock time of the call, in milliseconds.
-fn is_valid_page(q: &MessageSync, log: &[Record], seqs: &[u64], more: bool, last: u64, wall: u64) -> bool {
+fn is_valid_page(
+    q: &MessageSync,
+    viewer: Viewer<'_>,
+    log: &[Record],
+    seqs: &[u64],
+    more: bool,
+    last: u64,
+    wall: u64,
+) -> bool {
     let expected = window(q, last);
     let record = |s: u64| (s as usize).checked_sub(1).and_then(|i| log.get(i));
     // The oracle does not know exactly which messages had expired, and the server skips expired messages when it fills
@@ -75,15 +83,14 @@ fn is_valid_page(q: &MessageSync, log: &[Record], seqs: &[u64], more: bool, last
         let ascending = seqs.windows(2).all(|w| w[0] < w[1]);
         let inside = unlimited.map_or(seqs.is_empty(), |(a, b)| seqs.iter().all(|s| (a..=b).contains(s)));
         let is_missing = |s: &u64| {
-            record(*s).is_some_and(|r| !r.is_expired(wall) && r.expire == 0 && is_visible_to(&q.login_uid, r))
-                && !seqs.contains(s)
+            record(*s).is_some_and(|r| !r.is_expired(wall) && r.expire == 0 && viewer.sees(r)) && !seqs.contains(s)
         };
         let gap = seqs.first().zip(seqs.last()).is_some_and(|(a, b)| (*a..=*b).any(|s| is_missing(&s)));
         let skipped = !more && expected.is_some_and(|(a, b)| (a..=b).any(|s| is_missing(&s)));
         return ascending && inside && !gap && !skipped && seqs.len() as u64 <= limit(q);
     }
-    if log.iter().any(|r| !is_visible_to(&q.login_uid, r)) {
-        return is_valid_page_with_hidden(q, log, seqs, more, last);
+    if log.iter().any(|r| !viewer.sees(r)) {
+        return is_valid_page_with_hidden(q, viewer, log, seqs, more, last);
     }
     let n = expected.map_or(0, |(a, b)| b - a + 1);
     seqs.len() as u64 == n
@@ -95,10 +102,17 @@ fn is_valid_page(q: &MessageSync, log: &[Record], seqs: &[u64], more: bool, last
 /// Returns whether `seqs` and `more` are a correct response for a log in which some messages are hidden from the
 /// reader. A message is hidden if its sender restricted it to other users. Hidden messages do not count toward the
 /// limit.
-fn is_valid_page_with_hidden(q: &MessageSync, log: &[Record], seqs: &[u64], more: bool, last: u64) -> bool {
+fn is_valid_page_with_hidden(
+    q: &MessageSync,
+    viewer: Viewer<'_>,
+    log: &[Record],
+    seqs: &[u64],
+    more: bool,
+    last: u64,
+) -> bool {
     let unlimited = unlimited_window(q, last);
     let inside = log.iter().filter(|r| unlimited.is_some_and(|(a, b)| (a..=b).contains(&r.seq)));
-    let all: Vec<u64> = inside.filter(|r| is_visible_to(&q.login_uid, r)).map(|r| r.seq).collect();
+    let all: Vec<u64> = inside.filter(|r| viewer.sees(r)).map(|r| r.seq).collect();
     let n = all.len().min(limit(q) as usize);
     let page = if q.pull_up && (q.start, q.end) != (0, 0) { &all[..n] } else { &all[all.len() - n..] };
     seqs == page && if more { n as u64 == limit(q) } else { n == all.len() }
@@ -126,7 +140,10 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         if let Some(m) = page.messages.iter().find(|m| m.is_expired(call.wall.0)) {
             return violation("INV-35", at, format!("{name}: sync returned expired seq {}", m.seq));
         }
-        let is_valid_at = |last: u64| is_valid_page(q, log, &seqs, page.more, last, call.wall.1);
+        let viewers = possible_viewers(h, call, &q.login_uid);
+        let is_valid_at = |last: u64| {
+            viewers.iter().any(|viewer| is_valid_page(q, *viewer, log, &seqs, page.more, last, call.wall.1))
+        };
         if !(low..=high.max(low)).any(is_valid_at) {
             let message =
                 format!("{name}: {q:?} returned {seqs:?} more={} for a last seq in {low}..={high}", page.more);

@@ -15,6 +15,7 @@
 //!   end of a fault window.
 //! - The *recovery phase* is the last part of a run. Faults have stopped, and the clients do their final reads.
 
+mod access;
 mod audience;
 mod availability;
 mod batch_send;
@@ -54,6 +55,7 @@ mod noisy_neighbor;
 mod online_query;
 pub mod pagination;
 mod permission_bypass;
+pub mod placeholders;
 mod presence;
 mod recipients;
 mod recv_order;
@@ -84,7 +86,7 @@ pub type Logs = [Vec<Record>];
 pub type Check = fn(&History, &Logs) -> Result<u64, Violation>;
 
 /// The oracles that check every run, with their names. An oracle's name is the name of its source file.
-pub const ALL: [(&str, Check); 54] = [
+pub const ALL: &[(&str, Check)] = &[
     ("durability", durability::check),
     ("log_integrity", log_integrity::check),
     ("deduplication", deduplication::check),
@@ -107,10 +109,12 @@ pub const ALL: [(&str, Check); 54] = [
     ("call_deadlines", call_deadlines::check),
     ("low_disk_space", low_disk_space::check),
     ("message_sync", message_sync::check),
+    ("placeholders", placeholders::check),
     ("permission_bypass", permission_bypass::check),
     ("disband", disband::check),
     ("recipients", recipients::check),
     ("audience", audience::check),
+    ("access", access::check),
     ("no_persist", no_persist::check),
     ("command_isolation", command_isolation::check),
     ("kick", kick::check),

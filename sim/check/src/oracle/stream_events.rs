@@ -6,14 +6,21 @@
 //!   event seq of their own.
 //! - A lane that has ended never changes.
 //! - The text of a lane is the result of its accepted deltas and snapshots.
-//! - EVENT frames go only to the message's recipients (reported as INV-13).
+//! - Accepted text is missing only from a lane that is marked as incomplete. The mark needs a cause, such as a crash.
+//!   A graceful shutdown, a leadership transfer or a long idle time is not a cause (`text_loss.rs`).
+//! - Two messages with the same `client_msg_no` and different senders have separate events.
+//! - A private lane is neither pushed nor synced, and EVENT frames go only to the message's recipients (`audience.rs`).
 //!
 //! The simulated texts consist of tokens that identify their events (`sim/src/world/client/stream.rs`). A delta has the
 //! token `[n]`, and a snapshot has the token `(n)`.
 
-use super::{Logs, is_recipient, violation};
-use crate::history::{Call, Event, History, Violation};
+mod audience;
+mod text_loss;
+
+use super::{Logs, violation};
+use crate::history::{Call, History, Violation};
 use std::collections::{BTreeMap, BTreeSet};
+use text_loss::TextLosses;
 use wukong_api::api::{ApiRequest, ApiResponse, EventRequest};
 use wukong_api::error::{Refusal, StoreFault};
 use wukong_api::store::events::{Lane, LaneStatus, MessageEvents};
@@ -22,9 +29,6 @@ use wukong_proto::Text;
 use wukong_proto::events::parse_text;
 
 const INVARIANT: &str = "INV-48";
-/// Time for which the server certainly keeps the text of an idle lane. This is slightly less than
-/// `STREAM_IDLE_TIMEOUT`, because the exact arrival time of the text is unknown.
-const TEXT_RETENTION: u64 = wukong_api::limits::STREAM_IDLE_TIMEOUT.as_nanos() as u64 * 9 / 10;
 
 /// One event, with the combined results of all attempts to append it.
 #[derive(Debug)]
@@ -76,12 +80,38 @@ fn lane_of(e: &EventRequest) -> Text {
     }
 }
 
-/// Groups the appended events by `client_msg_no`, which is unique for each simulated stream message.
-fn events_by_message(h: &History) -> BTreeMap<&Text, EventLog<'_>> {
-    let mut all: BTreeMap<&Text, EventLog<'_>> = BTreeMap::new();
+/// The events of all messages of a run.
+#[derive(Debug, Default)]
+struct Messages<'a> {
+    /// The `client_msg_no` values that several senders use. The events of such messages always name their sender.
+    shared: BTreeSet<&'a str>,
+    /// The events of each message, by [`Self::key`].
+    events: BTreeMap<(&'a str, &'a str), EventLog<'a>>,
+}
+
+impl<'a> Messages<'a> {
+    /// Identifies a message by its `client_msg_no`, and by its sender if the `client_msg_no` is shared.
+    fn key(&self, msg_no: &'a str, from_uid: &'a str) -> (&'a str, &'a str) {
+        (msg_no, if self.shared.contains(msg_no) { from_uid } else { "" })
+    }
+
+    fn events_of(&self, msg_no: &'a str, from_uid: &'a str) -> &[AppendedEvent<'a>] {
+        self.events.get(&self.key(msg_no, from_uid)).map_or(&[], Vec::as_slice)
+    }
+}
+
+/// Groups the appended events by message.
+fn events_by_message(h: &History) -> Messages<'_> {
+    let (mut all, mut senders) = (Messages::default(), BTreeMap::new());
+    for intent in &h.intents {
+        if *senders.entry(&intent.msg_no).or_insert(intent.from) != intent.from {
+            all.shared.insert(intent.msg_no.as_str());
+        }
+    }
     for call in &h.calls {
         let ApiRequest::AppendEvent(event) = &call.request else { continue };
-        let message = all.entry(&event.client_msg_no).or_default();
+        let key = all.key(&event.client_msg_no, &event.from_uid);
+        let message = all.events.entry(key).or_default();
         let index = message.iter().position(|a| a.event.event_id == event.event_id).unwrap_or_else(|| {
             message.push(AppendedEvent {
                 event,
@@ -113,7 +143,8 @@ impl AppendedEvent<'_> {
                 Refusal::Busy
                 | Refusal::Invalid(_)
                 | Refusal::StreamClosed
-                | Refusal::StreamLost
+                | Refusal::MessageNotFound
+                | Refusal::MessageGone
                 | Refusal::StreamFull
                 | Refusal::Store(StoreFault::Full),
             )) => {}
@@ -129,17 +160,13 @@ impl AppendedEvent<'_> {
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let messages = events_by_message(h);
     let mut checked = 0;
-    for (msg_no, message) in &messages {
+    for ((msg_no, _), message) in &messages.events {
         checked += message.len() as u64;
         check_seqs(msg_no, message)?;
         check_lane_ends(msg_no, message)?;
     }
-    let mut state_resets: Vec<u64> =
-        h.events.iter().filter(|(_, e)| e.resets_volatile_state()).map(|(at, _)| *at).collect();
-    // A new leader of a slot has none of the previous leader's in-memory text, even if it is the same node.
-    state_resets.extend(h.leader_changes.iter().filter(|_| h.nodes > 1).map(|(at, ..)| *at));
-    // Text is also lost if an old leader accepted it before it learned that another node had become the leader.
-    state_resets.extend(h.calls.iter().map(|c| c.started).filter(|at| h.cluster.unstable.overlaps(*at, *at)));
+    check_messages_are_found(h, &messages)?;
+    let losses = TextLosses::new(h);
     for call in &h.calls {
         let Some(ApiResponse::Messages(page)) = &call.response else { continue };
         for record in &page.messages {
@@ -150,19 +177,41 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 }
                 continue;
             };
-            let message = messages.get(&record.client_msg_no).map_or(&[][..], Vec::as_slice);
+            let message = messages.events_of(&record.client_msg_no, &record.from_uid);
             checked += 1;
-            check_read(&record.client_msg_no, message, events, call, &state_resets)?;
+            check_read(&record.client_msg_no, message, events, call, &losses)?;
         }
     }
-    check_recipients(h)?;
+    audience::check(h, &messages)?;
     Ok(checked)
+}
+
+/// Checks that an event finds its message if the message was acknowledged before the event was sent. Runs that delete
+/// channels are skipped.
+fn check_messages_are_found<'a>(h: &'a History, messages: &Messages<'a>) -> Result<(), Violation> {
+    let mut acked_at = BTreeMap::new();
+    for call in h.calls.iter().filter(|_| !h.has_deletes) {
+        match (&call.request, &call.response) {
+            (ApiRequest::Send(send), Some(ApiResponse::Sent(sent))) if send.setting.stream() && sent.seq > 0 => {
+                acked_at.entry(messages.key(&send.client_msg_no, &send.from_uid)).or_insert(call.ended);
+            }
+            (ApiRequest::AppendEvent(event), Some(ApiResponse::Refused(Refusal::MessageNotFound))) => {
+                let acked = acked_at.get(&messages.key(&event.client_msg_no, &event.from_uid)).copied().flatten();
+                if acked.is_some_and(|at| at < call.started) {
+                    let detail = format!("{}: {} did not find its stored message", event.client_msg_no, event.event_id);
+                    return violation(INVARIANT, call.started, detail);
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 /// Checks that each event other than a delta has exactly one seq, and that no two events share a seq.
 ///
 /// There is one exception: an event for a lane that has ended gets the seq of the event that ended the lane.
-fn check_seqs(msg_no: &Text, message: &EventLog<'_>) -> Result<(), Violation> {
+fn check_seqs(msg_no: &str, message: &EventLog<'_>) -> Result<(), Violation> {
     let mut by_seq: BTreeMap<u64, (&Text, &Text)> = BTreeMap::new();
     for a in message.iter().filter(|a| !a.is_delta()) {
         for (seq, status, started, _) in &a.responses {
@@ -185,7 +234,7 @@ fn check_seqs(msg_no: &Text, message: &EventLog<'_>) -> Result<(), Violation> {
 }
 
 /// Checks that a lane that has ended accepts no new deltas, and that later responses report it as ended.
-fn check_lane_ends(msg_no: &Text, message: &EventLog<'_>) -> Result<(), Violation> {
+fn check_lane_ends(msg_no: &str, message: &EventLog<'_>) -> Result<(), Violation> {
     let mut lane_ends: BTreeMap<&Text, (u64, LaneStatus)> = BTreeMap::new();
     let mut record_end = |lane, at: u64, status| {
         let known = lane_ends.entry(lane).or_insert((at, status));
@@ -235,11 +284,11 @@ fn check_lane_ends(msg_no: &Text, message: &EventLog<'_>) -> Result<(), Violatio
 
 /// Checks the event count and the lane texts that a read returned for one message.
 fn check_read(
-    msg_no: &Text,
+    msg_no: &str,
     message: &[AppendedEvent<'_>],
     events: &MessageEvents,
     read: &Call,
-    state_resets: &[u64],
+    losses: &TextLosses,
 ) -> Result<(), Violation> {
     let at = read.ended.unwrap_or(read.started);
     let has_own_seq = |a: &&AppendedEvent<'_>| !a.is_delta();
@@ -265,7 +314,8 @@ fn check_read(
     let unknown = message.iter().filter(has_own_seq).filter(|a| a.accepted.is_none_or(|t| t > read.started)).count();
     // Two things explain a seq that no response reported: an event without a response before the read, and a finish
     // event, which may use one seq for each lane that it ends.
-    if missing > unknown + finishes * events.lanes.len() {
+    let lane_count = message.iter().map(|a| &a.lane).collect::<BTreeSet<_>>().len();
+    if missing > unknown + finishes * lane_count {
         return violation(
             INVARIANT,
             at,
@@ -274,7 +324,7 @@ fn check_read(
     }
     for lane in &events.lanes {
         let lane_events: Vec<&AppendedEvent<'_>> = message.iter().filter(|a| a.lane == lane.key).collect();
-        if let Err(detail) = check_text(lane, &lane_events, read, state_resets) {
+        if let Err(detail) = check_text(lane, &lane_events, read, losses) {
             let shown = parse_text(&lane.snapshot).unwrap_or_default();
             return violation(
                 INVARIANT,
@@ -297,8 +347,8 @@ fn parse_tokens(text: &str) -> Option<Vec<(bool, usize)>> {
 }
 
 /// Checks that the text of a lane has only the tokens of applied events, each once and in order, and that no required
-/// token is missing.
-fn check_text(lane: &Lane, events: &[&AppendedEvent<'_>], read: &Call, state_resets: &[u64]) -> Result<(), String> {
+/// token is missing. Also checks that the lane is marked as incomplete only with a cause.
+fn check_text(lane: &Lane, events: &[&AppendedEvent<'_>], read: &Call, losses: &TextLosses) -> Result<(), String> {
     let shown =
         if lane.snapshot.is_empty() { Text::EMPTY } else { parse_text(&lane.snapshot).ok_or("not a text snapshot")? };
     let tokens = parse_tokens(&shown).ok_or("malformed token")?;
@@ -319,16 +369,19 @@ fn check_text(lane: &Lane, events: &[&AppendedEvent<'_>], read: &Call, state_res
         parts.push(part);
     }
     let first = parts.first().filter(|p| p.is_snapshot());
+    // A snapshot clears the mark, so only a later loss can explain it.
+    let first_delta_at = events.iter().filter(|a| a.is_delta() && a.may_be_applied()).map(|a| a.started).min();
+    let at_risk_since = first_delta_at.map(|at| at.max(first.map_or(0, |snapshot| snapshot.started)));
+    let may_be_lost = at_risk_since.is_some_and(|since| losses.overlaps(since, read.ended.unwrap_or(u64::MAX)));
+    if lane.incomplete && lane.key != FINISH_LANE && !may_be_lost {
+        return Err("it is marked as incomplete, but no crash or outage can have lost its text".into());
+    }
     for a in events.iter().filter(|a| a.is_delta() || a.is_snapshot()) {
         let Some(accepted) = a.accepted.filter(|t| *t < read.started) else { continue };
         if parts.iter().any(|p| p.token == a.token) {
             continue;
         }
-        let at = read.ended.unwrap_or(u64::MAX);
-        // The text of an open lane is only in memory. It is lost with the process, or after a long idle time.
-        let still_in_memory =
-            !state_resets.iter().any(|b| (a.started..=at).contains(b)) && at - a.started < TEXT_RETENTION;
-        let must_remain = if a.is_delta() { lane.status.is_terminal() || still_in_memory } else { true };
+        let must_remain = !(a.is_delta() && lane.incomplete);
         let replaced = first.is_some_and(|s| a.started < s.finished_at);
         // An event for a lane that has ended changes nothing. Its response only reports the end.
         let late = !a.is_delta() && a.responses.first().is_some_and(|t| t.1.is_terminal());
@@ -339,36 +392,11 @@ fn check_text(lane: &Lane, events: &[&AppendedEvent<'_>], read: &Call, state_res
     Ok(())
 }
 
-/// Checks that an EVENT frame goes only to users who were recipients of the message at some time after the call that
-/// appended the event started.
-fn check_recipients(h: &History) -> Result<(), Violation> {
-    for (at, event) in &h.events {
-        let Event::EventOut { conn, call } = *event else { continue };
-        let user = h.conns[conn as usize].user;
-        let Some(ApiRequest::AppendEvent(e)) = h.calls.get(call as usize).map(|c| &c.request) else {
-            return violation(
-                INVARIANT,
-                *at,
-                format!("{} received event {call}, which was never sent", h.show_conn(conn)),
-            );
-        };
-        let intent = h.intents.iter().position(|i| i.msg_no == e.client_msg_no);
-        let started = h.calls[call as usize].started;
-        if intent.is_some_and(|i| is_recipient(h, i as u32, user, started, *at).is_impossible()) {
-            return violation(
-                "INV-13",
-                *at,
-                format!("{} received {} in {}, but is not a recipient", h.show_conn(conn), e.event_id, e.channel_id),
-            );
-        }
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::synthetic::*;
     use super::*;
+    use crate::history::Event;
     use bytes::Bytes;
     use wukong_api::api::{EventResponse, MessagePage};
     use wukong_api::store::Record;
@@ -392,8 +420,13 @@ mod tests {
                 payload: Bytes::from(payload),
                 ..EventRequest::default()
             };
-            let to_response =
-                |(seq, status)| EventResponse { from_uid: "a".into(), event_key: "main".into(), seq, status };
+            let to_response = |(seq, status)| EventResponse {
+                from_uid: "a".into(),
+                event_key: "main".into(),
+                seq,
+                status,
+                incomplete: false,
+            };
             let response = response.clone().map_or_else(ApiResponse::Refused, |a| ApiResponse::Event(to_response(a)));
             let at = 2 * i as u64;
             add_call(&mut h, at, at + 1, ApiRequest::AppendEvent(event.into()), response);
@@ -401,8 +434,13 @@ mod tests {
         h
     }
 
-    fn with_read(mut h: History, last_seq: u64, status: LaneStatus, text: &str) -> History {
-        let lane = Lane { key: "main".into(), status, snapshot: text_snapshot(text), ..Lane::default() };
+    fn with_read(h: History, last_seq: u64, status: LaneStatus, text: &str) -> History {
+        with_lane(h, last_seq, Lane { status, snapshot: text_snapshot(text), ..Lane::default() })
+    }
+
+    /// Adds a read at 100 s that returns `lane` as the lane `main`.
+    fn with_lane(mut h: History, last_seq: u64, lane: Lane) -> History {
+        let lane = Lane { key: "main".into(), ..lane };
         let events = MessageEvents { last_seq, lanes: vec![lane], ..MessageEvents::default() };
         let messages = vec![Record { message_id: 7, client_msg_no: "m0".into(), ..Record::default() }];
         let page = MessagePage { messages, events: [(7, events.into())].into(), ..MessagePage::default() };
@@ -443,11 +481,28 @@ mod tests {
     }
 
     #[test]
-    fn open_lane_may_lose_text_on_restart() {
-        let mut h = history_with(&[("stream.delta", 0, OPEN)]);
-        h.events.push((50_000_000_000, Event::Boot { incarnation: 2 }));
-        assert_passes(check, &with_read(h.clone(), 0, LaneStatus::Open, ""), &[]);
-        assert_violates(check, &with_read(h, 0, LaneStatus::Closed, ""), &[], INVARIANT);
+    fn only_crash_may_lose_text_and_lane_must_then_be_marked() {
+        let marked = Lane { status: LaneStatus::Open, incomplete: true, ..Lane::default() };
+        let mut crashed = history_with(&[("stream.delta", 0, OPEN)]);
+        let mut restarted = crashed.clone();
+        let (at, exit) = (50_000_000_000, Event::Crash { node: 0, last_surviving_batch: 0 });
+        crashed.events.push((at, exit));
+        assert_passes(check, &with_lane(crashed.clone(), 0, marked.clone()), &[]);
+        assert_violates(check, &with_read(crashed, 0, LaneStatus::Open, ""), &[], INVARIANT);
+        restarted.events.extend([Event::Stopping { node: 0 }, Event::Stopped { node: 0 }, exit].map(|e| (at, e)));
+        assert_passes(check, &with_read(restarted.clone(), 0, LaneStatus::Open, "[0]"), &[]);
+        assert_violates(check, &with_lane(restarted, 0, marked), &[], INVARIANT);
+    }
+
+    #[test]
+    fn private_lane_is_neither_pushed_nor_synced() {
+        let mut h = history_with(&[("stream.delta", 0, OPEN), ("stream.delta", 1, OPEN)]);
+        let ApiRequest::AppendEvent(first) = &mut h.calls[0].request else { unreachable!() };
+        first.visibility = "private".into();
+        assert_passes(check, &h, &[]);
+        assert_violates(check, &with_read(h.clone(), 0, LaneStatus::Open, "[0][1]"), &[], INVARIANT);
+        h.events.push((3_500_000_000, Event::EventOut { conn: 1, call: 1 }));
+        assert_violates(check, &h, &[], INVARIANT);
     }
 
     #[test]

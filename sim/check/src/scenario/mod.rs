@@ -19,6 +19,7 @@ pub mod plan;
 pub mod retention;
 pub mod script;
 pub mod workload;
+mod wrong_date;
 
 use crate::clock::{MS, SEC, US};
 use fault::Fault;

@@ -90,7 +90,7 @@ pub fn generate_on(nodes: u8, seed: u64, events: u64) -> Scenario {
         s.node.cluster_slot = true;
         super::cluster::spread_faults(&mut s);
     }
-    s.maybe_with_hooks()
+    s.maybe_with_hooks().maybe_with_wrong_date(80)
 }
 
 fn generate_for_nodes(nodes: u8, seed: u64, events: u64) -> Scenario {

@@ -1,10 +1,15 @@
 //! The `retention` line of a scenario and its generator. The workload itself is in `sim/src/world/retention`.
 
 use super::fault::{Fault, FaultFields, FaultKind, Target};
+use super::hooks::Feed;
 use super::line::{Nanos, lines};
 use super::{Population, Scenario};
 use crate::clock::{MS, SEC};
 use crate::rng::Rng;
+use wukong_api::ids::FeedKind;
+
+/// The prefix of the IDs of the channels that the retention backend uses.
+pub const CHANNEL_PREFIX: &str = "archive";
 
 lines! {
     /// The `retention` line: a backend that deletes messages through API calls and retention rules. It uses separate
@@ -20,7 +25,7 @@ lines! {
 }
 
 impl Scenario {
-    /// Replaces the workload with a retention backend and three users, and removes the hooks.
+    /// Replaces the workload with a retention backend and three users, and generates new hook receivers.
     ///
     /// The existing faults are kept, and their start times are scaled to the new length of the run.
     #[must_use]
@@ -47,6 +52,26 @@ impl Scenario {
                 fields: FaultFields { at, down, node, ..FaultFields::default() },
             });
             s.faults.sort_by_key(|f| (f.fields.at, f.kind));
+        }
+        s.with_retention_hooks().maybe_with_wrong_date(300)
+    }
+
+    /// Adds hook receivers that get the messages and stream ends of the retention backend. Their poison items become
+    /// dead letters within seconds, so that the retention rules can catch up before the run ends.
+    fn with_retention_hooks(self) -> Self {
+        let mut s = self.with_hooks();
+        // The simulated interceptors know only the messages of the other workloads.
+        s.interceptors.clear();
+        for kind in [FeedKind::Stored, FeedKind::Stream] {
+            if !s.feeds.iter().any(|feed| feed.to == 0 && feed.kind == kind) {
+                s.feeds.push(Feed { kind, ..Feed::default() });
+            }
+        }
+        for feed in &mut s.feeds {
+            feed.exclude_type = if feed.to == 0 { 0 } else { feed.exclude_type };
+            if feed.poison > 0 {
+                (feed.max_retry_age, feed.max_backoff) = (Nanos(2 * SEC), Nanos(200 * MS));
+            }
         }
         s
     }

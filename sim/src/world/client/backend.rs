@@ -14,7 +14,7 @@ use wukong_check::history::payloads::payload;
 use wukong_check::history::{BACKEND, ChannelIx, Intent, IntentIx, UserIx};
 use wukong_check::rng::Rng;
 use wukong_check::scenario::Backend;
-use wukong_core::api::{ApiRequest, CursorMove, ListChange, SendRequest};
+use wukong_core::api::{ApiRequest, CursorMove, ListChange, MessageSync, SendRequest};
 use wukong_core::ids::{ChannelKey, channel, channel_type as t};
 use wukong_core::store::lists::{ChannelFlags, ListKind};
 use wukong_proto::{Flags, Text};
@@ -253,7 +253,10 @@ impl<M: SimStateMachine> World<M> {
         let channel = *rng.pick(&user_channels);
         let to = match rng.below(5) {
             0 | 1 => CursorMove::Clear,
-            2 | 3 => CursorMove::Unread(rng.below(6)),
+            2 => CursorMove::Unread(rng.below(6)),
+            3 if rng.chance(500) => CursorMove::Unread(rng.below(6)),
+            3 => CursorMove::ReadTo(rng.around(10)),
+            _ if rng.chance(300) => CursorMove::DeleteTo(rng.around(10)),
             _ => CursorMove::Delete,
         };
         let locator = self.channel_locator(user, channel);
@@ -262,6 +265,7 @@ impl<M: SimStateMachine> World<M> {
         self.call(request, false, vec![channel]);
     }
 
+    /// Makes a random read. The user and the channel are chosen independently, so the user may have no access.
     fn send_random_read(&mut self, index: usize) {
         let (user, uid) = self.random_user(index);
         let channel = self.random_channel(index);
@@ -279,9 +283,14 @@ impl<M: SimStateMachine> World<M> {
             }
             (2, Some(channel)) => {
                 let locator = self.channel_locator(user, channel);
+                let channels = vec![(locator.channel_id.clone(), locator.channel_type)];
                 self.call(ApiRequest::LastMessage { locator }, false, vec![channel]);
+                self.call(ApiRequest::SyncByChannels { uid, channels, msg_count: 3 }, false, vec![channel]);
             }
-            (3, Some(channel)) => self.find_messages(user, channel, index),
+            (3, Some(channel)) => {
+                self.find_messages(user, channel, index);
+                self.sync_messages(user, channel, MessageSync { limit: 3, ..MessageSync::default() }, false);
+            }
             (6, _) => {
                 let user_channels = self.channels_of(user);
                 self.call(ApiRequest::UserChannels { uid, after: None, limit: 2 }, false, user_channels);
@@ -309,7 +318,13 @@ impl<M: SimStateMachine> World<M> {
         let seqs = (0..3).map(|_| 1 + rng.below(last_seq + 2)).collect();
         let intent_count = self.history.intents.len() as u64;
         let client_msg_nos = (0..3).map(|_| Text::from(format!("m{}", rng.below(intent_count + 1)))).collect();
-        self.call(ApiRequest::FindMessages { locator, seqs, ids: Vec::new(), client_msg_nos }, false, vec![channel]);
+        // Every other user looks up only the user's own messages.
+        let from_uid = if user % 2 == 1 { locator.login_uid.clone() } else { Text::EMPTY };
+        self.call(
+            ApiRequest::FindMessages { locator, seqs, ids: Vec::new(), client_msg_nos, from_uid },
+            false,
+            vec![channel],
+        );
     }
 
     /// Records a new API message in the history as an [`Intent`], which describes what the sender meant to send, and

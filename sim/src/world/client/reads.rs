@@ -10,7 +10,8 @@ use crate::world::{Phase, World};
 use wukong_check::history::{Call, ChannelIx, UserIx};
 use wukong_core::Input;
 use wukong_core::api::{ApiRequest, ApiResponse, ChannelLocator, ConversationSync, MessageSync};
-use wukong_core::ids::{CallId, channel, channel_type};
+use wukong_core::ids::{CallId, channel, channel_type, kind};
+use wukong_core::limits::SYNC_MESSAGES_MAX;
 use wukong_proto::Text;
 
 impl<M: SimStateMachine> World<M> {
@@ -105,7 +106,10 @@ impl<M: SimStateMachine> World<M> {
                     .filter(|c| !is_agent(c))
                     .map(|c| {
                         let kind = self.history.channels[c as usize].key.kind;
-                        (self.history.client_channel_id(c, user), kind, self.seq_bounds(c).0.min(seq_max))
+                        // Some clients are ahead of the channel, as they are after a restore.
+                        let (acked, stored) = self.seq_bounds(c);
+                        let seq = if seq_max < 17 { acked.min(seq_max) } else { stored + seq_max };
+                        (self.history.client_channel_id(c, user), kind, seq)
                     })
                     .collect();
             }
@@ -125,6 +129,21 @@ impl<M: SimStateMachine> World<M> {
             ..query
         });
         self.call(request, any_shard, vec![channel]);
+    }
+
+    /// Reads `channel` up to `last_seq` as the backend itself, unless it is a two-party channel. The users who read the
+    /// channel at the end of a run may no longer be members, so their reads may return nothing.
+    pub(crate) fn sync_as_backend(&mut self, channel: ChannelIx, last_seq: u64) {
+        let key = self.history.channels[channel as usize].key.clone();
+        if kind::is_two_party(key.kind) {
+            return;
+        }
+        for start in (1..=last_seq).step_by(SYNC_MESSAGES_MAX as usize) {
+            let (login_uid, channel_id) = (Text::from(channel::SYSTEM_UID), key.id.clone());
+            let (channel_type, limit) = (key.kind, SYNC_MESSAGES_MAX);
+            let query = MessageSync { login_uid, channel_id, channel_type, start, end: 0, limit, pull_up: true };
+            self.call(ApiRequest::MessageSync(query), false, vec![channel]);
+        }
     }
 
     /// Returns the locator with which a backend addresses `channel` on behalf of `user`.

@@ -4,6 +4,9 @@
 //! Each event belongs to a *lane*, a named part of the message that has its own text. Each `stream.delta` event appends
 //! a unique marker `[n]` to the text of its lane, and each `stream.snapshot` event replaces the text with `(n)`. Here
 //! `n` is the index of the API call that first sent the event.
+//!
+//! Some lanes are private, some events overtake their message, and some messages are *twins*: two messages in one
+//! channel with different senders and the same `client_msg_no`.
 
 use crate::state_machine::SimStateMachine;
 use crate::world::World;
@@ -11,12 +14,13 @@ use bytes::Bytes;
 use wukong_check::history::payloads::payload;
 use wukong_check::history::{ChannelIx, IntentIx};
 use wukong_core::api::{ApiRequest, ApiResponse, EventRequest, EventSync, SendRequest};
-use wukong_core::error::Refusal;
 use wukong_core::ids::{channel, channel_type as t};
 use wukong_proto::{Flags, ReasonCode, Setting, Text};
 
-/// Maximum number of messages that one backend streams at the same time.
+/// Number of open streams from which a backend starts no further stream.
 const OPEN_STREAMS_MAX: usize = 3;
+/// The lane that is private from its first event.
+const PRIVATE_LANE: &str = "notes";
 
 /// A streamed message to which a backend is still appending events.
 #[derive(Clone, Debug)]
@@ -27,8 +31,10 @@ pub struct OpenStream {
     send_call: Option<usize>,
     /// Index of the call that sent the latest event, if any.
     last_event_call: Option<usize>,
-    /// `true` if the message is restricted to an audience, which is a list of users.
-    has_audience: bool,
+    /// `true` if another sender has a message with the same `client_msg_no`, so that events must name their sender.
+    is_twin: bool,
+    /// Index of the call that sent the latest event that marks the lane [`PRIVATE_LANE`] as private, if any.
+    private_call: Option<usize>,
 }
 
 impl<M: SimStateMachine> World<M> {
@@ -50,12 +56,11 @@ impl<M: SimStateMachine> World<M> {
             self.call(request, false, Vec::new());
             return;
         }
-        let stream_lost = last_call.is_some_and(|c| c.response == Some(ApiResponse::Refused(Refusal::StreamLost)));
+        let stream_lost = last_call.is_some_and(|c| matches!(&c.response, Some(ApiResponse::Event(e)) if e.incomplete));
         let call_index = self.history.calls.len();
         let rng = &mut self.backends[index].rng;
-        // `StreamLost` means that the server has lost the accumulated text. In that case, usually restore the text with
-        // a snapshot, which is choice 70 below.
-        let choice = if stream_lost && rng.chance(700) { 70 } else { rng.below(100) };
+        // If the server has lost text, often restore the text with a snapshot, which is choice 70 below.
+        let choice = if stream_lost && rng.chance(300) { 70 } else { rng.below(100) };
         let snapshot = format!(r#"{{"kind":"text","text":"({call_index})"}}"#);
         let end_payload =
             if rng.chance(100) { format!(r#"{{"snapshot":{snapshot}}}"#) } else { r#"{"end_reason":1}"#.into() };
@@ -69,37 +74,59 @@ impl<M: SimStateMachine> World<M> {
             94..97 => ("stream.finish", String::new()),
             _ => return self.sync_events(index, stream.base),
         };
-        let lane = if rng.chance(700) { "" } else { "tool" };
-        let names_sender = rng.chance(500);
-        let is_acked = stream.send_call.is_some_and(|c| {
-            matches!(&self.history.calls[c].response, Some(ApiResponse::Sent(s)) if s.reason == ReasonCode::SUCCESS)
-        });
-        if stream.has_audience && !is_acked {
-            // Only a successful response to the send call proves that the server knows the audience, so send no events
-            // before that response. If the send call failed, abandon the stream.
-            if stream.send_call.is_none_or(|c| self.history.calls[c].ended.is_some() || self.history.calls[c].lost) {
-                self.backends[index].open_streams.remove(stream_index);
-            }
-            return;
-        }
-        let mut event = EventRequest {
+        let event = EventRequest {
             event_id: Text::from(format!("e{call_index}")),
             event_type: event_type.into(),
-            event_key: lane.into(),
             payload: Bytes::from(event_payload),
-            ..stream.base
+            ..stream.base.clone()
         };
-        if is_acked && !names_sender {
-            event.from_uid = Text::EMPTY;
-        }
+        let event = self.address_event(index, &stream, event);
+        let marks_private_lane = event.event_key == PRIVATE_LANE && !event.visibility.is_empty();
         let call = self.call(ApiRequest::AppendEvent(event.into()), false, Vec::new());
-        let streams = &mut self.backends[index].open_streams;
-        streams[stream_index].last_event_call = call.or(streams[stream_index].last_event_call);
-        if event_type == "stream.finish" && self.backends[index].rng.chance(500) {
-            self.backends[index].open_streams.remove(stream_index);
+        let has_failed = self.stored_id(&stream).is_none()
+            && stream.send_call.is_none_or(|c| self.history.calls[c].ended.is_some() || self.history.calls[c].lost);
+        let backend = &mut self.backends[index];
+        let open = &mut backend.open_streams[stream_index];
+        open.last_event_call = call.or(open.last_event_call);
+        open.private_call = call.filter(|_| marks_private_lane).or(open.private_call);
+        if (event_type == "stream.finish" || has_failed) && backend.rng.chance(500) {
+            backend.open_streams.remove(stream_index);
         }
     }
 
+    /// Returns the id of the stream's message, or `None` if the send call has not succeeded.
+    fn stored_id(&self, stream: &OpenStream) -> Option<i64> {
+        match &self.history.calls[stream.send_call?].response {
+            Some(ApiResponse::Sent(sent)) if sent.reason == ReasonCode::SUCCESS => Some(sent.message_id),
+            _ => None,
+        }
+    }
+
+    /// Chooses the lane and the visibility of `event`, and the fields by which it identifies its message.
+    fn address_event(&mut self, index: usize, stream: &OpenStream, mut event: EventRequest) -> EventRequest {
+        let message_id = self.stored_id(stream);
+        let is_known_private =
+            stream.private_call.is_some_and(|c| matches!(self.history.calls[c].response, Some(ApiResponse::Event(_))));
+        let rng = &mut self.backends[index].rng;
+        if event.event_type != "stream.finish" {
+            event.event_key = ["", "tool", PRIVATE_LANE][rng.weighted(&[60, 25, 15])].into();
+        }
+        // A private lane must stay private if later events omit the visibility. A public lane can become private.
+        let is_private = match &*event.event_key {
+            PRIVATE_LANE => !is_known_private || rng.chance(300),
+            "tool" => rng.chance(30),
+            _ => false,
+        };
+        if is_private {
+            event.visibility = "private".into();
+        }
+        if let Some(message_id) = message_id.filter(|_| !stream.is_twin && rng.chance(500)) {
+            (event.from_uid, event.message_id) = (Text::EMPTY, if rng.chance(500) { message_id } else { 0 });
+        }
+        event
+    }
+
+    /// Starts a stream, and sometimes its twin.
     fn start_stream(&mut self, index: usize) {
         let (_, to) = self.random_user(index);
         let (_, from) = self.random_user(index);
@@ -112,13 +139,21 @@ impl<M: SimStateMachine> World<M> {
             }
         };
         let msg_no = Text::from(format!("m{}", self.history.intents.len()));
+        let is_twin = from != to && self.backends[index].rng.chance(200);
+        self.send_stream_message(index, channel, from, &msg_no, is_twin);
+        if is_twin {
+            self.send_stream_message(index, channel, to, &msg_no, is_twin);
+        }
+    }
+
+    fn send_stream_message(&mut self, index: usize, channel: ChannelIx, from: Text, msg_no: &Text, is_twin: bool) {
         let intent: IntentIx = self.add_api_intent(&from, channel, Flags::RED_DOT, msg_no.clone(), Vec::new());
         let user = self.history.intern_user(&from);
         let base = EventRequest {
             channel_id: self.history.client_channel_id(channel, user),
             channel_type: self.history.channels[channel as usize].key.kind,
             from_uid: from,
-            client_msg_no: msg_no,
+            client_msg_no: msg_no.clone(),
             ..EventRequest::default()
         };
         let request = ApiRequest::Send(Box::new(SendRequest {
@@ -132,9 +167,21 @@ impl<M: SimStateMachine> World<M> {
             wait: true,
             ..self.random_send_options(index, intent)
         }));
+        let mut last_event_call = None;
+        if self.backends[index].rng.chance(150) {
+            // The first delta overtakes its message.
+            let call_index = self.history.calls.len();
+            let event = EventRequest {
+                event_id: Text::from(format!("e{call_index}")),
+                event_type: "stream.delta".into(),
+                payload: Bytes::from(format!(r#"{{"kind":"text","delta":"[{call_index}]"}}"#)),
+                ..base.clone()
+            };
+            last_event_call = self.call(ApiRequest::AppendEvent(event.into()), false, Vec::new());
+        }
         let send_call = self.call_with_intent(request, intent);
-        let has_audience = !self.history.intents[intent as usize].audience.is_empty();
-        self.backends[index].open_streams.push(OpenStream { base, send_call, last_event_call: None, has_audience });
+        let stream = OpenStream { base, send_call, last_event_call, is_twin, private_call: None };
+        self.backends[index].open_streams.push(stream);
     }
 
     /// Reads the events of a streamed message, like a client that was offline.

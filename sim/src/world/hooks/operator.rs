@@ -122,6 +122,7 @@ impl<M: SimStateMachine> World<M> {
             }
             DrainStage::FinalListing if calls_in_flight == 0 => {
                 self.history.hooks.final_listing_at = Some(self.now);
+                self.history.hooks.final_wall_max_ms = self.wall_clock_max_so_far();
                 return true;
             }
             _ => return false,

@@ -50,6 +50,9 @@ impl<M: SimStateMachine> World<M> {
         let completion_event =
             |result| Event::Arrive { node: n, shard, incarnation, input: Input::HookCompleted { id, result } };
         let accepted = result == HookResult::Accepted;
+        if let HookPayload::Notify { feed, items } = &call.payload {
+            self.check_retention_hook_call(*feed, items, accepted);
+        }
         if fault_mode == Some(HookFaultMode::RespondTwice) {
             self.coverage.hook_responded_twice += 1;
             self.schedule(delay + 1 + rng.below(50 * MS), completion_event(opposite_result(&result)));
@@ -60,8 +63,9 @@ impl<M: SimStateMachine> World<M> {
         self.coverage.hook_responded_late += u64::from(fault_mode == Some(HookFaultMode::Late));
         self.coverage.hook_accepted_without_response +=
             u64::from(accepted && fault_mode == Some(HookFaultMode::NoResponse));
-        let (process, hooks) = (global_process_id(n, incarnation), &mut self.history.hooks);
-        hooks.exchanges.push(HookExchange { process, shard, at: self.now, call, accepted, poison, result: None });
+        let (process, at, wall_max_ms) = (global_process_id(n, incarnation), self.now, self.wall_clock_max_so_far());
+        let hooks = &mut self.history.hooks;
+        hooks.exchanges.push(HookExchange { process, shard, at, wall_max_ms, call, accepted, poison, result: None });
         if hooks.in_flight.insert((process, shard, id), index).is_some() {
             self.report_violation("HOOK", format!("two hook calls in flight have the same ID {}", id.0));
         }
@@ -115,9 +119,15 @@ impl<M: SimStateMachine> World<M> {
             );
         }
         for item in items {
-            let (HookItem::Stored { channel, record } | HookItem::Offline { channel, record, .. }) = item else {
+            let (HookItem::Stored { channel, record, .. } | HookItem::Offline { channel, record, .. }) = item else {
                 continue;
             };
+            if record.is_expired(self.wall_clock_range().0) {
+                self.report_violation("INV-35", format!("{feed:?} received an expired message: {record:?}"));
+            }
+            if self.is_retention_channel(channel) {
+                continue;
+            }
             let mut violations = ViolationFlags::default();
             let is_valid = if matches!(item, HookItem::Offline { .. }) && record.flags.no_persist() {
                 self.coverage.offline_not_stored += 1;

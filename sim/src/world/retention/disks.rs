@@ -11,8 +11,8 @@ use crate::state_machine::SimStateMachine;
 use crate::world::World;
 use crate::world::ground_truth::{channel_head_by_key, channel_log_by_key};
 use bytes::Bytes;
-use wukong_check::scenario::fault::FaultKind;
 use wukong_core::ids::{ChannelKey, SlotId, slot_of};
+use wukong_core::store::hooks::DeadLetter;
 use wukong_core::store::keys::{self, table};
 use wukong_core::store::retention::{Deletions, SeqSet};
 use wukong_core::store::rows::{ChannelHead, RowFormat};
@@ -29,8 +29,9 @@ impl<M: SimStateMachine> World<M> {
             .unwrap_or_default()
     }
 
-    fn has_clock_jumps(&self) -> bool {
-        self.scenario.faults.iter().any(|fault| fault.kind == FaultKind::ClockJump)
+    /// Returns `true` if the channel belongs to the retention workload.
+    pub(crate) fn is_retention_channel(&self, key: &ChannelKey) -> bool {
+        self.retention.models.iter().any(|model| model.key == *key)
     }
 
     /// Checks the deletions and the pruning in a batch that node `n` has written.
@@ -57,9 +58,7 @@ impl<M: SimStateMachine> World<M> {
         match write {
             Write::Put { family: Family::Meta, key, value } if key[2] == table::DELETIONS => {
                 let row = Deletions::decode(&Bytes::copy_from_slice(value)).map_err(|_| "corrupt deletions row")?;
-                // After a restart, the server trusts its wall clock even if that clock has jumped. It may then delete
-                // messages too early, so message ages cannot be checked if the run has both clock jumps and restarts.
-                let check_ages = !self.has_clock_jumps() || (0..self.nodes.len()).all(|n| self.incarnation(n) == 1);
+                let check_ages = self.must_delete_by_true_age();
                 let model = self.retention.models.iter_mut().find(|model| model.key == row.channel);
                 model.ok_or("deletions row for a channel outside the retention workload")?.on_deletions_applied(
                     &mut self.coverage,
@@ -67,6 +66,10 @@ impl<M: SimStateMachine> World<M> {
                     self.now,
                     check_ages,
                 )?;
+            }
+            Write::Put { family: Family::Meta, key, value } if key[2] == table::DEAD_LETTER => {
+                let row = DeadLetter::decode(&Bytes::copy_from_slice(value)).map_err(|_| "corrupt dead letter")?;
+                self.retention.models.iter_mut().for_each(|model| model.on_dead_letter(&mut self.coverage, &row.task));
             }
             Write::Put { family: Family::Log, key, value } => {
                 let Some((model, head)) = self.model_for_log_key(n, key) else { return Ok(()) };
@@ -96,13 +99,13 @@ impl<M: SimStateMachine> World<M> {
     /// is no such message.
     pub(super) fn find_unmet_rule(&self) -> Option<String> {
         let overdue = |model: &ChannelModel| {
-            Some(format!("{} has not deleted message {}", model.key.id, model.first_overdue(!self.has_clock_jumps())?))
+            Some(format!("{} has not deleted message {}", model.key.id, model.first_overdue(self.must_enforce_ages())?))
         };
         self.retention.models.iter().find_map(overdue)
     }
 
-    /// Describes the first unfinished piece of retention work: a message that should be deleted, a pending API call, or
-    /// a disk that differs from the [`ChannelModel`]. Returns `None` if there is none.
+    /// Describes the first unfinished piece of retention work: a message that should be deleted, a pending API call, an
+    /// undelivered hook event, or a disk that differs from the [`ChannelModel`]. Returns `None` if there is none.
     pub(crate) fn pending_retention_work(&self) -> Option<String> {
         let slots = self.scenario.node.slots;
         let check_disks = |model: &ChannelModel| {
@@ -117,7 +120,11 @@ impl<M: SimStateMachine> World<M> {
         };
         let pending_job =
             || self.retention.jobs.values().next().map(|job| format!("{:?} has not completed", job.request));
-        self.find_unmet_rule().or_else(pending_job).or_else(|| self.retention.models.iter().find_map(check_disks))
+        let undelivered = || self.retention.models.iter().find_map(|m| m.find_undelivered(&self.scenario.feeds));
+        self.find_unmet_rule()
+            .or_else(pending_job)
+            .or_else(undelivered)
+            .or_else(|| self.retention.models.iter().find_map(check_disks))
     }
 }
 
@@ -141,7 +148,7 @@ fn find_disk_mismatch(disk: &Disk, slots: u16, slot: SlotId, model: &ChannelMode
             return (!log.iter().any(|r| (r.seq, r.message_id) == (*seq, ack.id)))
                 .then(|| format!("is missing message {seq}"));
         }
-        let events = disk.row(Family::Meta, &keys::events(slot, &model.key, &ack.index.to_string()));
-        (model.with_events.contains(seq) && events.is_some()).then(|| format!("still has the events of message {seq}"))
+        let events = disk.row(Family::Meta, &keys::events(slot, &model.key, *seq));
+        events.map(|_| format!("still has the events of message {seq}"))
     })
 }

@@ -1,10 +1,11 @@
 //! The workload for message deletion and retention (semantics 6.9).
 //!
-//! A simulated backend concurrently sends, deletes and reads messages and enforces retention rules, while faults are
-//! injected. It uses dedicated channels, because the other oracles assume that no message is missing from a log. These
-//! channels have their own checks: `model.rs` checks responses and deletions, and `disks.rs` checks the contents of the
-//! replicas.
+//! A simulated backend concurrently sends, streams, deletes, erases and reads messages and enforces retention rules,
+//! while faults are injected and hook receivers fail. It uses dedicated channels, because the other oracles assume that
+//! no message is missing from a log. These channels have their own checks: `model.rs` checks responses and deletions,
+//! `content.rs` checks streams and hook calls, and `disks.rs` checks the contents of the replicas.
 
+mod content;
 mod disks;
 mod model;
 
@@ -12,18 +13,20 @@ use crate::state_machine::SimStateMachine;
 use crate::world::{Event, Phase, World};
 use bytes::Bytes;
 use model::{ChannelModel, SentMessage};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use wukong_check::clock::{MS, SEC};
 use wukong_check::rng::Rng;
 use wukong_check::scenario::Scenario;
+use wukong_check::scenario::retention::CHANNEL_PREFIX;
 use wukong_core::Input;
 use wukong_core::api::retention::{Deletion, RetentionRequest, RetentionResponse, Selection};
-use wukong_core::api::{ApiRequest, ApiResponse, ChannelLocator, EventRequest, MessageSync, SendRequest};
+use wukong_core::api::{ApiRequest, ApiResponse, ChannelLocator, ListChange, MessageSync, SendRequest};
 use wukong_core::error::Refusal;
-use wukong_core::ids::{CallId, ChannelKey, channel_type};
+use wukong_core::ids::{CallId, ChannelKey, channel_type, slot_of};
 use wukong_core::store::Record;
+use wukong_core::store::lists::ListKind;
 use wukong_core::store::retention::RetentionRule;
-use wukong_proto::Text;
+use wukong_proto::{Setting, Text};
 
 /// The coverage points that a sweep (a batch of runs) with the retention workload must hit at least once.
 pub const REQUIRED: &[&str] = &[
@@ -34,9 +37,16 @@ pub const REQUIRED: &[&str] = &[
     "deleted by expiry",
     "read across deleted range",
     "read from deleted prefix",
+    "placeholder for deleted message",
     "resend of deleted message deduplicated",
     "resend of pruned message stored again",
+    "resend of erased message stored again",
+    "event of deleted message rejected",
+    "stream end in channel with deletions",
+    "dead letter in channel with deletions",
     "rows pruned",
+    "wrong clock detected",
+    "clock trusted again",
 ];
 const INVARIANT: &str = "INV-51";
 /// Call IDs of the retention workload are greater than this value, and all other call IDs are smaller.
@@ -55,8 +65,8 @@ pub fn is_workload_record(record: &Record) -> bool {
     record.is_tombstone() || SENDERS.contains(&record.from_uid.as_str())
 }
 
-/// An API call that is retried until it succeeds. As an exception, an `AppendEvent` call is retried only if it gets no
-/// response.
+/// An API call that is retried until it succeeds. As an exception, a call for stream events is retried only if it gets
+/// no response.
 #[derive(Clone, Debug)]
 struct Job {
     /// Index into `RetentionWorkload::models`.
@@ -79,8 +89,8 @@ pub struct RetentionWorkload {
     /// Unfinished jobs, by the ID of their latest call.
     jobs: BTreeMap<u64, Job>,
     last_call_id: u64,
-    /// The messages for which an `AppendEvent` call was made, as indexes into `models` and into `ChannelModel::sent`.
-    messages_with_event: BTreeSet<(usize, usize)>,
+    /// The number of slots of the scenario.
+    slots: u16,
 }
 
 fn retention_request(request: RetentionRequest) -> ApiRequest {
@@ -88,7 +98,8 @@ fn retention_request(request: RetentionRequest) -> ApiRequest {
 }
 
 impl RetentionWorkload {
-    /// Creates the scenario's retention channels with random rules, and queues the calls that set these rules.
+    /// Creates the scenario's retention channels with random rules, and queues the calls that set the rules and the
+    /// members. The members never log in.
     #[must_use]
     pub fn new(scenario: &Scenario) -> Self {
         let mut rng = Rng::fork(scenario.seed, "archivist", 0);
@@ -107,12 +118,18 @@ impl RetentionWorkload {
             default_rule,
             jobs: BTreeMap::new(),
             last_call_id: FIRST_CALL_ID,
-            messages_with_event: BTreeSet::new(),
+            slots: scenario.node.slots,
         };
         for channel in 0..scenario.retention.channels as usize {
-            let key = ChannelKey { id: Text::from(format!("archive{channel}")), kind: channel_type::GROUP };
+            let key = ChannelKey { id: Text::from(format!("{CHANNEL_PREFIX}{channel}")), kind: channel_type::GROUP };
             let own_rule = workload.rng.chance(700).then(|| random_rule(&mut workload.rng));
             workload.models.push(ChannelModel::new(key.clone(), own_rule.unwrap_or(default_rule)));
+            let change = ListChange::Add(SENDERS.map(Text::from).into());
+            workload.add_job(
+                channel,
+                ApiRequest::ChangeList { channel: key.clone(), list: ListKind::Members, change },
+                0,
+            );
             workload.add_job(channel, retention_request(RetentionRequest::SetRule { scope: key, rule: own_rule }), 0);
         }
         workload
@@ -126,6 +143,17 @@ impl RetentionWorkload {
     fn delete_request(&mut self, channel: usize, selection: Selection) -> ApiRequest {
         self.models[channel].on_delete_requested(&selection);
         retention_request(RetentionRequest::Delete(Deletion::new(self.models[channel].key.clone(), selection)))
+    }
+
+    /// Builds a request that erases all messages of a channel.
+    fn erase_request(&mut self, channel: usize) -> ApiRequest {
+        let (model, selection) = (&mut self.models[channel], Selection::Range { from: 1, to: u64::MAX });
+        model.on_delete_requested(&selection);
+        model.has_erasure = true;
+        retention_request(RetentionRequest::Delete(Deletion {
+            erase: true,
+            ..Deletion::new(model.key.clone(), selection)
+        }))
     }
 
     /// Builds a request that sends a new message or, occasionally, resends a recent one.
@@ -147,6 +175,7 @@ impl RetentionWorkload {
             subscribers: message.audience.clone(),
             client_msg_no: Text::from(index.to_string()),
             expire: message.expire,
+            setting: Setting::STREAM,
             payload: Bytes::from(vec![b'x'; message.bytes as usize]),
             wait: true,
             ..SendRequest::default()
@@ -159,35 +188,37 @@ impl RetentionWorkload {
         let seqs: Vec<u64> = (0..3).map(|_| (last_seq + 2).saturating_sub(rng.around(8))).collect();
         let (uid, limit, pull_up) = (Text::from(*rng.pick(&SENDERS)), *rng.pick(&[1, 3, 8, 100]), rng.chance(500));
         let (seq, ids, client_msg_nos) = (seqs[0], Vec::new(), Vec::new());
-        match rng.weighted(&[if may_write { 110 } else { 0 }, 6, 3, 1, 1, 10, 8, 5, 40]) {
+        if may_write && rng.chance(250) {
+            let request = self.models[channel].stream_request(rng, self.last_call_id);
+            return request.unwrap_or_else(|| self.send_request(channel, now));
+        }
+        match rng.weighted(&[if may_write { 110 } else { 0 }, 6, 3, 1, 1, 10, 8, 1, 40]) {
             0 => self.send_request(channel, now),
-            1 => self.delete_request(channel, Selection::Explicit { seqs, ids, client_msg_nos }),
+            1 => self.delete_request(channel, Selection::Explicit { seqs, ids, client_msg_nos, from_uid: Text::EMPTY }),
             2 => self.delete_request(channel, Selection::Range { from: seq, to: seq + 3 }),
+            3 if channel == 1 && pull_up => self.erase_request(channel),
             3 => self.delete_request(channel, Selection::Range { from: 1, to: if pull_up { u64::MAX } else { seq } }),
             4 => self.delete_request(channel, Selection::Sender(uid)),
             5 => self.delete_request(channel, Selection::Rule(self.default_rule)),
             6 => {
                 let locator = ChannelLocator { login_uid: uid, channel_id, channel_type };
-                ApiRequest::FindMessages { locator, seqs, ids, client_msg_nos }
+                ApiRequest::FindMessages { locator, seqs, ids, client_msg_nos, from_uid: Text::EMPTY }
             }
-            7 if may_write
-                && self.messages_with_event.insert((channel, self.models[channel].sent.len().saturating_sub(2))) =>
-            {
-                ApiRequest::AppendEvent(Box::new(EventRequest {
-                    channel_id,
-                    channel_type,
-                    client_msg_no: Text::from(self.models[channel].sent.len().saturating_sub(2).to_string()),
-                    event_id: Text::from("e"),
-                    event_type: Text::from("stream.close"),
-                    ..EventRequest::default()
-                }))
+            7 => {
+                let slot = slot_of(&channel_id, self.slots);
+                retention_request(RetentionRequest::TruncateLog { slot, up_to: u64::MAX })
             }
             _ => ApiRequest::MessageSync(MessageSync {
                 login_uid: uid,
                 channel_id,
                 channel_type,
                 start: seq,
-                end: 0,
+                // Half of the syncs have both bounds, so they get placeholders.
+                end: match (seqs[1] % 2, pull_up) {
+                    (0, _) => 0,
+                    (_, true) => seq + 12,
+                    (_, false) => seq.saturating_sub(12),
+                },
                 limit,
                 pull_up,
             }),
@@ -205,7 +236,7 @@ impl<M: SimStateMachine> World<M> {
         let needs_rule_pass = !active && self.retention.jobs.is_empty() && self.find_unmet_rule().is_some();
         let (is_paused, workload) = (self.is_workload_paused(), &mut self.retention);
         let channel = workload.rng.index(workload.models.len());
-        if active && workload.jobs.len() < JOBS_MAX && workload.models[channel].has_rule {
+        if active && workload.jobs.len() < JOBS_MAX && workload.models[channel].pending_setup_calls == 0 {
             // After a third of the run, the first channel gets no more messages or stream events, so that it becomes
             // idle and quiesces.
             let request = workload.random_request(
@@ -254,25 +285,31 @@ impl<M: SimStateMachine> World<M> {
     }
 
     fn on_job_response(&mut self, call: CallId, job: Job, response: &ApiResponse) -> Result<(), String> {
+        let ended_at = self.must_hide_by_true_age().then_some(self.now);
         let (now, coverage, model) = (self.now, &mut self.coverage, &mut self.retention.models[job.channel]);
         match (&job.request, response) {
-            (ApiRequest::AppendEvent(event), ApiResponse::Event(_)) => model.on_event_stored(&event.client_msg_no),
-            // A refused event is not retried.
-            (ApiRequest::AppendEvent(_), _) => {}
+            (ApiRequest::AppendEvent(event), _) => {
+                model.on_stream_response(coverage, event.message_id, response, job.started_at)?;
+            }
+            (ApiRequest::EventSync(query), _) => {
+                model.on_stream_response(coverage, query.for_message_id, response, job.started_at)?;
+            }
             (request, ApiResponse::Refused(Refusal::Invalid(reason))) => return Err(format!("{request:?}: {reason}")),
             (ApiRequest::Send(send), ApiResponse::Sent(sent)) if sent.seq > 0 => {
+                model.check_not_erased(sent.seq, job.started_at)?;
                 model.on_acked(coverage, &send.client_msg_no, sent, now, self.scenario.retention.delay.0)?;
             }
-            (request, ApiResponse::Messages(page)) => model.check_read(coverage, request, page, job.started_at)?,
-            // Only `SetRule` responds with `Done`.
-            (_, ApiResponse::Done) => model.has_rule = true,
+            (request, ApiResponse::Messages(page)) => {
+                model.check_read(coverage, request, page, job.started_at, ended_at)?
+            }
+            // Only `SetRule` and `ChangeList` respond with `Done`.
+            (_, ApiResponse::Done) => model.pending_setup_calls -= 1,
             (_, ApiResponse::Retention(response)) => match &**response {
-                RetentionResponse::Delete(done) if done.is_done() => {
-                    model.on_delete_done(&done.selection, job.started_at, now)?
-                }
+                RetentionResponse::Delete(done) if done.is_done() => model.on_delete_done(done, job.started_at, now)?,
                 RetentionResponse::Delete(next) => {
                     self.start_job(Job { request: retention_request(RetentionRequest::Delete(next.clone())), ..job });
                 }
+                RetentionResponse::TruncateLog { .. } => {}
                 other => return Err(format!("unexpected response to a deletion: {other:?}")),
             },
             // The call failed, so retry it later.

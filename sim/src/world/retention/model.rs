@@ -6,11 +6,13 @@
 //!
 //! A deleted message stays on disk until the replica *prunes* it (removes its row).
 
+use super::content::ContentModel;
 use crate::sometimes::Coverage;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use wukong_check::clock::{MS, SEC};
-use wukong_core::api::retention::Selection;
-use wukong_core::api::{ApiRequest, MessagePage, SendResult};
+use wukong_check::oracle::placeholders;
+use wukong_core::api::retention::{Deletion, Selection};
+use wukong_core::api::{ApiRequest, MessagePage, MessageSync, SendResult};
 use wukong_core::ids::ChannelKey;
 use wukong_core::store::retention::{RetentionRule, SeqSet};
 use wukong_proto::Text;
@@ -47,8 +49,8 @@ pub struct Ack {
 pub struct ChannelModel {
     pub key: ChannelKey,
     rule: RetentionRule,
-    /// `true` once the server has confirmed the call that sets the rule.
-    pub has_rule: bool,
+    /// The number of calls that set the rule and the members, and that the server has not confirmed yet.
+    pub pending_setup_calls: u8,
     pub sent: Vec<SentMessage>,
     /// Acknowledged messages, by seq.
     pub acks: BTreeMap<u64, Ack>,
@@ -63,9 +65,11 @@ pub struct ChannelModel {
     delete_requests: Vec<(Selection, Option<u64>)>,
     /// For each seq, the time at which a delete response confirmed its deletion.
     confirmed_deleted_at: BTreeMap<u64, u64>,
-    /// The seqs of the messages that got a stream event while they were not deleted and no delete request was in
-    /// flight. Deleting such a message must also remove its event.
-    pub with_events: BTreeSet<u64>,
+    /// `true` once an erasure of the channel has been requested.
+    pub has_erasure: bool,
+    /// For each seq, the time at which the response to an erasure confirmed its deletion.
+    confirmed_erased_at: BTreeMap<u64, u64>,
+    pub content: ContentModel,
 }
 
 fn is_selected(selection: &Selection, seq: u64, message: &SentMessage) -> bool {
@@ -79,12 +83,12 @@ fn is_selected(selection: &Selection, seq: u64, message: &SentMessage) -> bool {
 
 impl ChannelModel {
     pub fn new(key: ChannelKey, rule: RetentionRule) -> Self {
-        let (sent, acks, written_sizes, with_events) = Default::default();
+        let (sent, acks, written_sizes, has_erasure, confirmed_erased_at, content) = Default::default();
         let (deleted, deleted_when_idle, delete_requests, confirmed_deleted_at) = Default::default();
         Self {
             key,
             rule,
-            has_rule: false,
+            pending_setup_calls: 2,
             sent,
             acks,
             written_sizes,
@@ -92,7 +96,9 @@ impl ChannelModel {
             deleted_when_idle,
             delete_requests,
             confirmed_deleted_at,
-            with_events,
+            has_erasure,
+            confirmed_erased_at,
+            content,
         }
     }
 
@@ -116,21 +122,35 @@ impl ChannelModel {
         self.delete_requests.push((selection.clone(), None));
     }
 
-    fn has_no_delete_in_flight(&self) -> bool {
+    pub fn has_no_delete_in_flight(&self) -> bool {
         self.delete_requests.iter().all(|(_, done_at)| done_at.is_some())
     }
 
-    /// Records that the server has stored a stream event for the message with this `client_msg_no`. The workload sends
-    /// at most one event per message.
-    pub fn on_event_stored(&mut self, msg_no: &Text) {
-        if self.has_no_delete_in_flight() {
-            self.with_events.extend(self.seqs_of(msg_no).into_iter().filter(|seq| !self.deleted.contains(*seq)));
+    /// Returns `true` if a response confirmed the deletion of `seq` before the time `at`.
+    pub fn was_deleted_before(&self, seq: u64, at: u64) -> bool {
+        self.confirmed_deleted_at.get(&seq).is_some_and(|since| *since < at)
+    }
+
+    /// Returns `true` if the acknowledged message `seq` is deleted, and an explicit request may have deleted it.
+    pub fn is_deleted_on_request(&self, seq: u64) -> bool {
+        let message = &self.sent[self.acks[&seq].index];
+        self.deleted.contains(seq)
+            && self.delete_requests.iter().any(|(selection, done_at)| {
+                is_selected(selection, seq, message) && done_at.is_none_or(|done_at| message.first_sent_at < done_at)
+            })
+    }
+
+    /// Checks that a SEND that started at `started_at` was not acknowledged with the seq of an erased message.
+    pub fn check_not_erased(&self, seq: u64, started_at: u64) -> Result<(), String> {
+        match self.confirmed_erased_at.get(&seq) {
+            Some(since) if *since < started_at => Err(format!("a SEND was acknowledged with the erased seq {seq}")),
+            _ => Ok(()),
         }
     }
 
-    /// Records and checks an acknowledgement. A resend may be stored as a new message only if the original is deleted
-    /// and may already be pruned. The original may be pruned once it is older than `prune_delay` nanoseconds, less a
-    /// tolerance of 10%.
+    /// Records and checks an acknowledgement. A resend may be stored as a new message only if the original is deleted,
+    /// and is erased or may already be pruned. The original may be pruned once it is older than `prune_delay`
+    /// nanoseconds, less a tolerance of 10%.
     pub fn on_acked(
         &mut self,
         coverage: &mut Coverage,
@@ -142,7 +162,10 @@ impl ChannelModel {
         let index: usize = msg_no.parse().map_err(|_| "client_msg_no is not a number")?;
         for seq in self.seqs_of(msg_no) {
             let is_deleted = self.deleted.contains(seq.min(result.seq));
-            if seq != result.seq && !(is_deleted && now > self.sent[index].first_sent_at + prune_delay * 9 / 10) {
+            if seq != result.seq && is_deleted && self.has_erasure {
+                coverage.hit("resend of erased message stored again");
+            } else if seq != result.seq && !(is_deleted && now > self.sent[index].first_sent_at + prune_delay * 9 / 10)
+            {
                 return Err(format!("message {msg_no} is stored twice, as {seq} and {}", result.seq));
             } else if seq != result.seq {
                 coverage.hit("resend of pruned message stored again");
@@ -160,7 +183,8 @@ impl ChannelModel {
 
     /// Records that a delete request has completed, and checks that it deleted every selected message that was
     /// acknowledged before `started_at`.
-    pub fn on_delete_done(&mut self, selection: &Selection, started_at: u64, now: u64) -> Result<(), String> {
+    pub fn on_delete_done(&mut self, deletion: &Deletion, started_at: u64, now: u64) -> Result<(), String> {
+        let selection = &deletion.selection;
         if let Some((_, done_at)) =
             self.delete_requests.iter_mut().find(|(requested, done_at)| requested == selection && done_at.is_none())
         {
@@ -175,6 +199,9 @@ impl ChannelModel {
                 return Err(format!("deletion of {selection:?} completed, but seq {seq} is not deleted"));
             }
             self.confirmed_deleted_at.entry(seq).or_insert(now);
+            if deletion.erase {
+                self.confirmed_erased_at.entry(seq).or_insert(now);
+            }
         }
         Ok(())
     }
@@ -194,12 +221,9 @@ impl ChannelModel {
         for (seq, _, message) in self.messages().filter(|(seq, ..)| newly_deleted.contains(*seq)) {
             let is_older_than =
                 |age: u64| age > 0 && (!check_ages || now + CLOCK_SKEW_MAX > message.first_sent_at + age);
-            let is_requested = |(selection, done_at): &(Selection, Option<u64>)| {
-                is_selected(selection, seq, message) && done_at.is_none_or(|done_at| message.first_sent_at < done_at)
-            };
             let (count, bytes) = self.max_usage_from(seq);
             let reasons = [
-                (self.delete_requests.iter().any(is_requested), "deleted by API call"),
+                (self.is_deleted_on_request(seq), "deleted by API call"),
                 (self.rule.count > 0 && count > self.rule.count, "deleted by count"),
                 (self.rule.bytes > 0 && bytes > self.rule.bytes, "deleted by bytes"),
                 (is_older_than(self.rule.age_ms * MS), "deleted by age"),
@@ -237,19 +261,43 @@ impl ChannelModel {
         })
     }
 
+    /// Checks that the page accounts for every seq that it covers, and that no placeholder hides a readable message.
+    fn check_placeholders(
+        &self,
+        coverage: &mut Coverage,
+        q: &MessageSync,
+        page: &MessagePage,
+        started_at: u64,
+    ) -> Result<(), String> {
+        let last_acked = self.acks.iter().rfind(|(_, ack)| ack.at < started_at).map_or(0, |(seq, _)| *seq);
+        placeholders::check_page(q, page, last_acked)?;
+        for seq in placeholders::seqs(page) {
+            let is_readable = self.acks.get(&seq).map(|ack| &self.sent[ack.index]).is_some_and(|m| {
+                m.expire == 0 && (m.audience.is_empty() || m.from == q.login_uid || m.audience.contains(&q.login_uid))
+            });
+            if self.deleted.contains(seq) {
+                coverage.hit("placeholder for deleted message");
+            } else if is_readable || !self.written_sizes.contains_key(&seq) {
+                return Err(format!("{q:?} returned a placeholder for the readable or future seq {seq}"));
+            }
+        }
+        Ok(())
+    }
+
     /// Checks the response to a read that started at `started_at`. The response must not contain a message whose
     /// deletion completed before that time. It also must not omit a requested message that was acknowledged before that
-    /// time and is visible to the reader, unless the message is deleted or has an expiry.
+    /// time and is visible to the reader, unless the message is deleted or may have expired at `ended_at`. If
+    /// `ended_at` is `None`, the clocks are unreliable, and every message with an expiry may have expired.
     pub fn check_read(
         &self,
         coverage: &mut Coverage,
         request: &ApiRequest,
         page: &MessagePage,
         started_at: u64,
+        ended_at: Option<u64>,
     ) -> Result<(), String> {
         let returned: Vec<u64> = page.messages.iter().map(|record| record.seq).collect();
-        let is_confirmed_deleted =
-            |seq: &u64| self.confirmed_deleted_at.get(seq).is_some_and(|since| *since < started_at);
+        let is_confirmed_deleted = |seq: &u64| self.was_deleted_before(*seq, started_at);
         for record in &page.messages {
             let is_other_message = self.acks.get(&record.seq).is_some_and(|ack| ack.id != record.message_id);
             if is_confirmed_deleted(&record.seq)
@@ -267,13 +315,15 @@ impl ChannelModel {
             ApiRequest::FindMessages { locator, seqs, .. } => (&locator.login_uid, seqs.clone(), usize::MAX),
             ApiRequest::MessageSync(q) => {
                 let last = self.written_sizes.last_key_value().map_or(0, |(seq, _)| *seq);
-                let ascending = q.pull_up && q.start > 0;
+                let last = if q.pull_up && q.end > 0 { last.min(q.end - 1) } else { last };
+                let ascending = q.pull_up && (q.start > 0 || q.end > 0);
                 let seqs = if ascending {
-                    (q.start..=last).collect()
+                    (q.start.max(1)..=last).collect()
                 } else {
-                    (1..=if q.start == 0 { last } else { q.start }).rev().collect()
+                    (q.end + 1..=if q.start == 0 { last } else { q.start }).rev().collect()
                 };
-                if ascending && (1..=q.start).all(|seq| is_confirmed_deleted(&seq)) {
+                self.check_placeholders(coverage, q, page, started_at)?;
+                if ascending && q.start > 0 && (1..=q.start).all(|seq| is_confirmed_deleted(&seq)) {
                     coverage.hit("read from deleted prefix");
                     if page.deleted_to < q.start && !returned.is_empty() {
                         return Err(format!("read from seq {} does not report that this seq is deleted", q.start));
@@ -293,7 +343,9 @@ impl ChannelModel {
                 continue;
             };
             let is_visible = m.audience.is_empty() || m.from == *reader || m.audience.contains(reader);
-            if is_visible && m.expire == 0 && !self.deleted.contains(seq) && !returned.contains(&seq) {
+            let expires_at = m.first_sent_at + u64::from(m.expire) * SEC;
+            let is_alive = m.expire == 0 || ended_at.is_some_and(|at| at + CLOCK_SKEW_MAX < expires_at);
+            if is_visible && is_alive && !self.deleted.contains(seq) && !returned.contains(&seq) {
                 return Err(format!("{request:?} returned {returned:?}, which is missing seq {seq}"));
             }
         }

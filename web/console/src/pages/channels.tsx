@@ -20,25 +20,36 @@ const channelFromQuery = (query: PageProps["query"]): Channel => ({
   channel_type: Number(query.channel_type),
 });
 
+const isCommandChannel = (channel: Channel) => channel.channel_id.endsWith("____cmd");
+
+const CommandChannelNote = () => (
+  <Note>
+    {t("A channel marked (commands) stores command messages: instructions for the app that users do not see.")}
+  </Note>
+);
+
 export function ChannelTable({ channels }: { channels: ListedChannel[] }) {
   return (
-    <Table
-      rows={channels}
-      columns={[
-        [
-          t("Channel"),
-          (c) => (
-            <>
-              <ChannelLink channel={c} /> <FlagBadges flags={c} />
-            </>
-          ),
-        ],
-        [t("Type"), (c) => typeName(c.channel_type)],
-        [t("Members"), (c) => !participants(c) && number(c.subscriber_count), "right"],
-        [t("Last seq"), (c) => number(c.last_seq), "right"],
-        [t("Slot"), (c) => c.slot, "right"],
-      ]}
-    />
+    <>
+      <Table
+        rows={channels}
+        columns={[
+          [
+            t("Channel"),
+            (c) => (
+              <>
+                <ChannelLink channel={c} /> <FlagBadges flags={c} />
+              </>
+            ),
+          ],
+          [t("Type"), (c) => typeName(c.channel_type)],
+          [t("Members"), (c) => !participants(c) && number(c.subscriber_count), "right"],
+          [t("Last seq"), (c) => number(c.last_seq), "right"],
+          [t("Slot"), (c) => c.slot, "right"],
+        ]}
+      />
+      {channels.some(isCommandChannel) && <CommandChannelNote />}
+    </>
   );
 }
 
@@ -115,6 +126,7 @@ export function ChannelPage({ query }: PageProps) {
         <Badge>{typeName(channel.channel_type)}</Badge>
         {info.data && <FlagBadges flags={info.data} />}
       </Heading>
+      {isCommandChannel(channel) && <CommandChannelNote />}
       <div class="split">
         <div>
           {uids ? (

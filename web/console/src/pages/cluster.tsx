@@ -93,7 +93,7 @@ function Details({ slot, reload }: { slot?: Slot; reload(): void }) {
         {transferTargets.map((node_id) => (
           <Action
             key={`${slot.id} ${node_id}`}
-            resource="slotMigrate"
+            resource="cluster"
             run={() => post("/cluster/transfer", { slot: slot.id, node_id }).then(reload)}
           >
             {t("Transfer to node {0}", node_id)}

@@ -55,6 +55,8 @@ const PROBLEMS: Record<string, Phrase> = {
   data_corrupt: "Node {0}: data corruption detected.",
   writes_stalled: "Node {0}: writes are stalled.",
   sends_failing: "Node {0}: {1} messages failed to send.",
+  clock_skew: "Node {0}: the clock differs from other nodes by {1} s. Deletion by age is suspended.",
+  clock_jumped: "Node {0}: the clock has jumped ahead by {1} s. Deletion by age is suspended.",
   interceptor_failing: "Node {0}: an interceptor is failing.",
   hook_failing: "Node {0}: hook delivery is failing, {1} events pending.",
   disk_low: "Node {0}: only {1} MiB of disk space left.",

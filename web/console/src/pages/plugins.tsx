@@ -5,7 +5,7 @@ import { REFRESH_MS, get, post, useLoad } from "../api";
 import { number, time } from "../format";
 import { t } from "../i18n";
 import { type PageProps, go } from "../route";
-import { Action, Badge, Card, Heading, Loaded, NodeSelect, Note, Properties } from "../ui";
+import { Action, Badge, Card, Heading, Loaded, NodeSelect, Note, Properties, usePermission } from "../ui";
 
 type Config = Record<string, string | number | boolean | null>;
 interface Field {
@@ -78,7 +78,7 @@ function ConfigForm({
           {field.label || field.name} {input(field)}
         </label>
       ))}
-      <Action resource="pluginConfigUpdate" run={save}>
+      <Action resource="plugins" run={save}>
         {t("Save")}
       </Action>
     </>
@@ -90,6 +90,7 @@ function ConfigForm({
  * never registered.
  */
 function PluginCard({ plugin, file, reload }: { plugin?: Plugin; file?: PluginFile; reload(): void }) {
+  const mayReadOutput = usePermission("messages:r");
   const state =
     plugin?.status === RUNNING ? (
       <Badge tone="good">{t("running")}</Badge>
@@ -117,7 +118,7 @@ function PluginCard({ plugin, file, reload }: { plugin?: Plugin; file?: PluginFi
             {file.output.map((line) => `${time(line.at_ms)}  ${line.text}`).join("\n")}
           </pre>
         ) : (
-          <Note>{t("No output.")}</Note>
+          <Note>{mayReadOutput ? t("No output.") : t("The output requires the permission messages:r.")}</Note>
         )}
       </div>
     </Card>

@@ -2,6 +2,7 @@
 
 use super::super::conn_limiter::ConnPermit;
 use super::{Api, HandlerResult, HttpError, RouteTable, cluster, response};
+use crate::auth::{Token, is_direct_loopback};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
@@ -12,7 +13,6 @@ use std::sync::Arc;
 use wukong_backup as backup;
 use wukong_backup::{BackupRpc, BackupSnapshots, ReadRequest, SnapshotRequest};
 use wukong_net::rpc::Base64Bytes;
-use wukong_util::access::PROXY_HEADERS;
 
 pub(super) fn routes(table: RouteTable) -> RouteTable {
     table.post("/backup/begin", begin).post("/backup/read", read).post("/backup/end", end)
@@ -29,11 +29,8 @@ pub(super) fn snapshots(api: &Api) -> Result<&BackupSnapshots, HttpError> {
 /// manager token (the secret that protects the HTTP API) is configured. In that case, the middleware has already
 /// checked the request's token.
 fn authorize<'a>(api: &'a Api, request: &Parts) -> Result<&'a BackupSnapshots, HttpError> {
-    let has_header = |name: &str| request.headers.contains_key(name);
-    let is_local =
-        request.extensions.get::<Arc<ConnPermit>>().is_some_and(|permit| permit.peer.to_canonical().is_loopback())
-            && !PROXY_HEADERS.into_iter().any(has_header);
-    if has_header("origin") || (api.manager_token.is_none() && !is_local) {
+    let is_local = request.extensions.get::<Arc<ConnPermit>>().is_some_and(|p| is_direct_loopback(p.peer, request));
+    if request.headers.contains_key("origin") || (!api.auth.has(Token::Manager) && !is_local) {
         let reason =
             "a backup holds all tokens: web pages cannot request one, and remote access requires a managerToken";
         return Err(HttpError::with_code(StatusCode::FORBIDDEN, reason));

@@ -217,6 +217,8 @@ async fn clear_list(api: &Api, body: &[u8], list: ListKind) -> HandlerResult {
 pub(super) struct ListEntryJson {
     /// The FNV-1a hash of the uid, which upstream uses as the row id.
     id: u64,
+    /// `id` as a decimal string, because the number exceeds the precision of JavaScript.
+    id_str: String,
     uid: String,
     created_at: String,
     updated_at: String,
@@ -225,9 +227,10 @@ pub(super) struct ListEntryJson {
 impl From<ListEntry> for ListEntryJson {
     fn from(entry: ListEntry) -> Self {
         // For a single uid, `temp_channel_id` returns the FNV-1a hash of that uid as a decimal string.
-        let id = temp_channel_id(std::slice::from_ref(&entry.uid)).parse().unwrap_or_default();
+        let id_str = temp_channel_id(std::slice::from_ref(&entry.uid)).to_string();
+        let id = id_str.parse().unwrap_or_default();
         let timestamp = rfc3339(entry.since_ms);
-        Self { id, uid: entry.uid.as_str().to_owned(), created_at: timestamp.clone(), updated_at: timestamp }
+        Self { id, id_str, uid: entry.uid.as_str().to_owned(), created_at: timestamp.clone(), updated_at: timestamp }
     }
 }
 

@@ -2,7 +2,7 @@
 //! (docs/operations/cluster.md).
 
 use super::super::input::parse_text_list;
-use super::{Api, Fields, HandlerResult, HttpError, Params, RouteTable, call_expect_done, node, response};
+use super::{Api, Fields, HandlerResult, HttpError, Params, RouteTable, call_expect_done, clock, node, response};
 use crate::metrics::Metric;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
@@ -30,6 +30,7 @@ pub(super) fn routes(table: RouteTable) -> RouteTable {
         .get("/readyz", readyz)
         .get("/cluster/status", status)
         .post("/cluster/transfer", transfer)
+        .post("/cluster/confirm_clock", clock::confirm)
 }
 
 /// Resolves a node id from a request. Returns the cluster and the node if `id` is another node, `None` if `id` is 0 or
@@ -181,13 +182,18 @@ pub(super) async fn process_info(api: &Api) -> ProcessInfo {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         uptime: format_duration(api.started_at.elapsed()),
         connections: node::ShardTotals::collect(api).await.get("connections"),
+        clock: clock::status(api).await,
         error: check_readiness(api).await.err().unwrap_or_default(),
     }
 }
 
 fn node_json(id: u64, peer_addr: &str, info: Result<ProcessInfo, String>) -> Value {
     let (state, mut row) = match info {
-        Ok(info) => (if info.error.is_empty() { "ready" } else { "not ready" }, json!(info)),
+        Ok(info) => {
+            let mut row = json!(info);
+            row["clock"] = clock::status_json(info.clock);
+            (if info.error.is_empty() { "ready" } else { "not ready" }, row)
+        }
         Err(reason) => ("unreachable", json!({"error": reason})),
     };
     (row["id"], row["state"], row["peer_addr"]) = (id.into(), state.into(), peer_addr.into());

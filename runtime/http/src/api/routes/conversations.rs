@@ -46,7 +46,7 @@ pub async fn sync(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let request = ConversationSync {
         uid: Text::from(fields.required("uid")?),
-        version: fields.i64("version")?,
+        version: fields.large_i64("version")?,
         last_seqs: parse_last_seqs(&fields.text("last_msg_seqs")?),
         msg_count: fields.i64("msg_count")?,
         only_unread: fields.u8("only_unread")? == 1,
@@ -120,16 +120,21 @@ pub async fn clear_unread(State(api): State<Arc<Api>>, body: Bytes) -> HandlerRe
     move_cursor(&api, &Fields::parse(&body)?, CursorMove::Clear).await
 }
 
-/// Handles `POST /conversations/setUnread`: sets the unread count of a conversation.
+/// Handles `POST /conversations/setUnread`: sets the unread count or the read position of a conversation.
 pub async fn set_unread(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
+    if fields.has("readed_to_msg_seq") {
+        return move_cursor(&api, &fields, CursorMove::ReadTo(fields.u64("readed_to_msg_seq")?)).await;
+    }
     let unread = u64::try_from(fields.i64("unread")?).map_err(|_| HttpError::new("unread must not be negative"))?;
     move_cursor(&api, &fields, CursorMove::Unread(unread)).await
 }
 
 /// Handles `POST /conversations/delete`: removes a conversation from a user's list.
 pub async fn delete(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    move_cursor(&api, &Fields::parse(&body)?, CursorMove::Delete).await
+    let fields = Fields::parse(&body)?;
+    let seq = fields.has("deleted_to_msg_seq").then(|| fields.u64("deleted_to_msg_seq")).transpose()?;
+    move_cursor(&api, &fields, seq.map_or(CursorMove::Delete, CursorMove::DeleteTo)).await
 }
 
 #[cfg(test)]

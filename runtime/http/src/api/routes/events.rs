@@ -25,7 +25,7 @@ pub async fn append(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
         event_id: Text::from(fields.text("event_id")?),
         event_type: Text::from(fields.text("event_type")?),
         from_uid: Text::from(fields.text("from_uid")?),
-        message_id: fields.i64("message_id")?,
+        message_id: fields.message_id("message_id")?,
         event_key: Text::from(fields.text("event_key")?),
         visibility: Text::from(fields.text("visibility")?),
         occurred_at: fields.i64("occurred_at")?,
@@ -34,16 +34,22 @@ pub async fn append(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let (channel_id, channel_type) = (request.channel_id.clone(), request.channel_type);
     let (client_msg_no, event_id) = (request.client_msg_no.clone(), request.event_id.clone());
     match call_shard(&api, ApiRequest::AppendEvent(Box::new(request))).await? {
-        ApiResponse::Event(event) => Ok(response::data(&json!({
-            "client_msg_no": client_msg_no.as_str(),
-            "event_key": event.event_key.as_str(),
-            "event_id": event_id.as_str(),
-            "msg_event_seq": event.seq,
-            "stream_status": event.status.name(),
-            "channel_id": channel_id.as_str(),
-            "channel_type": channel_type,
-            "from_uid": event.from_uid.as_str(),
-        }))),
+        ApiResponse::Event(event) => {
+            let mut data = json!({
+                "client_msg_no": client_msg_no.as_str(),
+                "event_key": event.event_key.as_str(),
+                "event_id": event_id.as_str(),
+                "msg_event_seq": event.seq,
+                "stream_status": event.status.name(),
+                "channel_id": channel_id.as_str(),
+                "channel_type": channel_type,
+                "from_uid": event.from_uid.as_str(),
+            });
+            if event.incomplete {
+                data["incomplete"] = true.into();
+            }
+            Ok(response::data(&data))
+        }
         _ => Err(unexpected_response()),
     }
 }
@@ -59,6 +65,7 @@ pub async fn sync(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let (client_msg_no, event_key) = (fields.text("client_msg_no")?, fields.text("event_key")?);
     let after_seq = fields.u64("from_msg_event_seq")?;
     let request = EventSync {
+        login_uid: Text::from(fields.text("login_uid")?),
         from_uid: Text::from(fields.text("from_uid")?),
         channel_id: Text::from(fields.text("channel_id")?),
         channel_type: fields.u8("channel_type")?,
@@ -67,8 +74,7 @@ pub async fn sync(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
         after_seq,
         limit,
         include_private: fields.u8("include_private")? == 1,
-        // 0 disables the check that the lanes belong to a particular message id.
-        for_message_id: 0,
+        for_message_id: fields.message_id("message_id")?,
     };
     match call_shard(&api, ApiRequest::EventSync(Box::new(request))).await? {
         ApiResponse::Events(lanes, more) => Ok(response::data(&json!({

@@ -382,7 +382,8 @@ async fn get_dead_letter(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult
 
 /// Handles `POST /hooks/retry` and `POST /hooks/drop`, for one dead letter (`id`) or for all of them (`"all": true`).
 async fn retry_or_drop(api: Arc<Api>, body: Bytes, make_request: fn(DeadLetterId) -> HookRequest) -> HandlerResult {
-    let fields = Fields::parse(&body)?;
+    // A misspelled or invented filter must not be ignored, because `"all": true` would then drop all dead letters.
+    let fields = Fields::parse_strict(&body, &[&["id", "all", "after"]])?;
     let (count, next) = match (parse_optional_id(&api, &fields.text("id")?)?, fields.boolean("all")?) {
         (Some(id), false) => call_shard(&api, ApiRequest::Hooks(make_request(id))).await.map(|_| (1, None))?,
         (None, true) => retry_or_drop_all(&api, parse_optional_id(&api, &fields.text("after")?)?, make_request).await?,

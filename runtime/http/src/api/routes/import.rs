@@ -8,6 +8,7 @@ use wukong_api::api::ApiRequest;
 use wukong_api::ids::channel::stored_key_for_read;
 use wukong_api::limits;
 use wukong_api::store::Record;
+use wukong_api::store::record::Extras;
 use wukong_proto::{Setting, Text};
 
 pub(super) fn routes(table: RouteTable) -> RouteTable {
@@ -27,12 +28,12 @@ async fn import(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
 }
 
 fn parse_record(fields: &Fields) -> Result<Record, HttpError> {
-    if !fields.has("timestamp") || fields.i64("message_id")? < 0 {
+    if !fields.has("timestamp") || fields.message_id("message_id")? < 0 {
         return Err(HttpError::new("each message needs a timestamp, and its message_id must not be negative"));
     }
     Ok(Record {
         seq: fields.u64("message_seq")?,
-        message_id: fields.i64("message_id")?,
+        message_id: fields.message_id("message_id")?,
         timestamp_ms: u64::from(fields.u32("timestamp")?) * 1000,
         flags: sends::parse_flags(fields)?,
         setting: Setting(fields.u8("setting")?),
@@ -41,6 +42,8 @@ fn parse_record(fields: &Fields) -> Result<Record, HttpError> {
         client_msg_no: Text::from(fields.text("client_msg_no")?),
         topic: Text::from(fields.text("topic")?),
         payload: fields.bytes("payload")?.into(),
+        extras: Extras { audience: fields.texts("subscribers", limits::AUDIENCE_MAX)?, ..Extras::default() }
+            .into_non_empty(),
         ..Record::default()
     })
 }

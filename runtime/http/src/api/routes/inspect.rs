@@ -14,7 +14,8 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use wukong_api::error::Refusal;
-use wukong_api::ids::channel::{peer, stored_key_for_read};
+use wukong_api::ids::access;
+use wukong_api::ids::channel::peer;
 use wukong_api::ids::{SlotId, channel_type, slot_of};
 use wukong_api::status::SlotReport;
 use wukong_util::limits::SLOTS;
@@ -109,8 +110,7 @@ async fn devices(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
 async fn membership(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let params = parse_params(&uri)?;
     let (uid, channel) = (params.required("uid")?, channel_from_query(&params)?);
-    let key = stored_key_for_read(uid, &channel.id, channel.kind)
-        .map_err(|_| HttpError::new("channel_id is not valid for this uid"))?;
+    let key = access::resolve(uid, &channel.id, channel.kind).map_err(HttpError::new)?;
     // A person channel (a chat between two users) has no lists of its own. Instead, the deny and allow lists of the
     // other user apply to `uid`.
     let lists_owner = peer(&key.id, uid).filter(|_| key.kind == channel_type::PERSON).unwrap_or(key.id.as_str());

@@ -3,6 +3,7 @@
 mod backup;
 mod bench;
 mod channels;
+mod clock;
 mod cluster;
 mod conversations;
 mod events;
@@ -15,6 +16,7 @@ mod node;
 mod openapi;
 mod plugins;
 mod reads;
+mod restore;
 mod retention;
 mod rpc;
 mod search;
@@ -26,6 +28,7 @@ mod users;
 
 pub(super) use cluster::{not_ready_response, unhealthy_response};
 pub use hooks::HookContext;
+pub(super) use restore::add_restore_epoch;
 pub use rpc::serve_node_rpc;
 pub use stats::run_monitor;
 
@@ -98,6 +101,7 @@ pub(super) fn route_table(api: &Api) -> RouteTable {
         lookups::routes,
         openapi::routes,
         backup::routes,
+        restore::routes,
         hooks::routes,
         hook_calls::routes,
         inspect::routes,

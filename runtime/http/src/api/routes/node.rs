@@ -3,7 +3,7 @@
 
 use super::cluster::{remote_node, slot_leaders};
 use super::rpc::ApiRpc;
-use super::stats::{SHARD_QUERY_TIMEOUT, collect_metrics, collect_shard_metrics};
+use super::stats::{collect_metrics, collect_shard_metrics};
 use super::{Api, Fields, HandlerResult, HttpError, Params, RouteTable, call_expect_done, response};
 use crate::metrics::MetricName;
 use axum::extract::State;
@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use wukong_api::api::ApiRequest;
 use wukong_api::ids::{ConnId, ConnRef, ShardAddr, slot_of};
+use wukong_api::limits::CALL_TIMEOUT;
 use wukong_net::inbox::ConnInfo;
 use wukong_net::reactor::node_rank_of_conn;
 use wukong_net::shards::{SHARD_BITS, connection_id};
@@ -121,9 +122,14 @@ fn comparator(sort: &str) -> impl Fn(&ConnRow, &ConnRow) -> Ordering {
 /// Selects this node's connections whose uid satisfies `matches_uid`, sorts them by `sort`, and returns the first
 /// `limit` of them.
 ///
-/// Connections are fetched in pages, so that the query does not delay a shard's message processing. If a shard does not
-/// respond in time, its remaining connections are omitted.
-async fn collect_rows(api: &Api, matches_uid: impl Fn(&str) -> bool, sort: &str, limit: usize) -> Vec<ConnRow> {
+/// Connections are fetched in pages, so that the query does not delay a shard's message processing. Fails if a shard
+/// does not respond in time, because an incomplete list would look complete.
+async fn collect_rows(
+    api: &Api,
+    matches_uid: impl Fn(&str) -> bool,
+    sort: &str,
+    limit: usize,
+) -> Result<Vec<ConnRow>, HttpError> {
     let compare = comparator(sort);
     let mut rows: Vec<ConnRow> = Vec::new();
     for shard in 0.. {
@@ -133,9 +139,11 @@ async fn collect_rows(api: &Api, matches_uid: impl Fn(&str) -> bool, sort: &str,
             let Some(page) = api.core.request_connections(shard, offset) else {
                 rows.sort_unstable_by(&compare);
                 rows.truncate(limit);
-                return rows;
+                return Ok(rows);
             };
-            let Ok(Ok(page)) = tokio::time::timeout(SHARD_QUERY_TIMEOUT, page).await else { break };
+            let Ok(Ok(page)) = tokio::time::timeout(CALL_TIMEOUT, page).await else {
+                return Err(HttpError::new(format!("shard {shard} did not list its connections; try again")));
+            };
             rows.extend(
                 page.rows.into_iter().filter(|info| matches_uid(&info.stats.uid)).map(|info| ConnRow { shard, info }),
             );
@@ -148,7 +156,7 @@ async fn collect_rows(api: &Api, matches_uid: impl Fn(&str) -> bool, sort: &str,
             next_offset = page.next;
         }
     }
-    rows
+    Ok(rows)
 }
 
 fn device_name(flag: u8) -> String {
@@ -173,6 +181,7 @@ fn conn_json(row: &ConnRow, node_id: u64, leaders: &[u64], now_ms: u64) -> Value
     let idle_ms = u64::try_from(idle.as_millis()).unwrap_or(u64::MAX);
     json!({
         "id": row.id(),
+        "id_str": row.id().to_string(),
         "uid": stats.uid.as_str(),
         "ip": peer.ip().to_string(),
         "port": peer.port(),
@@ -237,7 +246,7 @@ pub(super) async fn local_connz(api: &Api, params: &Params) -> Result<ConnzRespo
         params.text("sort"),
         row_count,
     )
-    .await;
+    .await?;
     let leaders = slot_leaders(api).await.unwrap_or_default();
     let rows_json =
         rows.iter().skip(offset).map(|row| response::to_raw_json(&conn_json(row, api.node_id, &leaders, now)));
@@ -249,7 +258,7 @@ pub(super) async fn local_connz(api: &Api, params: &Params) -> Result<ConnzRespo
 /// DISCONNECT first. If the connection does not exist or belongs to another user, does nothing and still succeeds.
 async fn close_conn(api: &Api, body: &[u8], kick: bool) -> HandlerResult {
     let fields = Fields::parse(body)?;
-    let (uid, id) = (fields.text("uid")?, fields.i64("conn_id")?);
+    let (uid, id) = (fields.text("uid")?, fields.large_i64("conn_id")?);
     if id == 0 {
         return Err(HttpError::new("conn_id is required"));
     }
@@ -273,7 +282,7 @@ async fn close_conn(api: &Api, body: &[u8], kick: bool) -> HandlerResult {
 
 /// Closes the connection `id` on this node, if it exists and belongs to `uid`.
 pub(super) async fn close_local_conn(api: &Api, uid: &str, id: i64, kick: bool) -> Result<(), HttpError> {
-    let rows = collect_rows(api, |conn_uid| conn_uid == uid, "id", ROWS_MAX).await;
+    let rows = collect_rows(api, |conn_uid| conn_uid == uid, "id", ROWS_MAX).await?;
     let found = rows.iter().find(|row| i64::try_from(row.id()) == Ok(id));
     if let Some(row) = found {
         call_expect_done(api, ApiRequest::CloseConn { conn: row.conn_ref(), kick }).await?;
@@ -306,14 +315,14 @@ fn cpu_percent(api: &Api, seconds: Option<f64>) -> f64 {
 pub async fn varz(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let params = Params::from_uri(&uri);
     let Some((cluster, node)) = remote_node(&api, params.number("node_id"))? else {
-        return Ok(response::raw(&local_varz(&api, &params).await));
+        return Ok(response::raw(&local_varz(&api, &params).await?));
     };
     let request = ApiRpc::Varz(uri.query().unwrap_or_default().to_owned());
     Ok(response::raw(&cluster.call::<Box<RawValue>>(node, &request).await?))
 }
 
 /// Builds the `/varz` response for this node.
-pub(super) async fn local_varz(api: &Api, params: &Params) -> Value {
+pub(super) async fn local_varz(api: &Api, params: &Params) -> Result<Value, HttpError> {
     let node_metrics = collect_metrics(api).await;
     let cpu = cpu_percent(api, node_metrics.sum(MetricName::ProcessCpuSeconds));
     let count = |name| node_metrics.sum_u64(name).unwrap_or(0);
@@ -341,7 +350,7 @@ pub(super) async fn local_varz(api: &Api, params: &Params) -> Value {
         "manager_addr": api.manager_addr.map(|addr| addr.to_string()).unwrap_or_default(),
         "manager_on": u8::from(api.manager_addr.is_some()),
         "manager_uid": api.settings.manager_uid,
-        "manager_token_on": u8::from(api.manager_token.is_some()),
+        "manager_token_on": u8::from(api.auth.has(crate::auth::Token::Manager)),
         "api_url": "",
         "conversation_cache_count": 0,
         "commit": "",
@@ -353,14 +362,16 @@ pub(super) async fn local_varz(api: &Api, params: &Params) -> Value {
             0 => ROWS_DEFAULT,
             n => n.min(ROWS_MAX),
         };
-        let (rows, now) = (collect_rows(api, |_| true, params.text("sort"), limit).await, now_ms());
+        let (rows, now) = (collect_rows(api, |_| true, params.text("sort"), limit).await?, now_ms());
         let leaders = slot_leaders(api).await.unwrap_or_default();
         result["conns"] = rows.iter().map(|row| conn_json(row, api.node_id, &leaders, now)).collect();
     }
-    result
+    Ok(result)
 }
 
-/// Handles `GET /varz/setting`: returns the feature flags that upstream's console uses to decide which pages to show.
-pub async fn settings() -> Response {
-    response::raw(&json!({"logger": {"trace_on": 0, "loki_on": 0}, "prometheus_on": 0, "stress_on": 0}))
+/// Handles `GET /varz/setting`: returns the feature flags that upstream's console uses to decide which pages to show,
+/// and the [`data_id`](crate::api::Settings::data_id).
+pub async fn settings(State(api): State<Arc<Api>>) -> Response {
+    let (logger, data_id) = (json!({"trace_on": 0, "loki_on": 0}), &api.settings.data_id);
+    response::raw(&json!({"logger": logger, "prometheus_on": 0, "stress_on": 0, "data_id": data_id}))
 }

@@ -110,10 +110,8 @@ async fn forward_to_plugin(
         return Err(HttpError::with_code(StatusCode::PAYLOAD_TOO_LARGE, reason));
     }
     let (plugin_no, path) = path.split_once('/').unwrap_or((&path, ""));
-    // Do not forward the `host` header. If a manager token (the secret that protects the HTTP API) is configured, the
-    // `token` header contains it and must not reach the plugin either.
-    let is_withheld = |name: &HeaderName| name == "host" || (name == "token" && api.manager_token.is_some());
-    let headers = parts.headers.iter().filter(|(name, _)| !is_withheld(name));
+    // The middleware has already removed the manager token from the headers.
+    let headers = parts.headers.iter().filter(|(name, _)| name.as_str() != "host");
     let request = HttpRequest {
         method: parts.method.to_string(),
         path: format!("/{path}"),
@@ -207,7 +205,10 @@ async fn bindings(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let all = api.plugins.iter().flat_map(|plugins| plugins.bindings());
     let binding_json = |Binding { plugin_no, uid, since_ms }| {
         let since_ns = since_ms.saturating_mul(1_000_000);
-        json!({"plugin_no": plugin_no, "uid": uid, "created_at": since_ns, "updated_at": since_ns})
+        json!({
+            "plugin_no": plugin_no, "uid": uid, "created_at": since_ns, "updated_at": since_ns,
+            "created_at_str": since_ns.to_string(), "updated_at_str": since_ns.to_string(),
+        })
     };
     Ok(response::raw(
         &all.filter(|b| matches("plugin_no", &b.plugin_no) && matches("uid", &b.uid))

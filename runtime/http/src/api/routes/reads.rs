@@ -10,11 +10,14 @@ use axum::http::Uri;
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use wukong_api::api::{ApiRequest, ApiResponse, ChannelLocator, MessagePage, MessageSync};
+use wukong_api::ids::access;
 use wukong_api::ids::channel::split;
 use wukong_api::limits;
 use wukong_api::store::Record;
+use wukong_hooks::message::placeholder::{self, PageItem, Placeholder};
 use wukong_hooks::message::{Message, Page};
 use wukong_proto::Text;
 
@@ -55,7 +58,7 @@ async fn fetch_page_with_reservation(
 /// Some messages, such as AI replies, are updated by events after they were sent. If `with_snapshots` is true, each
 /// such message includes a snapshot: the content that its events have produced so far.
 fn page_response((page, reservation): (MessagePage, ResponseReservation), with_snapshots: bool) -> HandlerResult {
-    let MessagePage { channel_id: id, channel_type: kind, messages, events, .. } = page;
+    let MessagePage { channel_id: id, channel_type: kind, messages, placeholders, events, .. } = page;
     let empty_page = MessagePage {
         start: page.start,
         end: page.end,
@@ -67,9 +70,14 @@ fn page_response((page, reservation): (MessagePage, ResponseReservation), with_s
     // one.
     let mut prefix = streaming::encode(&Page::new(&empty_page, with_snapshots)).map_err(|_| unexpected_response())?;
     prefix.truncate(prefix.len() - Page::JSON_SUFFIX.len());
-    let encode_message =
-        move |record: Record| streaming::encode(&Message::with_events(&record, &id, kind, &events, with_snapshots));
-    Ok(streaming::json_list(prefix, messages.into_iter().map(encode_message), Page::JSON_SUFFIX, reservation))
+    let items = placeholder::merge(messages, |record| record.seq, &placeholders);
+    let encode_item = move |item: PageItem<Record, u64>| match item {
+        PageItem::Message(record) => {
+            streaming::encode(&Message::with_events(&record, &id, kind, &events, with_snapshots))
+        }
+        PageItem::Placeholder(seq) => streaming::encode(&Placeholder::new(&placeholders, kind, seq)),
+    };
+    Ok(streaming::json_list(prefix, items.into_iter().map(encode_item), Page::JSON_SUFFIX, reservation))
 }
 
 /// Responds with the first message of `page`, or with `{"status":404}` if the page is empty.
@@ -87,6 +95,38 @@ fn locator_from_body(fields: &Fields) -> Result<ChannelLocator, HttpError> {
     })
 }
 
+/// Runs an [`ApiRequest::FindMessages`], and returns the messages of only one sender for each of its `client_msg_nos`.
+///
+/// Senders choose these values themselves. If several senders have used a value and `login_uid` is one of them, the
+/// value selects that user's message. Otherwise the request fails, because the caller could act on the wrong message.
+async fn find_unambiguous(api: &Api, request: ApiRequest) -> Result<(MessagePage, ResponseReservation), HttpError> {
+    let (mut page, reservation) = fetch_page_with_reservation(api, request.clone()).await?;
+    let ApiRequest::FindMessages { locator, seqs, ids, client_msg_nos, .. } = request else {
+        return Ok((page, reservation));
+    };
+    let mut senders: BTreeMap<Text, BTreeSet<Text>> =
+        client_msg_nos.into_iter().map(|client_msg_no| (client_msg_no, BTreeSet::new())).collect();
+    for record in &page.messages {
+        if let Some(uids) = senders.get_mut(&record.client_msg_no) {
+            uids.insert(record.from_uid.clone());
+        }
+    }
+    senders.retain(|_, uids| uids.len() > 1);
+    let is_own = |uid: &Text| !access::is_backend(&locator.login_uid) && *uid == locator.login_uid;
+    if let Some((client_msg_no, _)) = senders.iter().find(|(_, uids)| !uids.iter().any(is_own)) {
+        return Err(HttpError::new(format!(
+            "client_msg_no {client_msg_no} is ambiguous, because several senders have used it; add from_uid"
+        )));
+    }
+    page.messages.retain(|record| {
+        !senders.contains_key(&record.client_msg_no)
+            || is_own(&record.from_uid)
+            || seqs.contains(&record.seq)
+            || ids.contains(&record.message_id)
+    });
+    Ok((page, reservation))
+}
+
 /// Handles `POST /messages`: finds messages by seq, id or `client_msg_no`.
 pub async fn find_many(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
@@ -94,15 +134,16 @@ pub async fn find_many(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResul
     let negative_error = |_| HttpError::new("message_seqs must be non-negative integers");
     let seqs = fields.i64s("message_seqs", limits::FIND_MESSAGES_MAX)?;
     let seqs = seqs.into_iter().map(u64::try_from).collect::<Result<Vec<u64>, _>>().map_err(negative_error)?;
-    let ids = fields.i64s("message_ids", limits::FIND_MESSAGES_MAX)?;
+    let ids = fields.message_ids("message_ids", limits::FIND_MESSAGES_MAX)?;
     let client_msg_nos = fields.texts("client_msg_nos", limits::FIND_MESSAGES_MAX)?;
     let count = seqs.len() + ids.len() + client_msg_nos.len();
     if count > limits::FIND_MESSAGES_MAX {
         let limit = limits::FIND_MESSAGES_MAX;
         return Err(HttpError::new(format!("the request specifies {count} messages, but at most {limit} are allowed")));
     }
-    let (page, reservation) =
-        fetch_page_with_reservation(&api, ApiRequest::FindMessages { locator, seqs, ids, client_msg_nos }).await?;
+    let from_uid = Text::from(fields.text("from_uid")?);
+    let request = ApiRequest::FindMessages { locator, seqs, ids, client_msg_nos, from_uid };
+    let (page, reservation) = find_unambiguous(&api, request).await?;
     page_response((MessagePage { start: 0, end: 0, ..page }, reservation), true)
 }
 
@@ -110,15 +151,15 @@ pub async fn find_many(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResul
 pub async fn find_one(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let locator = locator_from_body(&fields)?;
-    let (id, client_msg_no) = (fields.i64("message_id")?, fields.text("client_msg_no")?);
+    let (id, client_msg_no) = (fields.message_id("message_id")?, fields.text("client_msg_no")?);
     let (ids, client_msg_nos) = match (id, client_msg_no.trim().is_empty()) {
         (0, true) => return Err(HttpError::new("message_id or client_msg_no is required")),
         (0, false) => (Vec::new(), vec![Text::from(client_msg_no)]),
         _ => (vec![id], Vec::new()),
     };
-    single_message_response(
-        &fetch_page(&api, ApiRequest::FindMessages { locator, seqs: Vec::new(), ids, client_msg_nos }).await?,
-    )
+    let from_uid = Text::from(fields.text("from_uid")?);
+    let request = ApiRequest::FindMessages { locator, seqs: Vec::new(), ids, client_msg_nos, from_uid };
+    single_message_response(&find_unambiguous(&api, request).await?.0)
 }
 
 /// Handles `GET /message/byclientmsgno`: finds one message by `client_msg_no`.
@@ -129,8 +170,9 @@ pub async fn find_by_client_msg_no(State(api): State<Arc<Api>>, uri: Uri) -> Han
         return Err(HttpError::new("channel_type is required"));
     }
     let client_msg_nos = vec![Text::from(params.required("client_msg_no")?)];
-    let request = ApiRequest::FindMessages { locator, seqs: Vec::new(), ids: Vec::new(), client_msg_nos };
-    single_message_response(&fetch_page(&api, request).await?)
+    let from_uid = Text::from(params.text("from_uid"));
+    let request = ApiRequest::FindMessages { locator, seqs: Vec::new(), ids: Vec::new(), client_msg_nos, from_uid };
+    single_message_response(&find_unambiguous(&api, request).await?.0)
 }
 
 /// Parses a `/channel/messagesync` request, or one item of a `/channel/messagesyncbatch` request. `login_uid` is passed

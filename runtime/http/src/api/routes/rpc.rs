@@ -6,6 +6,7 @@
 use super::{
     Api, HttpError, Params, backup, cluster, hook_calls, hooks, inspect, node, plugins, search, stats, timeline,
 };
+use crate::auth::SessionRpc;
 use crate::inspect::InspectRequest;
 use crate::monitor::{TimeRange, TimelineQuery};
 use bytes::Bytes;
@@ -67,6 +68,7 @@ enum NodeRequest {
     Cluster(ClusterRpc),
     Plugin(PluginRpc),
     Search(SearchRpc),
+    Session(SessionRpc),
 }
 
 impl NodeRequest {
@@ -79,6 +81,7 @@ impl NodeRequest {
             .or_else(|| rpc::decode(bytes).map(Self::Cluster))
             .or_else(|| rpc::decode(bytes).map(Self::Plugin))
             .or_else(|| rpc::decode(bytes).map(Self::Search))
+            .or_else(|| rpc::decode(bytes).map(Self::Session))
     }
 }
 
@@ -103,6 +106,9 @@ async fn dispatch(api: &Api, cluster: &Cluster, request: &[u8]) -> Result<Bytes,
         NodeRequest::Backup(BackupRpc::Backup(request)) => {
             encode_ok(Base64Bytes::encode(&backup::snapshots(api)?.handle(request).await.map_err(HttpError::new)?))
         }
+        NodeRequest::Session(request) => {
+            rpc::encode_response(api.revocations.clone().ok_or_else(unknown)?.handle(request).await)
+        }
         NodeRequest::Cluster(ClusterRpc::NodeInfo(_)) => encode_ok(cluster.current_info()),
         NodeRequest::Cluster(ClusterRpc::ProcessInfo) => encode_ok(cluster::process_info(api).await),
         NodeRequest::Plugin(PluginRpc::PluginFetch(version)) => {
@@ -117,6 +123,9 @@ async fn dispatch(api: &Api, cluster: &Cluster, request: &[u8]) -> Result<Bytes,
         NodeRequest::Search(SearchRpc::Index(documents)) => {
             search::search(api)?.add_remote_documents(documents).await.map(encode_ok)?
         }
+        NodeRequest::Search(SearchRpc::IndexPurge(subject, from)) => {
+            encode_ok(search::search(api)?.purge_step(subject, from).await?)
+        }
         NodeRequest::Search(SearchRpc::IndexBacklog(to)) => encode_ok(search::search(api)?.local_backlog(to).await?),
     })
 }
@@ -125,7 +134,7 @@ async fn dispatch_api(api: &Api, request: ApiRpc) -> Result<Bytes, HttpError> {
     let parse_query = |query: &str| Params::from_uri(&format!("/?{query}").parse().unwrap_or_default());
     Ok(match request {
         ApiRpc::Connz(query) => encode_ok(node::local_connz(api, &parse_query(&query)).await?),
-        ApiRpc::Varz(query) => encode_ok(node::local_varz(api, &parse_query(&query)).await),
+        ApiRpc::Varz(query) => encode_ok(node::local_varz(api, &parse_query(&query)).await?),
         ApiRpc::Stats => encode_ok(stats::local_report(api).await?),
         ApiRpc::History(range) => encode_ok(stats::local_history(api, range).await?),
         ApiRpc::Timeline(query) => encode_ok(timeline::find_local(api, query).await?),
@@ -170,11 +179,13 @@ mod tests {
             method_names::<ClusterRpc>(),
             method_names::<PluginRpc>(),
             method_names::<SearchRpc>(),
+            method_names::<SessionRpc>(),
         ]
         .concat();
         names.sort();
-        let expected = "Backup CloseConn Connz History HookCalls Hooks Index IndexBacklog Inspect NodeInfo \
-            PluginChanges PluginFetch PluginFiles PluginRoute Plugins ProcessInfo Slots Stats Timeline Uninstall Varz";
+        let expected = "Backup CheckSession CloseConn Connz History HookCalls Hooks Index IndexBacklog IndexPurge \
+            Inspect NodeInfo PluginChanges PluginFetch PluginFiles PluginRoute Plugins ProcessInfo RevokeSession \
+            Slots Stats Timeline Uninstall Varz";
         assert_eq!(names.join(" "), expected);
     }
 

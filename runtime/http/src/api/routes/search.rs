@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use wukong_api::ids::{ChannelKey, channel};
+use wukong_api::ids::{ChannelKey, access};
 use wukong_hooks::message::Message;
 use wukong_hooks::search::{CONTENT_FIELD, Error, Hits, Query, ROUTE, Search, limits};
 use wukong_proto::Text;
@@ -83,9 +83,7 @@ fn parse_channel(fields: &Fields, uid: &str) -> Result<Option<ChannelKey>, HttpE
         return Ok(None);
     }
     let ChannelParam { id, kind } = ChannelParam::from_fields(fields)?.require_type()?;
-    let invalid =
-        |_| HttpError::new("channel_id must be a valid channel id, or the other user's uid for channel_type 1");
-    channel::stored_key_for_read(uid, &id, kind).map(Some).map_err(invalid)
+    access::resolve(uid, &id, kind).map(Some).map_err(HttpError::new)
 }
 
 fn parse_query(fields: &Fields) -> Result<Query, HttpError> {

@@ -135,9 +135,10 @@ struct SendResponse<'a> {
     data: SendOutcomeJson<'a>,
 }
 
-#[derive(Clone, Copy, Serialize)]
+#[derive(Clone, Serialize)]
 struct SendOutcomeJson<'a> {
     message_id: i64,
+    message_idstr: String,
     message_seq: u64,
     client_msg_no: &'a str,
     reason: u8,
@@ -147,11 +148,12 @@ impl<'a> From<&'a SendResult> for SendResponse<'a> {
     fn from(result: &'a SendResult) -> Self {
         let outcome = SendOutcomeJson {
             message_id: result.message_id,
+            message_idstr: result.message_id.to_string(),
             message_seq: result.seq,
             client_msg_no: result.client_msg_no.as_str(),
             reason: result.reason.0,
         };
-        Self { status: 200, flat: outcome, data: outcome }
+        Self { status: 200, flat: outcome.clone(), data: outcome }
     }
 }
 

@@ -22,7 +22,7 @@ use wukong_api::histograms::Histograms;
 use wukong_net::inbox::ShardMetrics;
 
 /// The time to wait for a shard's metrics or connection list. A shard that takes longer is omitted from the result.
-pub(super) const SHARD_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+const SHARD_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn routes(table: RouteTable) -> RouteTable {
     table.any("/metrics", metrics_page).get("/stats", current_stats).get("/stats/history", history)
@@ -47,8 +47,10 @@ pub(super) async fn collect_metrics(api: &Api) -> NodeMetrics {
     let mut metrics = metrics::shard_metrics(&shards);
     metrics.extend(timeout(SHARD_QUERY_TIMEOUT, hooks::metrics(api)).await.unwrap_or_default());
     metrics.extend(cluster::metrics(api).await);
+    metrics.extend(super::clock::metrics(&shards));
     metrics.extend(metrics::process_metrics());
     metrics.extend(middleware::metrics(api));
+    metrics.extend(api.auth.metrics());
     metrics.extend((api.extra_metrics)());
     metrics.extend(api.monitor.iter().flat_map(|monitor| monitor.metrics()));
     let mut histograms = Histograms::default();

@@ -52,7 +52,7 @@ async fn find_in_cluster(api: &Api, query: TimelineQuery) -> Result<(TimelineRes
 async fn timeline(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let params = Params::from_uri(&uri);
     let query = TimelineQuery {
-        message_id: positive_param(&params, "message_id")?.map(u64::cast_signed),
+        message_id: Some(params.message_id("message_id")?).filter(|id| *id != 0),
         client_msg_no: params.text("client_msg_no").to_owned(),
         uid: params.text("uid").to_owned(),
         limit: positive_param(&params, "limit")?

@@ -161,7 +161,10 @@ fn whitelist_returns_entries_as_objects() {
     let timestamp = "2023-11-14T22:13:20.123Z";
     assert_eq!(
         response,
-        json!([{"id": 12_638_187_200_555_641_996_u64, "uid": "a", "created_at": timestamp, "updated_at": timestamp}])
+        json!([{
+            "id": 12_638_187_200_555_641_996_u64, "id_str": "12638187200555641996", "uid": "a",
+            "created_at": timestamp, "updated_at": timestamp,
+        }])
     );
     let (after, limit) = (Text::default(), 10_000);
     assert_eq!(
@@ -214,7 +217,9 @@ fn conversation_routes_move_read_cursor() {
     assert_eq!(move_cursor("/conversations/clearUnread", r#","message_seq":7"#), CursorMove::Clear);
     assert_eq!(move_cursor("/conversations/setUnread", ""), CursorMove::Unread(0));
     assert_eq!(move_cursor("/conversations/setUnread", r#","unread":3"#), CursorMove::Unread(3));
+    assert_eq!(move_cursor("/conversations/setUnread", r#","readed_to_msg_seq":0"#), CursorMove::ReadTo(0));
     assert_eq!(move_cursor("/conversations/delete", ""), CursorMove::Delete);
+    assert_eq!(move_cursor("/conversations/delete", r#","deleted_to_msg_seq":4"#), CursorMove::DeleteTo(4));
     for path in ["/conversations/clearUnread", "/conversations/setUnread", "/conversations/delete"] {
         server.assert_rejected(path, r#"{"uid":"","channel_id":"b","channel_type":1}"#);
         server.assert_rejected(path, r#"{"uid":"a","channel_id":"","channel_type":1}"#);

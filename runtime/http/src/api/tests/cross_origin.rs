@@ -11,7 +11,8 @@ fn settings_with_bench() -> Settings {
 
 /// Returns the method and path of every route, including the bench routes.
 fn all_endpoints() -> Vec<(Method, &'static str)> {
-    let api = Api::new(server(ApiResponse::Done).shards, None, 1, Addresses::default(), Box::new(Vec::new));
+    let api =
+        Api::new(server(ApiResponse::Done).shards, Default::default(), 1, Addresses::default(), Box::new(Vec::new));
     route_table(&api.with_settings(settings_with_bench())).endpoints().to_vec()
 }
 
@@ -65,7 +66,13 @@ fn allowed_origins_and_hosts_are_served() {
         origins: wukong_util::access::Origins(vec!["https://admin.example.com".parse().unwrap()]),
         hosts: vec!["im.example.com".parse().unwrap()],
     };
-    let api = Api::new(Arc::new(fake_shards(ApiResponse::Done)), None, 1, Addresses::default(), Box::new(Vec::new));
+    let api = Api::new(
+        Arc::new(fake_shards(ApiResponse::Done)),
+        Default::default(),
+        1,
+        Addresses::default(),
+        Box::new(Vec::new),
+    );
     let router = router(Arc::new(api.with_cross_origin_policy(policy)));
     let server = TestServer { router, ..server(ApiResponse::Done) };
     let request = |host: &str, origin: &str| {

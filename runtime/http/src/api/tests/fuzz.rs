@@ -166,7 +166,7 @@ fn fuzz_http_routes() {
     let settings = || Settings { bench: Some(BenchSettings { token: None }), ..Settings::default() };
     let servers = [ApiResponse::Done, ApiResponse::Refused(Refusal::Busy)]
         .map(|a| server_with_settings(fake_shards(a), None, settings()));
-    let api = Api::new(servers[0].shards.clone(), None, 1, Addresses::default(), Box::new(Vec::new))
+    let api = Api::new(servers[0].shards.clone(), Default::default(), 1, Addresses::default(), Box::new(Vec::new))
         .with_settings(settings());
     let table = crate::api::routes::route_table(&api);
     let routes: Vec<&str> =

@@ -39,6 +39,7 @@ fn page_response(seqs: &[u64]) -> ApiResponse {
         channel_type: 1,
         messages: seqs.iter().map(|seq| record(*seq)).collect(),
         events: Events::new(),
+        ..MessagePage::default()
     })
 }
 
@@ -60,7 +61,7 @@ fn send_returns_outcome_both_flat_and_nested() {
         "channel_id":"g","channel_type":2,"expire":60,"payload":"eA==","topic":"t","setting":128,"is_stream":1,
         "device_id":"d","tag_key":"k"}"#;
     let response = server.post("/message/send", body);
-    let outcome = json!({"message_id": 7, "message_seq": 3, "client_msg_no": "no", "reason": 1});
+    let outcome = json!({"message_id": 7, "message_idstr": "7", "message_seq": 3, "client_msg_no": "no", "reason": 1});
     let mut expected = outcome.clone();
     expected["status"] = json!(200);
     expected["data"] = outcome;
@@ -235,7 +236,10 @@ fn messages_are_found_by_seq_id_and_client_msg_no() {
     );
     let (seqs, ids, client_msg_nos) = (vec![2], vec![101], texts(&["x", "y"]));
     let locator = make_locator("a", "b", 1);
-    assert_eq!(server.pop_request(), ApiRequest::FindMessages { locator, seqs, ids, client_msg_nos });
+    assert_eq!(
+        server.pop_request(),
+        ApiRequest::FindMessages { locator, seqs, ids, client_msg_nos, from_uid: Text::EMPTY }
+    );
     for body in [
         r#"{"channel_id":"b","channel_type":1}"#,
         r#"{"login_uid":"a","channel_id":" ","channel_type":1}"#,
@@ -269,7 +273,13 @@ fn single_message_lookup_returns_message_or_status_404() {
     let (seqs, ids, client_msg_nos) = (vec![], vec![], texts(&["x"]));
     assert_eq!(
         found.pop_request(),
-        ApiRequest::FindMessages { locator: make_locator("", "a@b", 1), seqs, ids, client_msg_nos }
+        ApiRequest::FindMessages {
+            locator: make_locator("", "a@b", 1),
+            seqs,
+            ids,
+            client_msg_nos,
+            from_uid: Text::EMPTY
+        }
     );
     let last_message_path = "/channel/last_message?login_uid=a&channel_id=b&channel_type=1";
     assert_eq!(found.get(last_message_path).json()["message_seq"], json!(2));

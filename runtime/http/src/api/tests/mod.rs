@@ -59,9 +59,11 @@ impl ShardApi for FakeShardApi {
         if shard > 0 {
             return None;
         }
-        assert_eq!(from, 0);
         let (sender, receiver) = oneshot::channel();
-        sender.send(self.connections.clone()).unwrap();
+        // The fake shard responds only to the request for the first page.
+        if from == 0 {
+            sender.send(self.connections.clone()).unwrap();
+        }
         Some(receiver)
     }
 }
@@ -108,7 +110,13 @@ fn server_with_settings(shards: FakeShardApi, token: Option<&str>, settings: Set
         wss_addr: String::new(),
         intranet_tcp_addr: "10.0.0.1:5100".into(),
     };
-    let api = Api::new(shards.clone(), token.map(str::to_owned), 1001, addresses, Box::new(Vec::new));
+    let api = Api::new(
+        shards.clone(),
+        settings.authenticator(token, Default::default()),
+        1001,
+        addresses,
+        Box::new(Vec::new),
+    );
     let api = api.with_settings(settings);
     TestServer { shards, router: router(Arc::new(api)) }
 }
@@ -334,8 +342,7 @@ fn token_is_required_except_for_preflight_and_probes() {
         }
         let response = server.send(request.body(Body::empty()).unwrap());
         assert_eq!(response.code, StatusCode::UNAUTHORIZED);
-        let expected =
-            if token.is_some() { "the `token` header is incorrect" } else { "the `token` header is missing" };
+        let expected = if token.is_some() { "the token is incorrect" } else { "the token is missing" };
         assert!(response.body.contains(expected) && response.body.contains("WK_MANAGERTOKEN"), "{}", response.body);
     }
     let response = server.send(Request::get("/metrics").header("Token", "secret").body(Body::empty()).unwrap());

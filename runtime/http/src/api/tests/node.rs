@@ -79,7 +79,7 @@ fn connz_lists_sorts_and_filters_connections() {
     assert_eq!(
         first,
         json!({
-            "id": 16, "uid": "bob", "ip": "10.1.2.3", "port": 4567,
+            "id": 16, "id_str": "16", "uid": "bob", "ip": "10.1.2.3", "port": 4567,
             "uptime": "1d1h1m1s", "idle": "1s", "pending_bytes": 9,
             "in_msgs": 99, "out_msgs": 70, "in_msg_bytes": 40, "out_msg_bytes": 80, "in_packets": 11, "out_packets": 50,
             "in_packet_bytes": 21, "out_packet_bytes": 60, "device": "WEB", "device_id": "dev", "version": 4,
@@ -144,7 +144,7 @@ fn varz_reports_node_stats() {
     let conns = server.get("/varz?show=conn&conn_limit=2").json()["conns"].take();
     assert_eq!(conns.as_array().map(Vec::len), Some(2));
     assert_eq!(server.get("/varz?node_id=5").code, StatusCode::BAD_REQUEST);
-    let settings = json!({"logger": {"trace_on": 0, "loki_on": 0}, "prometheus_on": 0, "stress_on": 0});
+    let settings = json!({"logger": {"trace_on": 0, "loki_on": 0}, "prometheus_on": 0, "stress_on": 0, "data_id": ""});
     assert_eq!(server.get("/varz/setting").json(), settings);
 }
 
@@ -158,4 +158,15 @@ fn route_batch_returns_addresses_with_uids() {
     let intranet = json!([{"tcp_addr": "10.0.0.1:5100", "ws_addr": "", "wss_addr": "", "uids": []}]);
     assert_eq!(server.post("/route/batch?intranet=1", "[]").json(), intranet);
     server.assert_rejected("/route/batch", "{}");
+}
+
+#[test]
+fn unresponsive_shard_fails_connection_routes() {
+    let connections = ConnPage { rows: vec![conn_info(1, "bob")], next: Some(1) };
+    let shards = FakeShardApi { connections, ..super::fake_shards(ApiResponse::Done) };
+    let server = server_with_settings(shards, None, Settings::default());
+    let body = r#"{"uid":"ann","conn_id":"48"}"#;
+    for response in [server.get("/connz"), server.post("/conn/kick", body), server.post("/conn/remove", body)] {
+        assert!(response.code == StatusCode::BAD_REQUEST && response.body.contains("shard 0"), "{}", response.body);
+    }
 }

@@ -15,7 +15,7 @@ fn openapi_spec_matches_route_table() {
     for (path, methods) in spec["paths"].as_object().unwrap() {
         documented.extend(methods.as_object().unwrap().keys().map(|method| (path.clone(), method.to_uppercase())));
     }
-    let api = Api::new(server.shards.clone(), None, 1001, Addresses::default(), Box::new(Vec::new));
+    let api = Api::new(server.shards.clone(), Default::default(), 1001, Addresses::default(), Box::new(Vec::new));
     let normalize = |normalize: &str| normalize.replace("{*path}", "{path}");
     let served: BTreeSet<_> =
         route_table(&api).endpoints().iter().map(|(m, p)| (normalize(p), m.to_string())).collect();

@@ -1,9 +1,9 @@
-//! Determines a WebSocket client's address from the headers that proxies add to the upgrade request.
+//! Determines a client's address from the headers that proxies add to a WebSocket upgrade request or an HTTP request.
 
 use std::net::{IpAddr, SocketAddr};
 use wukong_util::access::TrustedProxies;
 
-/// The forwarding headers of an upgrade request.
+/// The forwarding headers of a request.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Forwarded {
     /// The comma-separated addresses that the proxies reported. Each proxy appends the address of its own peer.
@@ -13,15 +13,22 @@ pub struct Forwarded {
 }
 
 impl Forwarded {
-    /// Reads the addresses from all `X-Forwarded-For` headers, or from `X-Real-IP` if there are none. Reads the port
-    /// from `X-Real-Port` (wire-protocol 1.4).
+    /// Reads the forwarding headers of an upgrade request.
     #[must_use]
     pub fn from_request(request: &httparse::Request<'_, '_>) -> Self {
-        let joined_header = |name: &str| {
-            let lines = request.headers.iter().filter(|h| h.name.eq_ignore_ascii_case(name));
+        let headers = || request.headers.iter().map(|header| (header.name, header.value));
+        Self::from_headers(headers)
+    }
+
+    /// Reads the addresses from all `X-Forwarded-For` headers, or from `X-Real-IP` if there are none. Reads the port
+    /// from `X-Real-Port` (wire-protocol 1.4). `headers` returns the name and value of each header.
+    #[must_use]
+    pub fn from_headers<'a, I: Iterator<Item = (&'a str, &'a [u8])>>(headers: impl Fn() -> I) -> Self {
+        let joined_header = |wanted: &str| {
+            let lines = headers().filter(|(name, _)| name.eq_ignore_ascii_case(wanted));
             // Keep a value even if it is not valid UTF-8. `client_addr` searches from right to left, so it can still
             // use the addresses to the right of the invalid entry.
-            lines.map(|h| String::from_utf8_lossy(h.value).into_owned()).collect::<Vec<_>>().join(",")
+            lines.map(|(_, value)| String::from_utf8_lossy(value)).collect::<Vec<_>>().join(",")
         };
         let forwarded = joined_header("x-forwarded-for");
         let hops = if forwarded.trim().is_empty() { joined_header("x-real-ip") } else { forwarded };

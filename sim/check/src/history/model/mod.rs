@@ -11,6 +11,7 @@
 //! order. Each query therefore returns a set of possible values, and an oracle reports a violation only for a value
 //! outside that set.
 
+mod access;
 mod register;
 mod rows;
 pub mod verdict;
@@ -26,7 +27,7 @@ use register::{Change, Register};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::api::{ApiRequest, ApiResponse, ListChange};
 use wukong_api::error::Refusal;
-use wukong_api::ids::{ChannelKey, channel_type};
+use wukong_api::ids::{ChannelKey, channel, channel_type};
 use wukong_api::limits::{CALL_TIMEOUT, OUTBOX_WAIT_TIMEOUT};
 use wukong_api::store::lists::{ChannelFlags, ListKind};
 use wukong_proto::Text;
@@ -97,6 +98,8 @@ pub struct Model {
     tokens: BTreeMap<(Text, u8), Register<(Text, u8)>>,
     /// The changes of each membership row, by uid and channel.
     rows: BTreeMap<(Text, ChannelKey), Vec<rows::RowChange>>,
+    /// The members of the temporary channels that the server creates for commands to a list of users, by channel id.
+    temp_members: BTreeMap<Text, Vec<Text>>,
     /// The times at which a process exited, in order.
     crashes: Vec<u64>,
     /// The fault windows of a cluster. `None` for a standalone node.
@@ -118,6 +121,7 @@ impl Model {
                 m.apply_staged(h, call);
             }
         }
+        m.drop_cursor_changes_of_outsiders();
         m
     }
 
@@ -177,6 +181,9 @@ impl Model {
             }
             ApiRequest::ChangeList { channel, list, change } => {
                 self.apply_list_change(h, call, op, channel, *list, change)
+            }
+            ApiRequest::Send(send) if send.channel_id.is_empty() => {
+                self.temp_members.insert(channel::temp_channel_id(&send.subscribers), send.subscribers.clone());
             }
             ApiRequest::ChangeSystemUids { uids, add } => {
                 for uid in uids {

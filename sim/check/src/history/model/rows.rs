@@ -82,8 +82,8 @@ impl RowState {
     /// `moved` is the resulting state if the row is active. If there is no row, one is created (semantics 6.3). An
     /// ended row stays ended.
     fn with_read_cursor(self, read: SeqRange, moved: Self) -> Self {
-        // The call creates a row for a user who is not a member, so the command cursor is unknown until the user joins
-        // the channel.
+        // The call creates the row if the channel is public, or if the row of a new member has not been written yet.
+        // The command cursor is then unknown.
         let new = Self { read, commands: SeqRange::new(0, u64::MAX), ..Self::pair() };
         let moved = Self { live: Maybe::YES, ..moved };
         let left = Self { live: Maybe::NO, ..self };
@@ -154,10 +154,11 @@ fn last_seq(call: &Call, index: usize) -> SeqRange {
 /// its sender restricted it to an audience (a set of users) that does not include `uid`.
 ///
 /// A seq maps to `Maybe::ANY` if it was used for both a hidden and a visible message. A seq can be reused after a crash
-/// or a log truncation. The map is empty if no message of the channel has an audience.
+/// or a log truncation. A visible message that can expire also maps to `Maybe::ANY`. The map is empty if no message of
+/// the channel has an audience or an expiry.
 pub fn hidden_seqs(h: &History, target: ChannelIx, uid: &str) -> BTreeMap<u64, Maybe> {
     let mut seqs = BTreeMap::new();
-    if h.intents.iter().all(|i| i.audience.is_empty() || i.channel != Some(target)) {
+    if h.intents.iter().all(|i| (i.audience.is_empty() && i.expire == 0) || i.channel != Some(target)) {
         return seqs;
     }
     for (_, event) in &h.events {
@@ -167,6 +168,8 @@ pub fn hidden_seqs(h: &History, target: ChannelIx, uid: &str) -> BTreeMap<u64, M
             let audience = &h.intents[intent as usize].audience;
             let is_hidden =
                 Maybe::from_bool(!audience.is_empty() && audience.iter().all(|user| h.users[*user as usize] != *uid));
+            let may_expire = h.intents[intent as usize].expire > 0 && !is_hidden.is_certain();
+            let is_hidden = if may_expire { Maybe::ANY } else { is_hidden };
             seqs.entry(seq)
                 .and_modify(|previous| *previous = if *previous == is_hidden { is_hidden } else { Maybe::ANY })
                 .or_insert(is_hidden);
@@ -198,9 +201,21 @@ impl RowChange {
             hidden.fold(last.saturating_sub(unread), |to, (seq, _)| to.saturating_sub(u64::from(*seq > to)))
         };
         let last = last_seq(call, 0);
-        let seq =
-            SeqRange::new(skip_unread(last.low, |is_hidden| is_hidden.yes), skip_unread(last.high, Maybe::is_certain));
+        let seq = if let CursorMove::ReadTo(seq) | CursorMove::DeleteTo(seq) = to {
+            SeqRange::new(last.low.min(seq), last.high.min(seq))
+        } else {
+            SeqRange::new(skip_unread(last.low, |is_hidden| is_hidden.yes), skip_unread(last.high, Maybe::is_certain))
+        };
         Self { op, rows_updated_at: op.ended, kind: RowChangeKind::Moved(to, seq) }
+    }
+
+    /// Makes a cursor move depend on a condition, which `holds` evaluates for a time range. Returns `false` if the move
+    /// certainly had no effect. Other changes are not affected.
+    pub fn restrict_cursor_move(&mut self, holds: impl FnOnce((u64, u64)) -> Maybe) -> bool {
+        let RowChangeKind::Moved(..) = self.kind else { return true };
+        let condition = holds((self.op.started, self.op.ended));
+        self.op.certain &= condition.is_certain();
+        condition.yes
     }
 
     const fn completed_at(&self, completion: Completion) -> u64 {
@@ -223,10 +238,10 @@ impl RowChange {
             RowChangeKind::Moved(CursorMove::Clear, last) => {
                 s.with_read_cursor(last, RowState { read: s.read.max(last), ..s })
             }
-            RowChangeKind::Moved(CursorMove::Unread(_), to) => {
+            RowChangeKind::Moved(CursorMove::Unread(_) | CursorMove::ReadTo(_), to) => {
                 s.with_read_cursor(to, RowState { read: to.max(s.hidden_up_to), ..s })
             }
-            RowChangeKind::Moved(CursorMove::Delete, last) => {
+            RowChangeKind::Moved(CursorMove::Delete | CursorMove::DeleteTo(_), last) => {
                 let hidden_up_to = s.hidden_up_to.max(last);
                 if s.live.is_certain() {
                     RowState { hidden_up_to, ..s }

@@ -151,17 +151,10 @@ fn is_overdue(h: &History, feed: &Feed, outcome: &FactOutcome<'_>) -> bool {
 /// `first_read_at` holds the time at which the server first received each message.
 fn earliest_pending_time(h: &History, first_read_at: &[u64], fact: Fact<'_>) -> u64 {
     match fact {
-        Fact::Stored(id) | Fact::Offline(id, _) => {
+        Fact::Stored(id) | Fact::Offline(id, _) | Fact::StreamEnded(id, _) => {
             h.hooks.passed.get(&id).map_or(0, |p| first_read_at[p.intent as usize])
         }
         Fact::Status(conn, _) => h.conns[conn as usize].opened,
-        Fact::StreamEnded(msg_no, _) => h
-            .intents
-            .iter()
-            .position(|i| i.msg_no == *msg_no)
-            .map(|i| first_read_at[i])
-            .filter(|at| *at < u64::MAX)
-            .unwrap_or(0),
     }
 }
 

@@ -24,9 +24,11 @@ use crate::history::hooks::{DeadLetterRecord, HookExchange};
 use crate::history::{ChannelIx, ConnIx, Event, History, Violation};
 use crate::rng::Rng;
 use crate::scenario::hooks::Feed;
+use crate::scenario::retention::CHANNEL_PREFIX;
 use std::collections::BTreeMap;
 use wukong_api::api::hooks::HookItem;
-use wukong_api::ids::FeedKind;
+use wukong_api::ids::{ChannelKey, FeedKind};
+use wukong_api::store::Record;
 use wukong_api::store::hooks::{HookTask, OfflineRecipient, TaskSubject};
 use wukong_proto::Text;
 
@@ -39,8 +41,8 @@ enum Fact<'a> {
     Offline(i64, &'a Text),
     /// A connection went online (`true`) or offline (`false`).
     Status(ConnIx, bool),
-    /// A lane of a streamed message ended. Holds the message's `client_msg_no` and the lane's key (`event_key`).
-    StreamEnded(&'a Text, &'a Text),
+    /// A lane of a streamed message ended. Holds the message id and the lane's key (`event_key`).
+    StreamEnded(i64, &'a Text),
 }
 
 /// Returns whether the oracles track `uid`.
@@ -60,7 +62,7 @@ fn item_facts<'a>(h: &History, item: &'a HookItem) -> Vec<Fact<'a>> {
         HookItem::Stored { record, .. } => vec![Fact::Stored(record.message_id)],
         HookItem::Offline { record, to, .. } => offline_facts(h, record.message_id, to.iter()),
         HookItem::Status { line, .. } => vec![Fact::Status(line.conn.id.0 as ConnIx, line.online)],
-        HookItem::Stream(ended) => vec![Fact::StreamEnded(&ended.client_msg_no, &ended.event_key)],
+        HookItem::Stream(ended) => vec![Fact::StreamEnded(ended.message_id, &ended.event_key)],
     }
 }
 
@@ -81,6 +83,7 @@ fn task_facts<'a>(h: &History, logs: &Logs, task: &'a HookTask) -> Vec<Fact<'a>>
             let logs = h.channels.iter().zip(logs).filter(|(c, _)| c.key == *channel);
             let records =
                 logs.flat_map(|(_, log)| log.iter().take(task.pending_to as usize).skip(task.delivered_to as usize));
+            let records = records.chain(retention_records(h, channel, task));
             match task.feed.kind {
                 FeedKind::Stored => records.map(|r| Fact::Stored(r.message_id)).collect(),
                 _ => records
@@ -97,8 +100,22 @@ fn task_facts<'a>(h: &History, logs: &Logs, task: &'a HookTask) -> Vec<Fact<'a>>
         TaskSubject::Status { lines, .. } => {
             lines.iter().map(|line| Fact::Status(line.conn.id.0 as ConnIx, line.online)).collect()
         }
-        TaskSubject::Stream(ended) => vec![Fact::StreamEnded(&ended.client_msg_no, &ended.event_key)],
+        TaskSubject::Stream(ended) => vec![Fact::StreamEnded(ended.message_id, &ended.event_key)],
     }
+}
+
+/// Returns the messages of `task` that were in a hook call, if `channel` belongs to the retention workload. The logs of
+/// a run do not include these channels.
+fn retention_records<'a>(h: &'a History, channel: &ChannelKey, task: &HookTask) -> impl Iterator<Item = &'a Record> {
+    let exchanges = if channel.id.starts_with(CHANNEL_PREFIX) { &h.hooks.exchanges[..] } else { &[] };
+    let records = exchanges.iter().flat_map(HookExchange::items).filter_map(|item| match item {
+        HookItem::Stored { channel: key, record, .. } | HookItem::Offline { channel: key, record, .. } => {
+            (key == channel && (task.delivered_to + 1..=task.pending_to).contains(&record.seq))
+                .then_some((record.seq, record))
+        }
+        _ => None,
+    });
+    records.collect::<BTreeMap<_, _>>().into_values()
 }
 
 /// The delivery history of one fact in one feed.

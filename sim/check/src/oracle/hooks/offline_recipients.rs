@@ -16,6 +16,7 @@ use crate::history::{ChannelIx, Event, History, IntentIx, Violation};
 use crate::oracle::presence::{Presence, is_slot_leader, presences};
 use crate::oracle::{Logs, first_read_times, is_recipient, violation};
 use crate::scenario::hooks::Feed;
+use crate::scenario::retention::CHANNEL_PREFIX;
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::api::hooks::HookItem;
 use wukong_api::api::{ApiRequest, ListChange};
@@ -132,6 +133,10 @@ impl OfflineOracle<'_> {
                     format!("offline feed got an item of another kind: {item:?}"),
                 );
             };
+            // The retention workload checks its own channels.
+            if channel.id.starts_with(CHANNEL_PREFIX) {
+                continue;
+            }
             let intent = self.intent(h.channel_by_id.get(&channel.id).copied(), record);
             let Some(intent) = intent.filter(|_| !to.is_empty()) else {
                 return violation(INVARIANT, exchange.at, format!("unknown message or empty recipient list: {item:?}"));

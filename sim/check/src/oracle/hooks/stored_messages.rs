@@ -1,12 +1,16 @@
 //! Checks INV-23: each feed of stored messages delivers every message to its hook receiver in channel order, or turns
 //! the message into a dead letter. An accepted message may be delivered again only if the server could not know or
 //! record that it was accepted, or if the simulated operator retries a dead letter. A feed may skip the messages of
-//! deleted channels. It must skip the messages of channels that its configuration excludes.
+//! deleted channels. It must skip expired messages, and the messages of channels that its configuration excludes.
+//!
+//! Expiry excuses a missing message only if the message can have expired before the feed moved past it. The feed has
+//! moved past it when a later message of the channel is accepted, and at the latest when the feeds are drained.
 //!
 //! A *poison item* is a message that the simulated receiver rejects until the receiver is repaired at the end of the
 //! run. It may block only the later messages of its own channel.
 //!
-//! `sim/src/world/hooks/receiver.rs` checks at the time of each call that the message is committed and unchanged.
+//! `sim/src/world/hooks/receiver.rs` checks at the time of each call that the message is committed, unchanged and not
+//! expired.
 
 use super::{Fact, FactOutcomes, StateLosses, fact_outcomes, feeds, includes_channel};
 use crate::clock::SEC;
@@ -47,6 +51,8 @@ fn check_channel(
     log: &[Record],
 ) -> Result<(), Violation> {
     let (mut last, mut may_follow_poison) = (None, false);
+    // The messages since the last accepted one that only their expiry can excuse.
+    let mut skipped: Vec<&Record> = Vec::new();
     for r in log {
         let fail = |at, detail: &str| {
             violation(
@@ -69,13 +75,26 @@ fn check_channel(
                 may_follow_poison = true;
                 continue;
             }
-            return fail(u64::MAX, "neither accepted nor a dead letter");
+            if !r.is_expired(h.hooks.final_wall_max_ms) {
+                return fail(u64::MAX, "neither accepted nor a dead letter");
+            }
+            may_follow_poison |= outcome.is_some_and(|outcome| outcome.poison);
+            // Later messages overtake a dead letter, whose message may expire until the operator retries it.
+            if outcome.is_none_or(|outcome| outcome.dead_letters.is_empty()) {
+                skipped.push(r);
+            }
+            continue;
         };
         may_follow_poison |= outcome.poison && outcome.dead_letters.is_empty();
         let Some((number, at)) = outcome.accepted.filter(|_| outcome.dead_letters.is_empty()) else { continue };
         if last.replace(number).is_some_and(|previous| previous > number) {
             return fail(at, "accepted before an earlier message");
         }
+        let wall_max_ms = outcome.calls.iter().find(|call| call.accepted).map_or(u64::MAX, |call| call.wall_max_ms);
+        if let Some(unexpired) = skipped.iter().find(|earlier| !earlier.is_expired(wall_max_ms)) {
+            return fail(at, &format!("accepted although seq {} was neither accepted nor expired", unexpired.seq));
+        }
+        skipped.clear();
         if !may_follow_poison && was_blocked_by_poison(h, feed, at) {
             return fail(at, "blocked by a poison item that does not precede it in its channel");
         }
@@ -111,4 +130,53 @@ fn check_latency(h: &History, feed: &Feed, outcomes: &FactOutcomes<'_>, losses: 
         busy_until = busy_until.max(exchange.finished_at());
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::hooks::HookExchange;
+    use crate::oracle::synthetic::{assert_passes, assert_violates, history, log};
+    use std::time::Duration;
+    use wukong_api::api::hooks::{HookCall, HookItem, HookPayload};
+
+    /// Returns a history and a log of two messages. The message at `expiring_index` expires after 5,000 ms and is never
+    /// delivered. The other message is accepted at `accepted_ms`, and the feeds are drained at `drained_ms`.
+    fn run_with_skipped(expiring_index: usize, accepted_ms: u64, drained_ms: u64) -> (History, Vec<Vec<Record>>) {
+        let (mut h, mut logs) = (history(&[]), log(2));
+        logs[0][expiring_index].expire = 5;
+        let feed = Feed { kind: FeedKind::Stored, exclude_type: 0, ..Feed::default() };
+        let (channel, record) = (h.channels[0].key.clone(), logs[0][1 - expiring_index].clone());
+        let items = vec![HookItem::Stored { channel, generation: 1, record }];
+        let payload = HookPayload::Notify { feed: feed.id(), items };
+        h.hooks.exchanges.push(HookExchange {
+            process: 1,
+            shard: 0,
+            at: SEC,
+            wall_max_ms: accepted_ms,
+            call: HookCall { to: feed.id().to, timeout: Duration::from_secs(1), payload },
+            accepted: true,
+            poison: Vec::new(),
+            result: None,
+        });
+        h.hooks.feeds.push(feed);
+        (h.hooks.final_listing_at, h.hooks.final_wall_max_ms) = (Some(2 * SEC), drained_ms);
+        (h, logs)
+    }
+
+    #[test]
+    fn later_message_may_be_accepted_only_after_skipped_message_has_expired() {
+        let (h, logs) = run_with_skipped(0, 5_001, 60_000);
+        assert_passes(check, &h, &logs);
+        let (h, logs) = run_with_skipped(0, 5_000, 60_000);
+        assert_violates(check, &h, &logs, INVARIANT);
+    }
+
+    #[test]
+    fn last_message_may_be_skipped_only_if_it_expires_before_feeds_are_drained() {
+        let (h, logs) = run_with_skipped(1, 1_000, 5_001);
+        assert_passes(check, &h, &logs);
+        let (h, logs) = run_with_skipped(1, 1_000, 5_000);
+        assert_violates(check, &h, &logs, INVARIANT);
+    }
 }

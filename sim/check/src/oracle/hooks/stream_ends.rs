@@ -2,8 +2,8 @@
 //! still open is never reported, and a report is repeated only with a cause, such as a lost response.
 //!
 //! A *lane* is one stream of updates to a message, such as the text of an AI reply. A *stream feed* reports the ends of
-//! lanes to one hook receiver. A report must have the same status and text as the lane that the message sync API
-//! returns at the end of the run.
+//! lanes to one hook receiver. A report must have the same status, text and incomplete mark as the lane that the
+//! message sync API returns at the end of the run.
 //!
 //! No report is required for a lane that those final syncs do not return, nor for the reserved `FINISH_LANE`, which
 //! only marks the whole message as finished. Lanes in the channel type that a feed excludes must not be reported.
@@ -30,7 +30,7 @@ fn final_lanes(h: &History) -> BTreeMap<Fact<'_>, (&Lane, &Record, u8)> {
         };
         for r in &page.messages {
             let lanes = page.events.get(&r.message_id).into_iter().flat_map(|e| &e.lanes);
-            all.extend(lanes.map(|lane| (Fact::StreamEnded(&r.client_msg_no, &lane.key), (lane, r, q.channel_type))));
+            all.extend(lanes.map(|lane| (Fact::StreamEnded(r.message_id, &lane.key), (lane, r, q.channel_type))));
         }
     }
     all
@@ -51,11 +51,11 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             let HookItem::Stream(e) = item else {
                 return violation(INVARIANT, exchange.at, format!("stream feed got an item of another kind: {item:?}"));
             };
-            let final_lane = lanes.get(&Fact::StreamEnded(&e.client_msg_no, &e.event_key));
-            // The reported message id may be 0, which means that the server did not know the id.
+            let final_lane = lanes.get(&Fact::StreamEnded(e.message_id, &e.event_key));
             let matches_final_lane = final_lane.is_none_or(|(lane, r, _)| {
                 (lane.status, &lane.snapshot, &r.from_uid) == (e.status, &e.snapshot, &e.from_uid)
-                    && [0, r.message_id].contains(&e.message_id)
+                    && (&r.client_msg_no, r.seq, lane.incomplete, false)
+                        == (&e.client_msg_no, e.seq, e.incomplete, e.private)
                     && e.audience == r.audience()
             });
             if !matches_final_lane || !e.status.is_terminal() || e.channel.kind == feed.exclude_type {

@@ -1,0 +1,150 @@
+//! Removes streams from memory (semantics 7.4.4).
+//!
+//! Buffered text is *saved* (stored by a slot command) before every planned removal: when the message is
+//! idle, before a leadership transfer, and at shutdown. The text is discarded only if its message is deleted, or if
+//! the shard loses the slot's leadership unexpectedly. In the second case, the stored lane still has
+//! `has_unsaved_deltas` set, and the next leader reports it as incomplete.
+
+use super::{Channels, Stream, StreamKey, refuse};
+use crate::ctx::Ctx;
+use crate::error::Refusal;
+use crate::ids::{ChannelKey, SlotId, channel, slot_of};
+use crate::limits;
+use crate::mutants::Mutant;
+use crate::slot::Slots;
+use crate::store::retention::SeqSet;
+use crate::time::Instant;
+use alloc::vec::Vec;
+use wukong_proto::Text;
+
+impl Channels {
+    /// Proposes to save the text of a stream. If the stream has a command in flight, does nothing.
+    pub(super) fn save_stream(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &StreamKey) {
+        let Some(stream) = self.streams.streams.get(key).filter(|stream| stream.in_flight.is_none()) else { return };
+        if !slots.leads(key.0) {
+            return self.remove_stream(ctx, key, &Refusal::Busy);
+        }
+        let command = stream.save_command(ctx);
+        if self.streams.propose(ctx, slots, key, command, None).is_err() && self.streams.is_closed {
+            self.streams.wake_after(ctx, limits::STREAM_RETRY_INTERVAL);
+        }
+    }
+
+    /// Proposes to save the text of all streams in `slot`, before its leadership is transferred. The caller must defer
+    /// new events.
+    ///
+    /// Returns `true` if all text is in the slot's log, from which the next leader gets it. Otherwise the caller must
+    /// call this method again later.
+    pub fn save_slot_streams(&mut self, ctx: &mut Ctx, slots: &mut Slots, slot: SlotId) -> bool {
+        if ctx.has_mutant(Mutant::StreamsNotSavedOnTransfer) {
+            return true;
+        }
+        for key in self.stream_keys(slot, None, |stream| stream.in_flight.is_none()) {
+            self.save_stream(ctx, slots, &key);
+        }
+        let is_saving = |stream: &Stream| stream.in_flight.as_ref().is_some_and(|proposal| proposal.job.is_none());
+        self.stream_keys(slot, None, |stream| !is_saving(stream) || !stream.waiting.is_empty()).is_empty()
+    }
+
+    /// Rejects all further events and saves the text of all streams, because the shard is shutting down.
+    pub fn close_streams(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
+        if core::mem::replace(&mut self.streams.is_closed, true) {
+            return;
+        }
+        self.streams.lookups.cancel(ctx, |_| true);
+        for key in self.streams.streams.keys().cloned().collect::<Vec<_>>() {
+            if ctx.has_mutant(Mutant::StreamsNotSavedOnShutdown) {
+                self.remove_stream(ctx, &key, &Refusal::Busy);
+            }
+            self.save_stream(ctx, slots, &key);
+        }
+    }
+
+    /// Returns `true` if any message has buffered text or an event in flight.
+    #[must_use]
+    pub fn has_streams(&self) -> bool {
+        !self.streams.streams.is_empty()
+    }
+
+    /// Returns the keys of the selected streams in `slot`. `base` restricts the result to one base channel.
+    fn stream_keys(
+        &self,
+        slot: SlotId,
+        base: Option<&ChannelKey>,
+        is_selected: impl Fn(&Stream) -> bool,
+    ) -> Vec<StreamKey> {
+        let first: StreamKey = (slot, base.cloned().unwrap_or_default(), Text::EMPTY, i64::MIN);
+        let streams = self.streams.streams.range(first..);
+        let in_scope = streams.take_while(|(key, _)| key.0 == slot && base.is_none_or(|base| key.1 == *base));
+        in_scope.filter(|(_, stream)| is_selected(stream)).map(|(key, _)| key.clone()).collect()
+    }
+
+    /// Discards the buffered text of a message, and rejects its queued events with `refusal`.
+    pub(super) fn remove_stream(&mut self, ctx: &mut Ctx, key: &StreamKey, refusal: &Refusal) {
+        let Some(stream) = self.streams.streams.remove(key) else { return };
+        self.streams.bytes -= stream.bytes();
+        if let Some(job) = stream.in_flight.and_then(|proposal| proposal.job) {
+            // The command is still in the slot's log, so its outcome is unknown.
+            refuse(ctx, &job, Refusal::Timeout);
+        }
+        stream.waiting.iter().for_each(|job| refuse(ctx, job, refusal.clone()));
+    }
+
+    /// Discards the streams of deleted messages in the log of `log`, in the generations up to `generation`. `seqs` is
+    /// `None` if the whole log was deleted.
+    pub fn remove_deleted_streams(&mut self, ctx: &mut Ctx, log: &ChannelKey, generation: u64, seqs: Option<&SeqSet>) {
+        // A command in flight follows the deletion in the slot's log. It fails there, which also removes its stream.
+        let is_deleted = |stream: &Stream| {
+            let target = &stream.message.target;
+            stream.message.channel == *log
+                && target.generation <= generation
+                && seqs.is_none_or(|seqs| seqs.contains(target.seq))
+                && stream.in_flight.is_none()
+        };
+        for key in self.stream_keys(slot_of(&log.id, ctx.config.slots), Some(&channel::base_key(log)), is_deleted) {
+            self.remove_stream(ctx, &key, &Refusal::MessageGone);
+        }
+    }
+
+    /// Discards the buffered text and fails the pending events of all messages in `slot`. Called when this shard stops
+    /// leading the slot.
+    pub(in crate::channel) fn remove_slot_streams(&mut self, ctx: &mut Ctx, slot: SlotId) {
+        let slot_count = ctx.config.slots;
+        self.streams.lookups.cancel(ctx, |channel| slot_of(&channel.id, slot_count) == slot);
+        self.stream_keys(slot, None, |_| true).iter().for_each(|key| self.remove_stream(ctx, key, &Refusal::Busy));
+    }
+
+    /// Repeats lookups, and periodically releases the streams that are idle or whose message has expired.
+    pub fn on_stream_timer(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
+        self.streams.timer_at = Instant::NEVER;
+        self.retry_lookups(ctx, slots);
+        let now = ctx.now.mono;
+        if self.streams.is_closed || now.since(self.streams.swept_at) >= limits::STREAM_SWEEP_INTERVAL {
+            self.streams.swept_at = now;
+            self.sweep_streams(ctx, slots);
+        }
+        if ctx.has_mutant(Mutant::IdleStreamNotSwept) {
+            return;
+        }
+        if self.has_streams() {
+            self.streams.wake_after(ctx, limits::STREAM_SWEEP_INTERVAL - now.since(self.streams.swept_at));
+        }
+    }
+
+    fn sweep_streams(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
+        let (now, clock, is_closed) = (ctx.now, ctx.age_clock(), self.streams.is_closed);
+        let is_due = |stream: &Stream| {
+            let is_idle = now.mono.since(stream.last_active) >= limits::STREAM_IDLE_TIMEOUT;
+            is_closed || is_idle || clock.has_expired(&stream.message.record)
+        };
+        // The text of an expired message is saved too, because this node's clock may be wrong. Reads hide the text, and
+        // the deletion of the expired message removes it.
+        let due = self.streams.streams.iter().filter(|(_, stream)| is_due(stream)).map(|(key, _)| key.clone());
+        for key in due.collect::<Vec<_>>() {
+            if ctx.has_mutant(Mutant::IdleStreamNotSaved) {
+                self.remove_stream(ctx, &key, &Refusal::Busy);
+            }
+            self.save_stream(ctx, slots, &key);
+        }
+    }
+}

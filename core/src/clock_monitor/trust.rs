@@ -1,0 +1,192 @@
+//! Decides which time a node uses, and whether the node trusts that time. No other module makes this decision.
+//!
+//! The decision has two steps:
+//!
+//! 1. Find the *reference time*. A standalone node takes its system clock. A cluster node takes the time on which a
+//!    majority of the nodes agrees, and has no reference time without such a majority.
+//! 2. Compare the reference time with the steady clock, which has advanced with the monotonic clock since the last
+//!    trusted time. If the reference time is too far ahead, the steady clock does not follow it.
+//!
+//! All times in this module are Unix milliseconds.
+
+use super::peers::{majority_time, system_times};
+use crate::clock::{ClockReading, ClockState, ClockStatus};
+use crate::limits::{CLOCK_DOWNTIME_MAX_MS, CLOCK_JUMP_MAX_MS, CLOCK_OFFSET_MAX_MS, CLOCK_ROUNDING_MS, CLOCK_SLEW_MS};
+use crate::time::{Instant, Now, SteadyClock};
+
+/// The origin of the steady clock's value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// The data directory is new, so there is no value yet.
+    Nothing,
+    /// The value comes from reserved message ids. An older version, which did not check its clock, may have reserved
+    /// them at a wrong time.
+    Unchecked,
+    /// The value is the last trusted time of an earlier process. It does not include the downtime since then.
+    Stored,
+    /// The value was set from a trusted time in this process.
+    Confirmed,
+}
+
+/// The state from which a node derives its clocks.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ClockTrust {
+    /// The steady clock. Meaningless while `origin` is [`Origin::Nothing`].
+    pub steady: SteadyClock,
+    /// The origin of the value of `steady`.
+    pub origin: Origin,
+    /// The wall time at monotonic time 0. `None` on a standalone node, and until the first decision.
+    pub wall_base_ms: Option<i64>,
+    /// The result of the last decision. Before the first one, `jump_ms` is the value that the previous process stored.
+    pub status: ClockStatus,
+}
+
+/// Returns `a - b`.
+const fn difference(a: u64, b: u64) -> i64 {
+    (a as i64).wrapping_sub(b as i64)
+}
+
+impl ClockTrust {
+    /// Decides from the system clock and the current readings of the other nodes. `nodes` is the size of the cluster.
+    pub fn decide(&mut self, system: Now, peers: &[ClockReading], nodes: usize) {
+        let (own_ms, majority, is_cluster) = (system.wall.0, nodes / 2 + 1, nodes > 1);
+        let times = system_times(own_ms, peers);
+        let Some(reference_ms) = majority_time(own_ms, &times, majority) else {
+            return self.decide_without_majority(system, peers, &times, majority);
+        };
+        if is_cluster {
+            self.set_wall(system.mono, reference_ms);
+        }
+        self.follow_peers(system.mono, reference_ms, peers);
+        self.start_steady(system.mono, reference_ms, is_cluster);
+        let lead_ms = reference_ms.saturating_sub(self.steady.at(system.mono));
+        let offset_ms = difference(own_ms, reference_ms);
+        let (state, jump_ms) = if lead_ms > CLOCK_JUMP_MAX_MS {
+            (ClockState::Jumped, lead_ms)
+        } else if offset_ms.unsigned_abs() > CLOCK_OFFSET_MAX_MS {
+            (ClockState::Outlier, 0)
+        } else {
+            (ClockState::Trusted, 0)
+        };
+        self.set_status(ClockStatus { state, offset_ms, jump_ms });
+    }
+
+    /// Sets the steady clock to a trusted time.
+    pub const fn accept(&mut self, mono: Instant, time_ms: u64) {
+        (self.steady, self.origin) = (SteadyClock::new(mono, time_ms), Origin::Confirmed);
+    }
+
+    /// Moves the steady clock a small step toward the wall time. Over hours, the steps absorb a small jump.
+    pub fn slew(&mut self, now: Now) {
+        let steady_ms = self.steady.at(now.mono);
+        let lead_ms = difference(now.wall.0, steady_ms);
+        // A difference of a few milliseconds is noise from reading two clocks.
+        let step_ms = if lead_ms.unsigned_abs() > CLOCK_ROUNDING_MS / 2 { CLOCK_SLEW_MS } else { 0 };
+        let step_ms = step_ms.min(lead_ms.unsigned_abs());
+        if self.origin != Origin::Confirmed || !matches!(self.status.state, ClockState::Trusted | ClockState::Outlier) {
+            return;
+        }
+        if lead_ms >= 0 {
+            self.steady = SteadyClock::new(now.mono, steady_ms + step_ms);
+        } else if step_ms > 0 && !self.steady.is_slowed(now.mono) {
+            self.steady = SteadyClock::slowed(now.mono, steady_ms, step_ms);
+        }
+    }
+
+    /// Aligns the steady clock with those of the other nodes. A node that was down for long therefore needs no
+    /// confirmation, and a restart does not end the suspension after a jump of all clocks.
+    fn follow_peers(&mut self, mono: Instant, reference_ms: u64, peers: &[ClockReading]) {
+        let (steady_ms, is_confirmed) = (self.steady.at(mono), self.origin == Origin::Confirmed);
+        let is_current = |time_ms: u64| time_ms.abs_diff(reference_ms) <= CLOCK_OFFSET_MAX_MS;
+        let confirmed_times = || peers.iter().filter(|peer| peer.is_confirmed).map(|peer| peer.steady_ms);
+        if is_confirmed && is_current(steady_ms) {
+            return;
+        }
+        if confirmed_times().any(is_current) {
+            self.accept(mono, reference_ms);
+        } else if let Some(time_ms) = confirmed_times().max() {
+            if !is_confirmed || time_ms > steady_ms.saturating_add(CLOCK_OFFSET_MAX_MS) {
+                self.accept(mono, time_ms);
+            }
+        } else if !is_confirmed {
+            // All nodes have just started. The latest of their stored times is the best measure of the downtime.
+            let stored_times = peers.iter().filter(|peer| peer.is_set).map(|peer| peer.steady_ms);
+            if let Some(time_ms) = stored_times.filter(|ms| *ms > steady_ms && *ms <= reference_ms).max() {
+                self.steady = SteadyClock::new(mono, time_ms);
+            }
+        }
+    }
+
+    /// Moves the steady clock from the stored time to the reference time, if the downtime is within the limit.
+    /// Otherwise the steady clock continues from the stored time.
+    fn start_steady(&mut self, mono: Instant, reference_ms: u64, is_cluster: bool) {
+        let stored_ms = self.steady.at(mono);
+        let ahead_ms = stored_ms.saturating_sub(reference_ms);
+        // A restart must not end a suspension, so at least half of a recorded jump must have been undone.
+        let downtime_max_ms = match self.status.jump_ms {
+            0 => CLOCK_DOWNTIME_MAX_MS,
+            jump_ms => (jump_ms / 2).clamp(CLOCK_JUMP_MAX_MS, CLOCK_DOWNTIME_MAX_MS),
+        };
+        match self.origin {
+            Origin::Confirmed => {}
+            Origin::Nothing => self.accept(mono, reference_ms),
+            // The downtime is too long. `decide` reports it as a jump.
+            _ if reference_ms > stored_ms.saturating_add(downtime_max_ms) => {}
+            _ if ahead_ms == 0 => self.accept(mono, reference_ms),
+            // The steady clocks of a cluster must agree with each other, even if this one has to go back.
+            Origin::Unchecked if is_cluster => self.accept(mono, reference_ms),
+            _ if is_cluster => self.accept(mono, if ahead_ms > CLOCK_JUMP_MAX_MS { stored_ms } else { reference_ms }),
+            // The system clock is behind the stored time. Run at half speed until the system clock has caught up.
+            _ if ahead_ms <= CLOCK_DOWNTIME_MAX_MS => {
+                (self.steady, self.origin) = (SteadyClock::slowed(mono, stored_ms, ahead_ms), Origin::Confirmed);
+            }
+            // The system clock is far behind, and will probably be corrected.
+            _ => {}
+        }
+    }
+
+    /// Keeps the last confirmed time, or takes that of another node. If there is none, estimates the time. `times` are
+    /// the known system clocks in ascending order.
+    fn decide_without_majority(&mut self, system: Now, peers: &[ClockReading], times: &[u64], majority: usize) {
+        let (mono, earliest_ms, latest_ms) = (system.mono, times[0], times[times.len() - 1]);
+        if self.origin != Origin::Confirmed {
+            if let Some(peer) = peers.iter().find(|peer| peer.is_confirmed) {
+                self.accept(mono, peer.steady_ms);
+                self.set_wall(mono, peer.wall_ms);
+            } else if times.len() >= majority || peers.iter().any(|peer| peer.is_set) {
+                // A timestamp that is too early could get a message deleted, so never choose a clock that is behind the
+                // stored time. Without a usable stored time, choose the latest clock.
+                let stored_ms = self.steady.at(mono);
+                let has_stored_time = self.origin == Origin::Stored
+                    || (self.origin == Origin::Unchecked && stored_ms <= latest_ms.saturating_add(CLOCK_JUMP_MAX_MS));
+                let is_usable = |ms: &u64| has_stored_time && ms.saturating_add(CLOCK_OFFSET_MAX_MS) >= stored_ms;
+                self.set_wall(mono, times.iter().copied().find(is_usable).unwrap_or(latest_ms));
+                if !has_stored_time {
+                    (self.steady, self.origin) = (SteadyClock::new(mono, earliest_ms), Origin::Nothing);
+                }
+            } else if self.status.state == ClockState::Starting {
+                return;
+            }
+        }
+        let offsets = [earliest_ms, latest_ms].map(|time_ms| difference(system.wall.0, time_ms));
+        let offset_ms = offsets.into_iter().max_by_key(|offset| offset.unsigned_abs()).unwrap_or(0);
+        self.set_status(ClockStatus { state: ClockState::Unconfirmed, offset_ms, ..self.status });
+    }
+
+    /// Sets the wall clock, unless the change is only noise.
+    fn set_wall(&mut self, mono: Instant, time_ms: u64) {
+        let base_ms = difference(time_ms, mono.millis());
+        if self.wall_base_ms.is_none_or(|old_ms| old_ms.abs_diff(base_ms) > CLOCK_ROUNDING_MS / 2) {
+            self.wall_base_ms = Some(base_ms);
+        }
+    }
+
+    /// Sets the status, unless the change is only noise.
+    fn set_status(&mut self, status: ClockStatus) {
+        let old = self.status;
+        let change_ms = old.offset_ms.abs_diff(status.offset_ms).max(old.jump_ms.abs_diff(status.jump_ms));
+        if old.state != status.state || change_ms > CLOCK_ROUNDING_MS / 2 {
+            self.status = status;
+        }
+    }
+}

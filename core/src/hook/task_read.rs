@@ -1,0 +1,81 @@
+//! Turns a hook task into *items* (hook events).
+//!
+//! A task holds no content. It refers to messages, and its items are built from a read of their channel. Deleted and
+//! expired messages yield no item. Deliveries, replays and the API for dead letters all use this module, so none of
+//! them can reveal such a message.
+
+use super::offline;
+use crate::api::hooks::HookItem;
+use crate::config::FeedConfig;
+use crate::ctx::Ctx;
+use crate::error::Refusal;
+use crate::ids::{ChannelKey, FeedKind};
+use crate::shard_msg::{MessageQuery, ReadKind, ReadResponse};
+use crate::store::Record;
+use crate::store::hooks::{EndedStream, HookTask, TaskSubject};
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+
+/// Returns the channel and the kind of the read for the positions `from..=to` of `task`, or `None` if the task needs no
+/// read. A read of the kind [`ReadKind::Message`] must include the message's events.
+pub fn task_read(task: &HookTask, from: u64, to: u64) -> Option<(ChannelKey, ReadKind)> {
+    match &task.subject {
+        TaskSubject::Log { channel, generation, .. } => {
+            Some((channel.clone(), ReadKind::Log { generation: *generation, from, to }))
+        }
+        TaskSubject::Stream(stream) => {
+            // In a task of an older server version, which has no seq, the message id was not verified.
+            let message_id = if stream.seq == 0 { 0 } else { stream.message_id };
+            let (client_msg_no, from_uid) = (stream.client_msg_no.clone(), stream.from_uid.clone());
+            let query = MessageQuery { client_msg_no, from_uid, message_id, is_exact: false };
+            Some((stream.channel.clone(), ReadKind::Message(Box::new(query))))
+        }
+        TaskSubject::Status { .. } => None,
+    }
+}
+
+/// Returns `true` if a response to [`task_read`] is final. A lookup whose message is gone, or can no longer be
+/// identified, has a final response without messages.
+pub fn is_final(response: &ReadResponse) -> bool {
+    matches!(response.result, Ok(()) | Err(Refusal::MessageGone | Refusal::Invalid(_)))
+}
+
+/// Builds the items of `task`, each with its position. `response` is the result of [`task_read`], or is empty if the
+/// task needs no read.
+pub fn task_items(
+    ctx: &Ctx,
+    config: &FeedConfig,
+    task: &HookTask,
+    response: ReadResponse,
+) -> VecDeque<(u64, HookItem)> {
+    let ReadResponse { records, events, .. } = response;
+    let mut items = VecDeque::with_capacity(records.len());
+    let records = records.into_iter().filter(|record| !ctx.age_clock().has_expired(record));
+    match &task.subject {
+        TaskSubject::Log { channel, generation, offline } => {
+            items.extend(records.filter_map(|record| match task.feed.kind {
+                FeedKind::Offline => Some((record.seq, offline::build_item(ctx, config, channel, &record, offline)?)),
+                _ => config.accepts_record(&record).then(|| {
+                    (record.seq, HookItem::Stored { channel: channel.clone(), generation: *generation, record })
+                }),
+            }));
+        }
+        TaskSubject::Status { uid, lines } => {
+            let to_item = |line| HookItem::Status { uid: uid.clone(), line };
+            items.extend((task.delivered_to + 1..).zip(lines.iter().copied().map(to_item)));
+        }
+        TaskSubject::Stream(stream) => items.extend(records.filter_map(|record: Record| {
+            let lanes = &events.get(&record.message_id)?.lanes;
+            let lane = lanes.iter().find(|lane| lane.key == stream.event_key && lane.status.is_terminal())?;
+            let ended = EndedStream { snapshot: lane.snapshot.clone(), ..(**stream).clone() };
+            Some((task.pending_to, HookItem::Stream(Box::new(ended))))
+        })),
+    }
+    items
+}
+
+/// Returns `true` if `item` contains a message that has expired.
+pub(super) fn is_expired(ctx: &Ctx, item: &HookItem) -> bool {
+    let (HookItem::Stored { record, .. } | HookItem::Offline { record, .. }) = item else { return false };
+    ctx.age_clock().has_expired(record)
+}

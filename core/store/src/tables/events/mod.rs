@@ -1,0 +1,403 @@
+//! Slot commands that store and remove message events (semantics 7.4). [`crate::events`] defines the rows.
+//!
+//! An *event* updates a message after it was sent, for example by streaming text into it. The *producer* is the client
+//! or backend that sends the events. The events of a message are grouped into *lanes*. A *delta* event appends to the
+//! content of a lane, and a *snapshot* holds the lane's whole content. The *seq* of an event is its number among the
+//! stored events of its message.
+//!
+//! Deltas are not written to the slot log. The leader of the channel's slot accumulates them in memory. Before the
+//! leader acknowledges the first delta of a lane, it commits a command that marks the lane as having unsaved deltas. A
+//! new leader can therefore distinguish a lane whose deltas were lost from a lane that never had any.
+
+mod reduce;
+
+use super::command::{ApplyResult, Outcome, ReadRows};
+use super::hooks::StreamHookParams;
+use crate::events::{Lane, LaneStatus, MessageEvents, StreamSession, get_delta_ids, put_delta_ids};
+use crate::hooks::{get_vec, put_vec};
+use crate::keys::{self, table};
+use crate::retention::Deletions;
+use crate::rows::{
+    Assignment, CorruptRow, RowFormat, RowReader, get_channel, put_bytes32, put_channel, put_text, put_u64,
+};
+use alloc::boxed::Box;
+use alloc::vec;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use wukong_base::ids::{ChannelKey, SlotId, channel};
+use wukong_proto::Text;
+
+/// The key of the reserved lane for the event that finishes a message. This lane has no other events.
+pub const FINISH_LANE: &str = "__finish__";
+
+/// A slot command for message events.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum EventCommand {
+    /// Stores an event, marks a lane as open on its first delta, or saves buffered text. The type number on disk is 90.
+    /// Older versions wrote 43, or 69 if the event has `hook_params`.
+    Append(Box<AppendEvent>),
+    /// Registers the sender of a message in a person or agent channel, so that events for the message may omit
+    /// `from_uid`. The type number on disk is 68.
+    Register {
+        /// The channel, with the id that the sender used.
+        channel: ChannelKey,
+        /// The id that the sender gave the message.
+        client_msg_no: Text,
+        /// The uid of the sender and the id of the message.
+        session: StreamSession,
+    },
+    /// Deletes event rows and stream sessions that the deletion of a message does not cover, such as those of a deleted
+    /// channel. The type number on disk is 91.
+    Purge {
+        /// The keys of the rows without the slot id. Each starts with [`table::EVENTS`] or [`table::STREAM`].
+        keys: Vec<Bytes>,
+        /// Event rows of a later channel generation than this one are kept.
+        up_to_generation: u64,
+    },
+}
+
+/// The stored message that an event belongs to.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EventTarget {
+    /// The generation of the channel's log.
+    pub generation: u64,
+    /// The seq of the message in that log.
+    pub seq: u64,
+    /// The id of the message.
+    pub message_id: i64,
+    /// The uid of the sender of the message.
+    pub from_uid: Text,
+    /// Whether this is the oldest remaining message with its `client_msg_no`. A legacy row that names no message
+    /// belongs to that message.
+    pub is_oldest: bool,
+}
+
+/// Content that replaces the stored snapshot of a lane.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LaneContent {
+    /// The `event_key` of the lane.
+    pub lane: Text,
+    /// The content as JSON text.
+    pub snapshot: Bytes,
+    /// `true` if the producer supplied the whole content, and `false` if the server accumulated it from deltas.
+    pub from_producer: bool,
+    /// The new value of [`Lane::delta_ids`]. If empty, the stored value is kept.
+    pub delta_ids: Vec<u64>,
+}
+
+/// An event to apply to a message. For a delta, the command only marks the lane as open and does not contain the
+/// delta's content.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AppendEvent {
+    /// The channel whose log holds the message.
+    pub channel: ChannelKey,
+    /// The message. `None` in the log entries of older versions, which identify a legacy row by `client_msg_no`.
+    pub target: Option<EventTarget>,
+    /// The id that the sender gave the message.
+    pub client_msg_no: Text,
+    /// The `event_key` of the target lane.
+    pub lane: Text,
+    /// The producer's id of the event, used to detect duplicates within the lane.
+    pub event_id: Text,
+    /// The type of the event, such as `stream.close`.
+    pub event_type: Text,
+    /// The `visibility` field of the event, copied to the lane.
+    pub visibility: Text,
+    /// The time of the event in Unix milliseconds.
+    pub occurred_at: i64,
+    /// The effect of the event on the lane.
+    pub change: LaneChange,
+    /// The content to store with the event, at most one item per lane.
+    pub snapshots: Vec<LaneContent>,
+    /// The parameters for the hook tasks (pending notifications, such as webhook calls) that report each lane that this
+    /// event ends. `None` enqueues no tasks. The same log entry ends the lanes and writes the tasks, so a crash cannot
+    /// lose the tasks.
+    pub hook_params: Option<StreamHookParams>,
+    /// The [`MessageEvents::message_id`] of a legacy row. Always 0 if `target` is set.
+    pub restricted_message_id: u64,
+}
+
+/// The effect of an event on its lane.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum LaneChange {
+    /// Marks the lane as open with unsaved deltas. Used for a delta whose lane has no text in the leader's memory, and
+    /// for a delta that makes its lane private.
+    Open,
+    /// Records the event as the most recent one of the lane, with no other effect.
+    #[default]
+    RecordOnly,
+    /// Replaces the content of the lane with its entry in [`AppendEvent::snapshots`].
+    Snapshot,
+    /// Ends the lane.
+    End {
+        /// The new status. It must be terminal.
+        status: LaneStatus,
+        /// The producer's reason code.
+        reason: u8,
+        /// The producer's error message. May be empty.
+        error: Text,
+    },
+    /// Closes every lane that has not ended, and marks the message as complete.
+    Finish,
+    /// Stores [`AppendEvent::snapshots`], because the leader is about to drop its buffered text. This is not an event
+    /// of the producer, so it gets no seq.
+    Save,
+}
+
+/// The result of applying an event.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EventOutcome {
+    /// Whether the event was applied, and if not, why.
+    pub result: EventResult,
+    /// The state of the event's lane.
+    pub lane: Lane,
+    /// The key of each lane of the message, with the size of its stored snapshot in bytes.
+    pub lane_bytes: Vec<(Text, usize)>,
+}
+
+/// Whether an event was applied. Only [`EventResult::Applied`] changes the stored row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum EventResult {
+    /// The event was stored.
+    Applied,
+    /// The event is a duplicate, or its lane has already ended. For a duplicate, the returned lane has the seq of the
+    /// original event.
+    Unchanged,
+    /// The event needs deltas that were lost. Only the log entries of older versions have this result.
+    DeltasLost,
+    /// The event would exceed the message's limit on lanes or on snapshot bytes.
+    Full,
+    /// The message or its channel was deleted.
+    MessageGone,
+}
+
+impl LaneChange {
+    fn put(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Open => out.push(0),
+            Self::RecordOnly => out.push(1),
+            Self::Snapshot => out.push(2),
+            Self::Finish => out.push(3),
+            Self::Save => out.push(4),
+            Self::End { status, reason, error } => {
+                // The tag is 4 plus the status, which gives 6, 7 or 8 for the terminal statuses.
+                out.extend_from_slice(&[4 + *status as u8, *reason]);
+                put_text(out, error);
+            }
+        }
+    }
+
+    fn get(r: &mut RowReader) -> Result<Self, CorruptRow> {
+        let status = match r.u8()? {
+            0 => return Ok(Self::Open),
+            1 => return Ok(Self::RecordOnly),
+            2 => return Ok(Self::Snapshot),
+            3 => return Ok(Self::Finish),
+            4 => return Ok(Self::Save),
+            6 => LaneStatus::Closed,
+            7 => LaneStatus::Error,
+            8 => LaneStatus::Cancelled,
+            _ => return Err(CorruptRow),
+        };
+        Ok(Self::End { status, reason: r.u8()?, error: r.text()? })
+    }
+}
+
+impl EventCommand {
+    /// Returns the command's type number on disk.
+    pub(super) const fn kind(&self) -> u16 {
+        match self {
+            Self::Append(e) if e.target.is_some() => 90,
+            Self::Append(e) if e.hook_params.is_some() => 69,
+            Self::Append(_) => 43,
+            Self::Register { .. } => 68,
+            Self::Purge { .. } => 91,
+        }
+    }
+
+    pub(super) fn put(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Append(e) => e.put(out),
+            Self::Register { channel, client_msg_no, session } => {
+                put_channel(channel, out);
+                put_text(out, client_msg_no);
+                session.encode_body(out);
+            }
+            Self::Purge { keys, up_to_generation } => {
+                put_vec(keys, out, |key, out| put_text(out, key));
+                put_u64(*up_to_generation, out);
+            }
+        }
+    }
+
+    pub(super) fn get(kind: u16, r: &mut RowReader) -> Result<Self, CorruptRow> {
+        let purged_key = |r: &mut RowReader| {
+            let key = Bytes::from(r.bytes16()?);
+            if matches!(key.first(), Some(&(table::EVENTS | table::STREAM))) { Ok(key) } else { Err(CorruptRow) }
+        };
+        Ok(match kind {
+            43 | 69 | 90 => Self::Append(Box::new(AppendEvent::get(kind, r)?)),
+            68 => Self::Register {
+                channel: get_channel(r)?,
+                client_msg_no: r.text()?,
+                session: StreamSession::decode_body(r)?,
+            },
+            91 => Self::Purge { keys: get_vec(r, purged_key)?, up_to_generation: r.u64()? },
+            _ => return Err(CorruptRow),
+        })
+    }
+
+    pub(super) fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
+        match self {
+            Self::Append(e) => e.read_keys(slot),
+            Self::Register { channel, client_msg_no, .. } => vec![keys::stream(slot, channel, client_msg_no)],
+            Self::Purge { keys, .. } => {
+                keys.iter().map(|key| [&slot.0.to_be_bytes()[..], &key[..]].concat().into()).collect()
+            }
+        }
+    }
+
+    pub(super) fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+        match self {
+            Self::Append(e) => e.apply(slot, index, rows),
+            Self::Register { session, .. } => {
+                // A corrupt session row is overwritten instead of stopping the slot.
+                let first = rows[0].as_ref().and_then(|r| StreamSession::decode(r).ok());
+                let session = first.map_or_else(|| session.clone(), |first| first.merge(session));
+                Ok(ApplyResult::done(vec![(self.read_keys(slot).remove(0), Some(session.to_bytes()))]))
+            }
+            Self::Purge { up_to_generation, .. } => {
+                let is_kept = |key: &Bytes, row: &Bytes| {
+                    key.get(2) == Some(&table::EVENTS)
+                        && MessageEvents::decode(row).is_ok_and(|events| events.generation > *up_to_generation)
+                };
+                let read = self.read_keys(slot).into_iter().zip(rows);
+                let purged = read.filter(|(key, row)| row.as_ref().is_some_and(|row| !is_kept(key, row)));
+                let mut written: Vec<_> = purged.map(|(key, _)| (key, None)).collect();
+                written.sort_unstable();
+                written.dedup();
+                Ok(ApplyResult::done(written))
+            }
+        }
+    }
+}
+
+impl AppendEvent {
+    fn put(&self, out: &mut Vec<u8>) {
+        if let Some(target) = &self.target {
+            [target.generation, target.seq, target.message_id as u64].into_iter().for_each(|n| put_u64(n, out));
+            put_text(out, &target.from_uid);
+            out.extend_from_slice(&[u8::from(target.is_oldest), u8::from(self.hook_params.is_some())]);
+        }
+        put_channel(&self.channel, out);
+        for text in [&self.client_msg_no, &self.lane, &self.event_id, &self.event_type, &self.visibility] {
+            put_text(out, text);
+        }
+        out.extend_from_slice(&self.occurred_at.to_be_bytes());
+        self.change.put(out);
+        out.push(u8::try_from(self.snapshots.len()).expect("too many lane snapshots for one command (maximum 255)"));
+        for content in &self.snapshots {
+            put_text(out, &content.lane);
+            put_bytes32(out, &content.snapshot);
+            if self.target.is_some() {
+                out.push(u8::from(content.from_producer));
+                put_delta_ids(&content.delta_ids, out);
+            }
+        }
+        self.hook_params.iter().for_each(|hook_params| hook_params.put(out));
+        // The field is omitted when it is 0. See `RowReader::optional`.
+        if self.restricted_message_id != 0 {
+            put_u64(self.restricted_message_id, out);
+        }
+    }
+
+    fn get(kind: u16, r: &mut RowReader) -> Result<Self, CorruptRow> {
+        let (mut target, mut has_hook_params) = (None, kind == 69);
+        if kind == 90 {
+            let (generation, seq, message_id) = (r.u64()?, r.u64()?, r.u64()? as i64);
+            target = Some(EventTarget { generation, seq, message_id, from_uid: r.text()?, is_oldest: r.flag()? });
+            has_hook_params = r.flag()?;
+        }
+        let content = |r: &mut RowReader| -> Result<LaneContent, CorruptRow> {
+            let (lane, snapshot) = (r.text()?, r.bytes32()?);
+            let (from_producer, delta_ids) = if kind == 90 { (r.flag()?, get_delta_ids(r)?) } else { (false, vec![]) };
+            Ok(LaneContent { lane, snapshot, from_producer, delta_ids })
+        };
+        Ok(Self {
+            target,
+            channel: get_channel(r)?,
+            client_msg_no: r.text()?,
+            lane: r.text()?,
+            event_id: r.text()?,
+            event_type: r.text()?,
+            visibility: r.text()?,
+            occurred_at: r.u64()? as i64,
+            change: LaneChange::get(r)?,
+            snapshots: (0..r.u8()?).map(|_| content(r)).collect::<Result<_, _>>()?,
+            hook_params: has_hook_params.then(|| StreamHookParams::get(r)).transpose()?,
+            restricted_message_id: r.optional(RowReader::u64)?,
+        })
+    }
+
+    /// Returns the key of the row to write. With a `target`, the keys of the legacy row, the channel's assignment and
+    /// the log's deletions follow.
+    fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
+        let Some(target) = &self.target else {
+            return vec![keys::legacy_events(slot, &self.channel, &self.client_msg_no)];
+        };
+        vec![
+            keys::events(slot, &self.channel, target.seq),
+            keys::legacy_events(slot, &channel::base_key(&self.channel), &self.client_msg_no),
+            keys::assignment(slot, &self.channel),
+            keys::deletions(slot, target.generation),
+        ]
+    }
+
+    /// Returns the current events of the message, and whether they come from a legacy row that must be moved. Returns
+    /// `None` if the message or its channel is deleted.
+    ///
+    /// Deletions are entries of the same log and remove the row. Because of this check, no event can write it again.
+    fn current_events(&self, rows: &ReadRows) -> Result<Option<(MessageEvents, bool)>, CorruptRow> {
+        let decode = |at: usize| rows[at].as_ref().map(MessageEvents::decode).transpose();
+        let Some(target) = &self.target else {
+            let mut events = decode(0)?.unwrap_or_default();
+            if events.message_id == 0 {
+                events.message_id = self.restricted_message_id;
+            }
+            return Ok(Some((events, false)));
+        };
+        let assignment = rows[2].as_ref().map(Assignment::decode).transpose()?;
+        let deletions = rows[3].as_ref().map(Deletions::decode).transpose()?;
+        if assignment.is_none_or(|a| a.generation != target.generation || a.deleted)
+            || deletions.is_some_and(|deletions| deletions.seqs.contains(target.seq))
+        {
+            return Ok(None);
+        }
+        let message_id = target.message_id as u64;
+        let own = decode(0)?.filter(|events| events.message_id == message_id);
+        let is_owned = |e: &MessageEvents| e.message_id == message_id || (e.message_id == 0 && target.is_oldest);
+        let legacy = if own.is_none() { decode(1)?.filter(is_owned) } else { None };
+        let (is_moved, generation, from_uid) = (legacy.is_some(), target.generation, target.from_uid.clone());
+        Ok(Some((MessageEvents { message_id, generation, from_uid, ..own.or(legacy).unwrap_or_default() }, is_moved)))
+    }
+
+    fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+        let mut applied = ApplyResult::done(Vec::new());
+        let mut outcome = EventOutcome { result: EventResult::MessageGone, lane: Lane::default(), lane_bytes: vec![] };
+        if let Some((mut events, is_moved)) = self.current_events(rows)? {
+            let previous_seq = events.last_seq;
+            (outcome.result, outcome.lane) = self.reduce(&mut events);
+            outcome.lane_bytes = events.lanes.iter().map(|lane| (lane.key.clone(), lane.snapshot.len())).collect();
+            if outcome.result == EventResult::Applied {
+                if let Some(hook_params) = &self.hook_params {
+                    applied = hook_params.apply((slot, index), self, previous_seq, &events);
+                }
+                let keys = self.read_keys(slot);
+                applied.written.push((keys[0].clone(), Some(events.to_bytes())));
+                applied.written.extend(is_moved.then(|| (keys[1].clone(), None)));
+            }
+        }
+        Ok(ApplyResult { outcome: Outcome::Event(Box::new(outcome)), ..applied })
+    }
+}

@@ -1,0 +1,65 @@
+//! Tests that a deleted message reaches neither hook receivers nor clients from another node than the one that deleted
+//! it (semantics 6.9.4).
+
+use super::Cluster;
+use super::leases::{call_all, slot_leader};
+use crate::support::SECOND;
+use wukong_core::api::hooks::HookResult;
+use wukong_core::api::retention::{Deletion, RetentionRequest, RetentionResponse, Selection};
+use wukong_core::api::{ApiRequest, ApiResponse};
+use wukong_core::config::FeedConfig;
+use wukong_core::ids::channel::compose;
+use wukong_core::ids::{ChannelKey, FeedKind, Receiver, SlotId};
+use wukong_core::{Input, limits};
+
+/// Starts three nodes with one slot, and returns the cluster and the slot's leader.
+fn start(feeds: Vec<FeedConfig>) -> (Cluster, usize) {
+    let mut c = Cluster::with_config(3, 1, |config| config.hooks.feeds = feeds);
+    c.advance(7 * SECOND);
+    let leader = slot_leader(&c, SlotId(0)).expect("the slot must have a leader");
+    (c, leader)
+}
+
+fn delete_first_message(c: &mut Cluster, node: usize) {
+    let chat = ChannelKey { id: compose("alice", "bob"), kind: 1 };
+    let mut deletion = Deletion::new(chat, Selection::Range { from: 1, to: 1 });
+    while !deletion.is_done() {
+        let request = ApiRequest::Retention(Box::new(RetentionRequest::Delete(deletion)));
+        let Some(ApiResponse::Retention(response)) = call_all(c, node, vec![request]).pop() else { panic!() };
+        let RetentionResponse::Delete(next) = *response else { panic!("{response:?}") };
+        deletion = next;
+    }
+    assert_eq!(deletion.count, 1);
+}
+
+#[test]
+fn stalled_former_leader_does_not_send_deleted_message_to_hook_receiver() {
+    let (mut c, old) = start(vec![FeedConfig::new(Receiver::WEBHOOK, FeedKind::Stored)]);
+    c.log_in(old, 1, "alice");
+    c.send_acked(old, 1, "bob", "secret");
+    c.advance(SECOND);
+    let (shard, id, _) = c.node(old).hook_calls.pop_front().expect("the leader must call the receiver");
+    c.node(old).feed_and_run(shard, Input::HookCompleted { id, result: HookResult::Unavailable("down".into()) });
+    // The leader stalls while it holds the message for a retry.
+    c.freeze(old);
+    let mut stalled = c.nodes[old].take().expect("the node must be running");
+    c.advance(10 * SECOND);
+    let new = slot_leader(&c, SlotId(0)).expect("the other nodes must elect a leader");
+    delete_first_message(&mut c, new);
+    stalled.advance(11 * SECOND);
+    assert_eq!(stalled.hook_calls.len(), 0);
+}
+
+#[test]
+fn other_node_does_not_resend_deleted_message() {
+    let (mut c, leader) = start(Vec::new());
+    let other = (leader + 1) % 3;
+    c.log_in(leader, 1, "alice");
+    c.log_in(other, 2, "bob");
+    ["deleted", "kept"].into_iter().for_each(|msg_no| _ = c.send_acked(leader, 1, "bob", msg_no));
+    c.advance(SECOND);
+    assert_eq!(c.node(other).take_recvs(2), [(1, false), (2, false)]);
+    delete_first_message(&mut c, leader);
+    c.advance((limits::RECV_RETRY_INTERVAL.as_secs() + 1) * SECOND);
+    assert_eq!(c.node(other).take_recvs(2), [(2, true)]);
+}

@@ -1,0 +1,93 @@
+//! Moves the end of each restored channel forward, so that new messages get seqs that no client has seen.
+//!
+//! The skipped seqs look like deleted messages whose rows were pruned: they are in the channel's [`Deletions`] row, and
+//! the log has no rows for them. Reads, unread counts and replication need no other knowledge of a restore, and the
+//! cost per channel does not depend on the size of the skip.
+
+use crate::Result;
+use crate::restore_info::RestoreInfo;
+use crate::rows::Row;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use wukong_api::ids::{ChannelKey, ChannelNo, Position, SlotId};
+use wukong_api::store::retention::{Deletions, SeqSet};
+use wukong_api::store::rows::{ChannelHead, Counter, RowFormat};
+use wukong_api::store::{Family, Record, keys};
+use wukong_storage::BulkDb;
+
+/// Reads and decodes one row. Returns `None` if the row does not exist.
+pub fn read_row<T: RowFormat>(db: &BulkDb, family: Family, key: Bytes) -> Result<Option<T>> {
+    db.get(family, &key)?.map(|value| Row { family, key, value: value.into() }.decode()).transpose()
+}
+
+/// Returns the rows that make the log of `channel` skip the seqs that `info` specifies, or no rows if there is nothing
+/// to skip. The caller must write the rows atomically with an assignment that has `has_deletions` set.
+pub fn skip_rows(
+    db: &BulkDb,
+    (slot, channel, generation): (SlotId, &ChannelKey, u64),
+    info: &RestoreInfo,
+) -> Result<Vec<Row>> {
+    let (head_key, deletions_key) = (keys::head(slot, channel), keys::deletions(slot, generation));
+    let mut rows = Vec::new();
+    let (mut head, count) = match read_row::<ChannelHead>(db, Family::Raft, head_key.clone())? {
+        Some(head) => (head, info.seq_skip),
+        // The channel had no log yet, so it starts like a channel that is created after the restore. This applies even
+        // if this restore skips nothing, because the channel's `Deletions` row may list the seqs of an earlier skip.
+        None => (
+            ChannelHead { channel_no: ChannelNo(generation), generation, ..ChannelHead::default() },
+            info.history().skipped_seqs,
+        ),
+    };
+    if count == 0 {
+        return Ok(rows);
+    }
+    if db.get(Family::Raft, &keys::dirty(slot, channel))?.is_some() {
+        commit_tail(db, slot, &mut head, &mut rows)?;
+    }
+    let (last_seq, end) = (head.end.index, head.end.index.saturating_add(count));
+    let skipped = SeqSet::from_iter(std::iter::once(last_seq + 1..end.saturating_add(1)));
+    if head.distributed < last_seq {
+        // The first leader redelivers the remaining messages, which records their hook events. It must then advance
+        // `distributed` over the skipped seqs too, so it needs an entry at their end.
+        let mut value = Vec::new();
+        Record::tombstone(end, head.end.epoch).encode(&mut value);
+        let key = Bytes::copy_from_slice(&keys::log(slot, head.channel_no, end));
+        rows.push(Row { family: Family::Log, key, value: value.into() });
+    } else {
+        head.distributed = end;
+        rows.push(Row { family: Family::Raft, key: keys::pruned(slot, generation), value: skipped.to_bytes() });
+    }
+    (head.end, head.hw) = (Position { index: end, ..head.end }, end);
+    rows.push(Row { family: Family::Raft, key: head_key, value: head.to_bytes() });
+    let mut deletions = read_row(db, Family::Meta, deletions_key.clone())?.unwrap_or_else(|| Deletions::empty(channel));
+    deletions.seqs = deletions.seqs.union(&skipped);
+    rows.push(Row { family: Family::Meta, key: deletions_key, value: deletions.to_bytes() });
+    Ok(rows)
+}
+
+/// Updates `head` with the entries above its high watermark, and adds the rows that hold the last seq of their senders.
+///
+/// A server does this when it loads a dirty channel, but it reads only entries above the high watermark, which the skip
+/// raises. All replicas restore the same entries, so the entries count as committed.
+fn commit_tail(db: &BulkDb, slot: SlotId, head: &mut ChannelHead, rows: &mut Vec<Row>) -> Result<()> {
+    let channel_no = head.channel_no;
+    let (from, to) = (keys::log(slot, channel_no, head.hw + 1), keys::log(slot, channel_no, u64::MAX));
+    let (mut senders, mut result) = (BTreeMap::new(), Ok(()));
+    db.snapshot().scan(Family::Log, (&from, &to), false, |key, value| {
+        let row = Row { family: Family::Log, key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value) };
+        let Some(record) = keys::parse_log_seq(key).and_then(|seq| Record::decode(seq, &row.value).ok()) else {
+            result = Err(row.corruption_error());
+            return false;
+        };
+        head.end.index = head.end.index.max(record.seq);
+        if record.expire > 0 {
+            head.expiring_to = head.expiring_to.max(record.seq);
+        }
+        if !record.is_tombstone() {
+            senders.insert(keys::sender(slot, channel_no, &record.from_uid), Counter { value: record.seq });
+        }
+        true
+    })?;
+    rows.extend(senders.into_iter().map(|(key, seq)| Row { family: Family::Index, key, value: seq.to_bytes() }));
+    result
+}

@@ -1,0 +1,229 @@
+//! The list of console sessions that were signed out.
+//!
+//! Each node stores its own list. A sign-out succeeds when a majority of the nodes has stored it, and a session is
+//! valid only if a majority confirms that it is not revoked. These two majorities have a node in common, so a sign-out
+//! also applies at a node that was down. A node that has lost its list confirms no session that is older than its new
+//! list.
+
+use super::limits::REVOKED_SESSIONS_MAX;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use tokio::task::JoinSet;
+use wukong_net::cluster::Cluster;
+use wukong_net::rpc::Rpc;
+use wukong_storage::file;
+use wukong_util::clock::wall_ms;
+use wukong_util::sync::lock;
+
+/// The name of the state file in the data directory.
+const FILE: &str = "CONSOLE";
+
+/// The claims of a session token (RFC 7519) that identify the session.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SessionId {
+    /// The name of the account.
+    pub username: String,
+    /// The time of the login in Unix seconds.
+    pub iat: u64,
+    /// The time of the login in Unix milliseconds. 0 in the tokens of older versions.
+    #[serde(default)]
+    pub iat_ms: u64,
+    /// A unique random string.
+    pub jti: String,
+}
+
+impl SessionId {
+    /// Creates the ID of a session that starts now.
+    ///
+    /// # Errors
+    /// Fails if the operating system provides no random numbers.
+    pub fn new(username: &str) -> Result<Self, String> {
+        let iat_ms = wall_ms();
+        Ok(Self { username: username.to_owned(), iat: iat_ms / 1_000, iat_ms, jti: random_token()? })
+    }
+}
+
+/// The node RPCs about console sessions. The response to each is a [`SessionState`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum SessionRpc {
+    /// Requests the state of a session.
+    CheckSession(SessionId),
+    /// Revokes a session durably.
+    RevokeSession(SessionId),
+}
+
+impl Rpc for SessionRpc {}
+
+/// The state of a session, according to one node or to a majority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SessionState {
+    /// The session was not signed out.
+    Active,
+    /// The session was signed out.
+    Revoked,
+    /// The session is older than the list, so its sign-out may have been lost.
+    Unknown,
+}
+
+/// The content of [`FILE`].
+#[derive(Clone, Serialize, Deserialize)]
+struct StoredState {
+    /// The generated signing secret, which a standalone node uses unless `jwt.secret` is set.
+    secret: String,
+    /// The revoked sessions by account name, each as `(iat, jti)`. The sets are limited in size. Each account has its
+    /// own set, so that one account cannot evict the entries of another.
+    ended: BTreeMap<String, BTreeSet<(u64, String)>>,
+    /// The time at which the list was created, in Unix milliseconds. 0 in the files of older versions.
+    #[serde(default)]
+    since_ms: u64,
+}
+
+/// The revoked sessions that one node knows.
+pub struct Revocations {
+    dir: PathBuf,
+    stored: Mutex<StoredState>,
+    /// Serializes writes to the file. This is a separate lock, so that a check never waits for the disk.
+    write_lock: Mutex<()>,
+}
+
+fn random_token() -> Result<String, String> {
+    let mut bytes = [0; 32];
+    getrandom::fill(&mut bytes).map_err(|e| format!("failed to get random bytes from the operating system: {e}"))?;
+    Ok(BASE64.encode(bytes))
+}
+
+fn read_state(dir: &Path) -> Result<Option<StoredState>, String> {
+    let text = file::read_checksummed(&dir.join(FILE)).map_err(|e| e.to_string())?;
+    text.map(|text| serde_json::from_str(&text).map_err(|e| e.to_string())).transpose()
+}
+
+fn write_state(dir: &Path, stored: &StoredState) -> Result<(), String> {
+    let text = file::append_checksum(&format!("{}\n", serde_json::json!(stored)));
+    file::write_atomic(dir, FILE, text.as_bytes()).map_err(|e| e.to_string())
+}
+
+impl Revocations {
+    /// Loads the list from `dir`. If the file is missing or unreadable, creates a new list.
+    ///
+    /// # Errors
+    /// Fails if the new list cannot be stored.
+    pub fn open(dir: &Path) -> Result<Arc<Self>, String> {
+        let loaded = read_state(dir).unwrap_or_else(|error| {
+            tracing::warn!(%error, "replacing the unreadable list of console sign-outs; sessions may end");
+            None
+        });
+        let stored = match loaded {
+            Some(stored) => stored,
+            None => {
+                let new = StoredState { secret: random_token()?, ended: BTreeMap::new(), since_ms: wall_ms() };
+                write_state(dir, &new)?;
+                new
+            }
+        };
+        Ok(Arc::new(Self { dir: dir.to_owned(), stored: Mutex::new(stored), write_lock: Mutex::default() }))
+    }
+
+    /// Returns the random secret that was generated with the list.
+    #[must_use]
+    pub fn generated_secret(&self) -> String {
+        lock(&self.stored).secret.clone()
+    }
+
+    /// Returns the state of a session according to this node alone.
+    #[must_use]
+    pub fn local_state(&self, session: &SessionId) -> SessionState {
+        let (id, mut stored) = ((session.iat, session.jti.clone()), lock(&self.stored));
+        // If the list was created while the clock was ahead, new sessions must work after the clock is corrected.
+        stored.since_ms = stored.since_ms.min(wall_ms());
+        // A full set may have dropped older entries, so all sessions older than its first entry count as revoked.
+        let is_revoked = stored.ended.get(&session.username).is_some_and(|revoked| {
+            revoked.contains(&id) || (revoked.len() >= REVOKED_SESSIONS_MAX && Some(&id) < revoked.first())
+        });
+        match is_revoked {
+            true => SessionState::Revoked,
+            false if session.iat_ms < stored.since_ms => SessionState::Unknown,
+            false => SessionState::Active,
+        }
+    }
+
+    /// Adds a session to the list and writes the file. Blocks on disk I/O.
+    fn store(&self, session: SessionId) -> Result<SessionState, String> {
+        let _write_guard = lock(&self.write_lock);
+        let mut stored = lock(&self.stored);
+        let revoked = stored.ended.entry(session.username).or_default();
+        revoked.insert((session.iat, session.jti));
+        if revoked.len() > REVOKED_SESSIONS_MAX {
+            revoked.pop_first();
+        }
+        let copy = stored.clone();
+        drop(stored);
+        write_state(&self.dir, &copy).map(|()| SessionState::Revoked)
+    }
+
+    /// Executes a request on this node.
+    ///
+    /// # Errors
+    /// Fails if a revocation cannot be stored.
+    pub async fn handle(self: Arc<Self>, request: SessionRpc) -> Result<SessionState, String> {
+        match request {
+            SessionRpc::CheckSession(session) => Ok(self.local_state(&session)),
+            SessionRpc::RevokeSession(session) => {
+                tokio::task::spawn_blocking(move || self.store(session)).await.map_err(|e| e.to_string())?
+            }
+        }
+    }
+
+    /// Sends `request` to all linked nodes. Returns their pending responses, and the size of a majority.
+    fn call_others(cluster: Option<&Arc<Cluster>>, request: &SessionRpc) -> (JoinSet<Option<SessionState>>, usize) {
+        let mut calls = JoinSet::new();
+        let Some(cluster) = cluster else { return (calls, 1) };
+        for link in cluster.links() {
+            let (cluster, request) = (cluster.clone(), request.clone());
+            calls.spawn(async move { cluster.call(link.node, &request).await.ok() });
+        }
+        (calls, cluster.nodes().len() / 2 + 1)
+    }
+
+    /// Returns the state of a session according to a majority of the nodes, or `None` if no majority responds. Does not
+    /// wait for the other nodes once a majority has confirmed the session.
+    pub async fn check(&self, cluster: Option<&Arc<Cluster>>, session: &SessionId) -> Option<SessionState> {
+        let (mut calls, majority) = Self::call_others(cluster, &SessionRpc::CheckSession(session.clone()));
+        let mut states = vec![self.local_state(session)];
+        loop {
+            if states.contains(&SessionState::Revoked) {
+                return Some(SessionState::Revoked);
+            }
+            if states.iter().filter(|state| **state == SessionState::Active).count() >= majority {
+                return Some(SessionState::Active);
+            }
+            match calls.join_next().await {
+                Some(response) => states.extend(response.ok().flatten()),
+                None => return (states.len() >= majority).then_some(SessionState::Unknown),
+            }
+        }
+    }
+
+    /// Revokes a session on all nodes that respond.
+    ///
+    /// # Errors
+    /// Fails unless a majority of the nodes has stored the revocation.
+    pub async fn revoke(self: Arc<Self>, cluster: Option<&Arc<Cluster>>, session: SessionId) -> Result<(), String> {
+        let request = SessionRpc::RevokeSession(session);
+        let (calls, majority) = Self::call_others(cluster, &request);
+        let local = self.handle(request).await;
+        let stored = usize::from(local.is_ok()) + calls.join_all().await.into_iter().flatten().count();
+        if stored >= majority {
+            return Ok(());
+        }
+        Err(local.err().unwrap_or_else(|| {
+            format!(
+                "the sign-out is stored on {stored} of the required {majority} nodes, so other nodes may still accept \
+                 the session; sign out again when they are reachable, or change the password"
+            )
+        }))
+    }
+}

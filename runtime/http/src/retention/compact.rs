@@ -1,0 +1,91 @@
+//! Removes deleted content from the files of this node (docs/operations/retention.md).
+//!
+//! Deleted content can remain in three kinds of places, and a compaction handles them in this order:
+//!
+//! 1. Rows that still exist: the entries of the slots' Raft logs, and the hook tasks of older server versions.
+//! 2. Removed rows in the WAL, SST and blob files.
+//! 3. The files of the search index.
+
+use super::{Retention, UNEXPECTED_RESPONSE, limits};
+use serde::Serialize;
+use tokio::time::sleep;
+use wukong_api::api::retention::{RetentionRequest, RetentionResponse};
+use wukong_api::error::Refusal;
+use wukong_api::ids::SlotId;
+use wukong_net::shards::refusal_text;
+use wukong_storage::CompactionSummary;
+
+/// The result of a compaction of one node.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(crate) struct CompactionReport {
+    /// The size of the database before and after the compaction.
+    #[serde(flatten)]
+    sizes: CompactionSummary,
+    /// The number of channel logs that still had rows of deleted messages when the database was compacted. If it is not
+    /// 0, these messages are still in the files, and the compaction must be repeated later.
+    unpruned: u64,
+}
+
+impl Retention {
+    /// Compacts this node's slot logs, database and search index.
+    pub(crate) async fn compact(&self) -> Result<CompactionReport, Refusal> {
+        // Compact the database even if a slot has no leader, because the operator may need the disk space.
+        let truncated = self.truncate_slot_logs().await;
+        // This node has now applied all earlier deletions, even if it was down, so the count includes them.
+        let unpruned = self.count_unpruned().await?;
+        let completion = self.storage.upgrade().ok_or(Refusal::Busy)?.compact();
+        let sizes = completion.await.map_err(|_| Refusal::Busy)?.map_err(|error| Refusal::Invalid(error.into()))?;
+        truncated.map_err(|(slot, error)| {
+            let message = format!(
+                "the database was compacted, but the log of slot {slot} may still contain deleted text: {}; \
+                 repeat the request when the cluster is healthy and this node has caught up",
+                refusal_text(error)
+            );
+            Refusal::Invalid(message.into())
+        })?;
+        self.prune_index(true).await.map(|()| CompactionReport { sizes, unpruned })
+    }
+
+    /// Removes from this node's slot logs all entries that the leaders had applied when this function was called.
+    /// Returns the first slot that fails, with its error.
+    async fn truncate_slot_logs(&self) -> Result<(), (SlotId, Refusal)> {
+        let mut targets = Vec::new();
+        for slot in (0..self.slots).map(SlotId) {
+            targets.push((slot, self.prepare_slot(slot).await.map_err(|error| (slot, error))?));
+        }
+        // Give the other replicas time to receive these entries. Otherwise they would need a snapshot.
+        sleep(limits::RETRY_DELAY).await;
+        for (slot, up_to) in targets {
+            self.truncate_slot_log(slot, up_to).await.map_err(|error| (slot, error))?;
+        }
+        Ok(())
+    }
+
+    /// Removes the stream text of older server versions from the slot's hook tables. Returns the index of the last
+    /// entry that the slot's leader has applied.
+    async fn prepare_slot(&self, slot: SlotId) -> Result<u64, Refusal> {
+        let mut after = None;
+        loop {
+            let response = self.call_retention(RetentionRequest::RemoveStreamText { slot, after }).await?;
+            let RetentionResponse::RemoveStreamText { next } = response else { return Err(UNEXPECTED_RESPONSE) };
+            after = next;
+            if after.is_none() {
+                break;
+            }
+        }
+        let response = self.call_retention(RetentionRequest::AppliedIndex { slot }).await?;
+        if let RetentionResponse::AppliedIndex(index) = response { Ok(index) } else { Err(UNEXPECTED_RESPONSE) }
+    }
+
+    /// Waits until this node has applied the entries of `slot` up to `up_to`, and removes them from its log.
+    async fn truncate_slot_log(&self, slot: SlotId, up_to: u64) -> Result<(), Refusal> {
+        for _ in 0..limits::TRUNCATE_ATTEMPTS_MAX {
+            let response = self.call_retention(RetentionRequest::TruncateLog { slot, up_to }).await?;
+            if response == (RetentionResponse::TruncateLog { is_done: true }) {
+                return Ok(());
+            }
+            sleep(limits::RETRY_DELAY).await;
+        }
+        Err(Refusal::invalid("the slot is behind its leader or is transferring a snapshot"))
+    }
+}

@@ -1,0 +1,148 @@
+//! The routes of the access matrix, and their requests.
+
+use super::channel_body;
+use serde_json::{Value, json};
+use wukong_tests::support::{Api, HttpResponse};
+
+/// The routes that take a uid, but that read and delete no messages on that user's behalf. They manage the user or the
+/// user's connections, or they are tools for operators.
+pub const UNRELATED_ROUTES: [&str; 15] = [
+    "POST /message/syncack",
+    "POST /user/erase",
+    "GET /user/devices",
+    "GET /user/membership",
+    "POST /user/token",
+    "POST /user/device_quit",
+    "GET /route",
+    "GET /timeline",
+    "GET /connz",
+    "POST /conn/kick",
+    "POST /conn/remove",
+    "GET /plugin/bind",
+    "POST /plugin/bind",
+    "POST /plugin/unbind",
+    "POST /user/update_plugin_no",
+];
+
+/// The effect of a request, which determines its expected result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// Changes the user's cursors.
+    MovesCursor,
+    /// Reads the ordinary and the restricted message of the named channel.
+    ReadsAll,
+    /// Looks up the ordinary message.
+    ReadsOrdinary,
+    /// Looks up the restricted message.
+    ReadsRestricted,
+    /// Reads the last visible message.
+    ReadsLast,
+    /// Reads the last seq.
+    ReadsLastSeq,
+    /// Reads the stream text of the ordinary message.
+    ReadsStream,
+    /// Reads the command channel of the named channel.
+    ReadsCommandChannel,
+    /// Reads the messages of all of the user's conversations.
+    ListsMessages,
+    /// Lists the channels of the user's conversations.
+    ListsChannels,
+    /// Reads the user's pending commands.
+    ListsCommands,
+    /// Searches for the message with this label.
+    Searches(&'static str),
+    /// Counts the messages that a deletion would remove.
+    Deletes,
+    /// Reads or changes the channel's retention rule, or counts what an erasure would remove.
+    Administers,
+}
+
+/// One request of the matrix.
+pub struct Route {
+    /// The method and the path.
+    pub path: &'static str,
+    /// The name of the field that holds the user.
+    user_field: &'static str,
+    /// The effect of the request.
+    pub effect: Effect,
+    /// The other fields, as JSON.
+    fields: &'static str,
+}
+
+const fn route(path: &'static str, user_field: &'static str, effect: Effect, fields: &'static str) -> Route {
+    Route { path, user_field, effect, fields }
+}
+
+/// The requests in the order in which they run. The cursor changes come first, so that the later requests show whether
+/// they gave access to anyone. `/conversations/delete` hides messages, so it comes last.
+pub const ROUTES: [Route; 25] = [
+    route("POST /conversations/clearUnread", "uid", Effect::MovesCursor, "{}"),
+    route("POST /conversations/setUnread", "uid", Effect::MovesCursor, r#"{"unread":5}"#),
+    route("POST /channel/messagesync", "login_uid", Effect::ReadsAll, "{}"),
+    route("POST /channel/messagesync", "login_uid", Effect::ReadsCommandChannel, "{}"),
+    route("POST /channel/messagesyncbatch", "login_uid", Effect::ReadsAll, "{}"),
+    route("POST /messages", "login_uid", Effect::ReadsAll, r#"{"message_seqs":[1,2]}"#),
+    route("POST /messages", "login_uid", Effect::ReadsCommandChannel, r#"{"client_msg_nos":["command"]}"#),
+    route("POST /message", "login_uid", Effect::ReadsOrdinary, r#"{"client_msg_no":"ordinary"}"#),
+    route("GET /message/byclientmsgno", "login_uid", Effect::ReadsRestricted, r#"{"client_msg_no":"restricted"}"#),
+    route("GET /channel/last_message", "login_uid", Effect::ReadsLast, "{}"),
+    route("GET /channel/max_message_seq", "login_uid", Effect::ReadsLastSeq, "{}"),
+    route("POST /message/eventsync", "login_uid", Effect::ReadsStream, r#"{"client_msg_no":"ordinary"}"#),
+    route("POST /conversation/syncByChannels", "uid", Effect::ReadsAll, "{}"),
+    route("POST /conversation/sync", "uid", Effect::ListsMessages, r#"{"msg_count":5}"#),
+    route("POST /conversation/channels", "uid", Effect::ListsChannels, "{}"),
+    route("GET /user/channels", "uid", Effect::ListsChannels, "{}"),
+    route("POST /message/sync", "uid", Effect::ListsCommands, "{}"),
+    route("POST /message/search", "uid", Effect::Searches("restricted"), "{}"),
+    route("POST /plugins/wk.plugin.search/usersearch", "uid", Effect::Searches("ordinary"), r#"{"channel_id":""}"#),
+    route("POST /message/delete", "login_uid", Effect::Deletes, r#"{"to_seq":2,"dry_run":true}"#),
+    route("POST /channel/erase", "login_uid", Effect::Administers, r#"{"dry_run":true}"#),
+    route("GET /retention", "login_uid", Effect::Administers, "{}"),
+    route("POST /retention", "login_uid", Effect::Administers, r#"{"max_count":1000}"#),
+    route("POST /retention/remove", "login_uid", Effect::Administers, "{}"),
+    route("POST /conversations/delete", "uid", Effect::MovesCursor, "{}"),
+];
+
+impl Route {
+    /// Returns whether the request names a channel, as opposed to covering all of the user's channels.
+    pub fn names_channel(&self) -> bool {
+        use Effect::{ListsChannels, ListsCommands, ListsMessages, Searches};
+        !matches!(self.effect, ListsMessages | ListsChannels | ListsCommands | Searches("ordinary"))
+    }
+
+    /// Returns whether the route accepts `uid` at all. Only routes with `login_uid` can act as the backend, and some of
+    /// them require the field.
+    pub fn accepts(&self, uid: &str, channel_type: u8) -> bool {
+        let requires_field = self.path.contains("messagesync")
+            || (channel_type == 1
+                && ["POST /messages", "POST /message", "GET /channel/last_message"].contains(&self.path));
+        match uid {
+            "" => self.user_field == "login_uid" && !requires_field,
+            "____system" => self.user_field == "login_uid",
+            _ => true,
+        }
+    }
+
+    /// Makes the request for `uid`. `keyword` is the search text, or empty if the request is not a search.
+    pub fn call(&self, api: &Api, uid: &str, (id, kind): (&str, u8), keyword: &str) -> HttpResponse {
+        let id = if self.effect == Effect::ReadsCommandChannel { format!("{id}____cmd") } else { id.to_owned() };
+        let mut body = channel_body(&id, kind, serde_json::from_str(self.fields).expect("invalid JSON"));
+        let (method, path) = self.path.split_once(' ').expect("expected a method and a path");
+        match path {
+            "/channel/messagesyncbatch" => body = json!({"items": [body]}),
+            "/conversation/syncByChannels" => body = json!({"channels": [body]}),
+            _ if !keyword.is_empty() => body["keyword"] = json!(keyword),
+            _ => {}
+        }
+        body[self.user_field] = json!(uid);
+        if method == "POST" {
+            return api.post(path, &body);
+        }
+        let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), |text| text.replace('|', "%7C"));
+        let fields = body.as_object().expect("expected an object").iter();
+        api.get(&format!(
+            "{path}?{}",
+            fields.map(|(name, v)| format!("{name}={}", text(v))).collect::<Vec<_>>().join("&")
+        ))
+    }
+}

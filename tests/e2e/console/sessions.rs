@@ -1,0 +1,54 @@
+//! Tests that console sessions and sign-outs apply at every node.
+
+use super::access::{ACCOUNTS, new_session, request_status};
+use std::fs;
+use wukong_tests::support::pages::with_console;
+use wukong_tests::support::{Cluster, Server, wait_until};
+
+fn status(server: &Server, session: &str) -> u16 {
+    request_status(server, session, "GET", "/manager/session")
+}
+
+fn corrupt_sign_outs(server: &Server) {
+    fs::write(server.data_dir().join("CONSOLE"), "corrupt").unwrap();
+}
+
+#[test]
+fn session_and_sign_out_apply_at_every_node_including_one_that_was_down() {
+    let mut cluster = Cluster::start(&with_console().env("WK_AUTH_USERS", ACCOUNTS));
+    let [active, ended] = [(); 2].map(|()| new_session(&cluster.nodes[0], "rita", "reads"));
+    assert!(cluster.nodes.iter().all(|node| status(node, &ended) == 200));
+    cluster.nodes[2].kill9();
+    assert_eq!(request_status(&cluster.nodes[1], &ended, "POST", "/manager/logout"), 200);
+    // Afterward, only the second node knows the sign-out.
+    cluster.nodes[0].kill9();
+    corrupt_sign_outs(&cluster.nodes[0]);
+    cluster.launch();
+    for node in &cluster.nodes {
+        assert_eq!([&active, &ended].map(|session| status(node, session)), [200, 401]);
+    }
+
+    cluster.nodes[1].kill9();
+    assert_eq!(status(&cluster.nodes[2], &ended), 401, "a node that lost its list must not confirm the session");
+    cluster.nodes[0].kill9();
+    let alone = &cluster.nodes[2];
+    assert_eq!(status(alone, &ended), 503);
+    wait_until("a login at the isolated node to work", || status(alone, &new_session(alone, "rita", "reads")) == 200);
+    let isolated = new_session(alone, "rita", "reads");
+    assert_eq!(request_status(alone, &isolated, "POST", "/manager/logout"), 503, "one node is not a majority");
+    assert_eq!(status(alone, &isolated), 401);
+}
+
+#[test]
+fn losing_the_list_of_sign_outs_ends_all_sessions() {
+    let mut server = Server::start(with_console().env("WK_AUTH_USERS", ACCOUNTS).env("WK_JWT_SECRET", "fixed"));
+    let remove: fn(&Server) = |server| fs::remove_file(server.data_dir().join("CONSOLE")).unwrap();
+    for lose in [corrupt_sign_outs, remove] {
+        let session = new_session(&server, "rita", "reads");
+        assert_eq!(status(&server, &session), 200);
+        assert_eq!(request_status(&server, &session, "POST", "/manager/logout"), 200);
+        lose(&server);
+        server.restart();
+        assert_eq!(status(&server, &session), 401);
+    }
+}
