@@ -242,6 +242,8 @@ fn dry_run_is_honored_or_rejected() {
         ("/retention/run", in_group(KEPT, json!({}))),
         ("/retention/run?dry_run=true", json!({})),
         ("/retention/compact", json!({"dry_run": true})),
+        ("/cluster/confirm_clock", json!({"dry_run": true})),
+        ("/hooks/test", json!({"dry_run": true})),
         ("/channel/erase?dry_run=1", in_group(KEPT, json!({}))),
         ("/channel/delete", in_group(KEPT, json!({"dry_run": true}))),
         ("/channel/subscriber_remove_all", in_group(KEPT, json!({"dryRun": 1}))),

@@ -58,6 +58,8 @@ enum ReadStage {
         own_last_seq: u64,
         /// The lowest seq of the requested range.
         first_seq: u64,
+        /// All messages up to this seq are deleted.
+        deleted_to: u64,
     },
     /// Loads the last message. If that message has expired, the read continues with the earlier ones, down to seq
     /// `from`.
@@ -242,7 +244,7 @@ impl Channels {
             }
         };
         match range {
-            Some(range) => self.read_seq_range(ctx, job, (slot, channel_no), last_seq, range),
+            Some(range) => self.read_seq_range(ctx, job, (slot, channel_no), last_seq, range, deleted.prefix_end()),
             None => respond(ctx, &job, ReadResponse { last: last_seq, ..empty_response(Ok(())) }),
         }
     }
@@ -255,6 +257,7 @@ impl Channels {
         (slot, channel_no): (SlotId, ChannelNo),
         last_seq: u64,
         (lo, hi, reverse): (u64, u64, bool),
+        deleted_to: u64,
     ) {
         let (limit, bytes_max, viewer) = match &job.kind {
             ReadKind::Window { limit, bytes, .. } => (*limit, *bytes, None),
@@ -279,7 +282,7 @@ impl Channels {
         self.start_stage(
             ctx,
             job,
-            ReadStage::Rows { channel_no, last_seq, limit, own_last_seq, first_seq: lo },
+            ReadStage::Rows { channel_no, last_seq, limit, own_last_seq, first_seq: lo, deleted_to },
             queries,
         );
     }
@@ -486,7 +489,7 @@ impl Channels {
             ReadStage::Messages { channel_no, .. } => {
                 self.on_messages_loaded(ctx, job, (slot, channel_no), stage, results)
             }
-            ReadStage::Rows { channel_no, last_seq, limit, own_last_seq, first_seq } => {
+            ReadStage::Rows { channel_no, last_seq, limit, own_last_seq, first_seq, deleted_to } => {
                 let viewer = match &job.kind {
                     ReadKind::Newest { .. } => Some((&job.viewer, own_last_seq)),
                     _ => None,
@@ -508,9 +511,10 @@ impl Channels {
                             (slot, channel_no),
                             last_seq,
                             (first_seq, response.scanned.0 - 1, true),
+                            deleted_to,
                         );
                     }
-                    Some(response) => self.finish_read(ctx, slots, job, response),
+                    Some(response) => self.finish_read(ctx, slots, job, ReadResponse { deleted_to, ..response }),
                     None => respond(ctx, &job, empty_response(Err(Refusal::Store(StoreFault::Corrupt)))),
                 }
             }
@@ -577,7 +581,7 @@ impl Channels {
         let clock = ctx.mutate(Mutant::ExpiredServed, clock, AgeClock::ZERO);
         match decode_points(results, &[last_seq], last_seq, clock) {
             Some(response) if response.records.is_empty() && from < last_seq => {
-                self.read_seq_range(ctx, job, (slot, channel_no), last_seq, (from, last_seq - 1, true));
+                self.read_seq_range(ctx, job, (slot, channel_no), last_seq, (from, last_seq - 1, true), 0);
             }
             Some(response) => respond(ctx, &job, keep_last_record(response)),
             None => respond(ctx, &job, empty_response(Err(Refusal::Store(StoreFault::Corrupt)))),

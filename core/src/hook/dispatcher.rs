@@ -219,7 +219,7 @@ impl HookDispatcher {
             }
             if self.needs_system_accounts(ctx) {
                 ctx.wait_for_lease(RunKey::Feeds);
-            } else if self.may_miss_deletions(ctx, slots) {
+            } else if self.may_have_outdated_items(ctx, slots) {
                 next_run_at = next_run_at.min(now + limits::LEASE_RENEW_INTERVAL);
             } else {
                 next_run_at =
@@ -247,12 +247,14 @@ impl HookDispatcher {
         is_needed && (ctx.system_uids.is_none() || !ctx.check_system_lease())
     }
 
-    /// Returns whether the feed must wait because this shard may have been deposed. A new leader could have deleted
-    /// messages that this feed holds in memory. By the time that leader acknowledges the deletion, this function
-    /// returns `true`.
-    fn may_miss_deletions(&self, ctx: &Ctx, slots: &Slots) -> bool {
+    /// Returns whether the feed must wait because it cannot tell which of its messages are expired or deleted.
+    ///
+    /// No message counts as expired until the node's clock is set. And if this shard was deposed, a new leader could
+    /// have deleted messages that this feed holds in memory. By the time that leader acknowledges the deletion, this
+    /// function returns `true`.
+    fn may_have_outdated_items(&self, ctx: &Ctx, slots: &Slots) -> bool {
         let has_messages = self.config.feed.kind != FeedKind::Status && !self.tasks.by_id.is_empty();
-        has_messages && !ctx.config.is_standalone() && slots.may_be_deposed(ctx)
+        has_messages && (!ctx.clock.is_set() || !ctx.config.is_standalone() && slots.may_be_deposed(ctx))
     }
 
     /// Returns the time at which the oldest call in flight times out, or `NEVER` if there is no call.

@@ -21,6 +21,10 @@ impl<M: SimStateMachine> World<M> {
         self.nodes[n].has_ignored_wall_clock |=
             has_jumped && matches!(status.state, ClockState::Unconfirmed | ClockState::Jumped);
         self.nodes[n].has_been_unconfirmed |= status.state == ClockState::Unconfirmed;
+        if from == ClockState::Starting && self.nodes.len() == 1 && self.nodes[n].clock.offset_ms() != 0 {
+            let stored = self.nodes[n].storage.disk.row(Family::Raft, &keys::singleton(NODE_SLOT, table::CLOCK));
+            self.nodes[n].has_started_with_wrong_time |= stored.is_none();
+        }
         match (from, status.state) {
             (ClockState::Starting, ClockState::Jumped) => self.coverage.hit("clock jump detected at startup"),
             (_, ClockState::Jumped) => self.coverage.hit("clock jump detected while running"),
@@ -40,7 +44,7 @@ impl<M: SimStateMachine> World<M> {
     pub(super) fn check_stored_times(&mut self, n: usize, batch: &WriteBatch) {
         for write in batch.iter() {
             let Write::Put { family: Family::Raft, key, value } = write else { continue };
-            if key[..2] != NODE_SLOT.0.to_be_bytes() || !self.scenario.has_only_detectable_jumps() {
+            if key[..2] != NODE_SLOT.0.to_be_bytes() || !self.has_only_detectable_jumps() {
                 continue;
             }
             let row = Bytes::copy_from_slice(value);
@@ -60,14 +64,14 @@ impl<M: SimStateMachine> World<M> {
     ///
     /// This is not so if a node has restarted after a jump that cannot be told from downtime or from the true time.
     pub(super) fn must_delete_by_true_age(&self) -> bool {
-        self.scenario.has_only_detectable_jumps() || self.restarted_node_count() == 0
+        self.has_only_detectable_jumps() || self.restarted_node_count() == 0
     }
 
     /// Returns `true` if a message may be hidden only once its lifetime has truly ended. Besides detectable jumps, this
     /// requires a process that has measured the whole run.
     pub(super) fn must_hide_by_true_age(&self) -> bool {
         let has_measured_run = self.restarted_node_count() <= self.nodes.len() / 2;
-        !self.has_any_clock_jumped() || (self.scenario.has_only_detectable_jumps() && has_measured_run)
+        !self.has_any_clock_jumped() || (self.has_only_detectable_jumps() && has_measured_run)
     }
 
     /// Returns `true` if every message that is old enough must be deleted without an operator and within the run.
@@ -75,7 +79,11 @@ impl<M: SimStateMachine> World<M> {
         let is_corrected = self.nodes.iter().all(|node| node.clock.offset_ms() == 0);
         // A standalone node keeps the messages that it stamped with a wrong date for some days longer.
         let is_exact = self.nodes.len() > 1 || !self.has_any_clock_jumped();
-        self.scenario.has_only_detectable_jumps() && is_corrected && is_exact
+        self.has_only_detectable_jumps() && is_corrected && is_exact
+    }
+
+    fn has_only_detectable_jumps(&self) -> bool {
+        self.scenario.has_only_detectable_jumps() && !self.nodes.iter().any(|node| node.has_started_with_wrong_time)
     }
 
     fn has_any_clock_jumped(&self) -> bool {

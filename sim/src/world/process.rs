@@ -156,6 +156,8 @@ pub struct Node<M> {
     pub(super) has_ignored_wall_clock: bool,
     /// Whether the node's clock has ever been in the state `Unconfirmed`, even if no clock had jumped.
     pub(super) has_been_unconfirmed: bool,
+    /// Whether a standalone node has started with a wrong clock and without a stored time, which it cannot detect.
+    pub(super) has_started_with_wrong_time: bool,
     /// The host's disk and storage thread.
     pub storage: Storage,
     /// The running process, or the previous one while the node is down.
@@ -180,6 +182,7 @@ impl<M> Node<M> {
             clock: Clock::new(drift),
             has_ignored_wall_clock: false,
             has_been_unconfirmed: false,
+            has_started_with_wrong_time: false,
             storage: Storage::default(),
             process: Process::default(),
             armed_crash: None,

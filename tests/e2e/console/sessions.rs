@@ -31,12 +31,14 @@ fn session_and_sign_out_apply_at_every_node_including_one_that_was_down() {
     cluster.nodes[1].kill9();
     assert_eq!(status(&cluster.nodes[2], &ended), 401, "a node that lost its list must not confirm the session");
     cluster.nodes[0].kill9();
-    let alone = &cluster.nodes[2];
-    assert_eq!(status(alone, &ended), 503);
-    wait_until("a login at the isolated node to work", || status(alone, &new_session(alone, "rita", "reads")) == 200);
-    let isolated = new_session(alone, "rita", "reads");
-    assert_eq!(request_status(alone, &isolated, "POST", "/manager/logout"), 503, "one node is not a majority");
-    assert_eq!(status(alone, &isolated), 401);
+    let isolated_node = &cluster.nodes[2];
+    assert_eq!(status(isolated_node, &ended), 503);
+    wait_until("a login at the isolated node to work", || {
+        status(isolated_node, &new_session(isolated_node, "rita", "reads")) == 200
+    });
+    let isolated = new_session(isolated_node, "rita", "reads");
+    assert_eq!(request_status(isolated_node, &isolated, "POST", "/manager/logout"), 503, "one node is not a majority");
+    assert_eq!(status(isolated_node, &isolated), 401);
 }
 
 #[test]

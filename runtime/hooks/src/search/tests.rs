@@ -108,12 +108,15 @@ fn matches_in_foreign_channel_do_not_add_to_query_cost() {
         let texts = ["needle", "nee", "dl", "l"];
         Vec::from_iter(["small", "large"].iter().flat_map(|id| texts.map(|t| pages_read(&db, &[*id], &query(t), 30))))
     };
-    let alone = costs();
+    let without_foreign = costs();
     for batch in 0..5 {
         fill(&db, "foreign", batch * 4_000 + 1..=(batch + 1) * 4_000, "needle");
     }
     let with_foreign = costs();
-    assert!(alone.iter().zip(&with_foreign).all(|(a, b)| *b <= 3 * a), "{alone:?} became {with_foreign:?}");
+    assert!(
+        without_foreign.iter().zip(&with_foreign).all(|(a, b)| *b <= 3 * a),
+        "{without_foreign:?} became {with_foreign:?}"
+    );
 }
 
 #[test]

@@ -127,6 +127,11 @@ impl<'a> Fields<'a> {
         Ok(fields)
     }
 
+    /// Checks the body of a request for a route that has no fields. Fails if it asks for a dry run.
+    pub fn reject_dry_run(body: &'a [u8]) -> Result<(), HttpError> {
+        if body.trim_ascii_start().starts_with(b"{") { Self::parse(body).map(drop) } else { Ok(()) }
+    }
+
     /// Parses the body of a request that cannot be undone. `allowed` holds the lists of the route's fields.
     ///
     /// # Errors

@@ -1,9 +1,10 @@
 //! Reports the status of the node's clock, and lets an operator confirm a forward jump (docs/operations/clocks.md).
 
 use super::stats::collect_shard_metrics;
-use super::{Api, HandlerResult, HttpError, call_shard, response, unexpected_response};
+use super::{Api, Fields, HandlerResult, HttpError, call_shard, response, unexpected_response};
 use crate::metrics::Metric;
 use axum::extract::State;
+use bytes::Bytes;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -64,7 +65,8 @@ async fn request_status(api: &Api, confirm: bool) -> Result<ClockStatus, HttpErr
 
 /// Handles `POST /cluster/confirm_clock`: accepts a forward jump of the clock, and responds when that is durable. The
 /// other nodes of a cluster follow this node.
-pub(super) async fn confirm(State(api): State<Arc<Api>>) -> HandlerResult {
+pub(super) async fn confirm(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
+    Fields::reject_dry_run(&body)?;
     let deadline = Instant::now() + CALL_TIMEOUT;
     let before = request_status(&api, true).await?;
     if matches!(before.state, ClockState::Starting | ClockState::Outlier | ClockState::Unconfirmed) {

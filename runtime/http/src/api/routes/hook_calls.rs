@@ -2,8 +2,9 @@
 //! receiver is a webhook, a plugin or the search index.
 
 use super::rpc::ApiRpc;
-use super::{Api, HandlerResult, RouteTable, response};
+use super::{Api, Fields, HandlerResult, RouteTable, response};
 use axum::extract::State;
+use bytes::Bytes;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use wukong_hooks::CallRecord;
@@ -43,7 +44,8 @@ async fn list(State(api): State<Arc<Api>>) -> HandlerResult {
 }
 
 /// Handles `POST /hooks/test`: sends a test event to each webhook and returns the results.
-async fn test_webhooks(State(api): State<Arc<Api>>) -> HandlerResult {
+async fn test_webhooks(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
+    Fields::reject_dry_run(&body)?;
     let calls = match &api.hooks.hub {
         Some(hub) => hub.test_webhooks().await,
         None => Vec::new(),

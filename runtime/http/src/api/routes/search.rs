@@ -51,7 +51,8 @@ async fn status(State(api): State<Arc<Api>>) -> HandlerResult {
 }
 
 /// Handles `POST /search/rebuild`: starts a rebuild of the search index.
-async fn rebuild(State(api): State<Arc<Api>>) -> HandlerResult {
+async fn rebuild(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
+    Fields::reject_dry_run(&body)?;
     search(&api)?.rebuild().await?;
     Ok(response::ok())
 }
