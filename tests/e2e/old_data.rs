@@ -13,7 +13,7 @@ use wukong_tests::support::ports::Port;
 use wukong_tests::support::{Api, Cluster, Options, Server, TIMEOUT, TempDir, wait_for, wait_until};
 
 /// Names of the subdirectories of `tests/fixtures`, one per version.
-const VERSIONS: [&str; 1] = ["65439d4"];
+const VERSIONS: [&str; 2] = ["65439d4", "29c70e3"];
 
 #[test]
 fn old_standalone_directory_opens_and_serves() {

@@ -49,7 +49,7 @@ fn example_plugin_filters_counts_and_streams_reply() {
     for chunk in ["You ", "said: ", "oh ***"] {
         assert_eq!(ann.next_event("stream.delta")["delta"], chunk);
     }
-    assert_eq!(ann.next_event("stream.close")["snapshot"]["text"], "You said: oh ***");
+    assert_eq!(ann.next_event("stream.close")["snapshot"], json!(null), "an ending does not repeat the text");
     wait_until("both messages", || w.api.get("/plugins/wk.plugin.example/count").json() == json!({"stored": 2}));
 
     let args = format!("chat --uid alice --to helper --history 0 --linger 60 --addr {}", w.server.tcp());
@@ -178,7 +178,10 @@ fn plugin_can_call_server_api() {
     call("/stream/write", json!({"2": stream[0], "7": "half"}), "1");
     assert_eq!(cid.next_event("stream.delta")["delta"], "half");
     assert_eq!(cid.send_to_bob("crash"), 15);
-    assert_eq!(cid.next_event("stream.error")["snapshot"]["text"], "half");
+    assert_eq!(cid.next_event("stream.error")["error"], "the plugin ended");
+    let history = json!({"login_uid": "cid", "channel_id": "bot", "channel_type": 1, "event_summary_mode": "full"});
+    let page = w.api.post("/channel/messagesync", &history).json();
+    assert_eq!(page["messages"][0]["event_meta"]["events"][0]["snapshot"]["text"], "half");
 }
 
 #[test]
