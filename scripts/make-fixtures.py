@@ -241,7 +241,7 @@ def finish(binary, folder, size, expected, output):
     subprocess.run(["cp", "-a", folder, copy], check=True)
     with Deployment(binary, copy, size) as deployment:
         if (copy / "repository").exists():
-            deployment.run("restore", "repository", "--data-dir=node1")
+            deployment.run("restore", "repository", "--data-dir=node1", "--seq-skip=0")
         deployment.start()
         expected = {**expected, "reads": record_reads(deployment)}
     (folder / "expected.json").write_text(json.dumps(expected, indent=1) + "\n")
