@@ -96,11 +96,11 @@ fmt-check:
 
 clippy:
 	cargo clippy $(LOCKED) --workspace --all-targets -- -D warnings
-	@# The server as `make run` builds it: without mutants, and without the features that only tests enable.
+	@# The server as `make run` builds it: without the features that only tests enable.
 	cargo clippy $(LOCKED) -p wukong-runtime -- -D warnings
 
 tidy: ## check the repository rules (tests/tidy)
-	$(CARGO_TEST) -q --test tidy
+	$(CARGO_TEST) -q --test tidy --test anchors
 
 doc: ## build the API documentation in target/doc; warnings are errors
 	RUSTDOCFLAGS="-D warnings" cargo doc $(LOCKED) --workspace --no-deps --lib --document-private-items
@@ -126,7 +126,7 @@ smoke: ## test with a published SDK, a browser, plugins and strace (needs Node a
 # Some slow tests are load tests, which need an optimized server and most of the machine.
 test-slow: server ## run the ignored tests outside tests/external against the release server
 	WUKONGIM_BIN="$(TARGET)/release/wukongim" RUST_TEST_THREADS=2 \
-		$(CARGO_TEST) --no-fail-fast --lib --test '[!e]*' --test e2e -- --ignored --skip chaos:: $(ARGS)
+		$(CARGO_TEST) --no-fail-fast --lib --test '[!e]*' --test e2e -- --ignored --skip chaos:: --skip raft_mutants:: $(ARGS)
 
 test-external: ## run all tests against other software (needs Node, Python, Go and micromamba)
 	@scripts/setup.sh external
@@ -141,7 +141,7 @@ test-cluster: server ## run the compatibility and SDK tests on three nodes while
 		--include-ignored $(or $(ARGS),compat:: sdk::)
 
 test-properties: compilers ## run the property tests with another seed: make test-properties FIRST_SEED=7
-	PROPTEST_RNG_SEED=$(FIRST_SEED) $(CARGO_TEST) --test proto --test link --test core
+	PROPTEST_RNG_SEED=$(FIRST_SEED) $(CARGO_TEST) --test proto --test link --test store --test core
 
 nightly: ## run everything that CI omits: make nightly PART="seeds chaos" (see scripts/nightly.sh)
 	@scripts/nightly.sh $(PART)
@@ -191,11 +191,9 @@ determinism: simulator ## check that the simulator is deterministic
 exhaustive: simulator ## explore small Raft clusters exhaustively
 	$(SIM) raft exhaustive
 
-# A mutant is a deliberate bug. Mutants that random seeds rarely trigger have their own tests in `make test`.
-mutants: simulator ## check that the simulator detects every mutant
-	$(SIM) mutants
-	$(SIM) raft mutants
-	$(SIM) mutants --nodes 3
+# A mutant is a deliberate bug (sim/mutants). The mutants are built into a copy of the source code.
+mutants: compilers ## check that the tests detect every mutant: make mutants ARGS=RecvToOrigin
+	cargo run $(LOCKED) -p wukong-mutants -- --work-dir "$(TARGET)/mutants" $(ARGS)
 
 fuzz: setup ## fuzz all targets for this long in total: make fuzz SECONDS=600
 	fuzz/run.sh $(SECONDS)

@@ -75,8 +75,8 @@ fn main() {
     }
     let (stored, counted, per_round) =
         (env_number("STORED", 1_000_000), env_number("COUNTED", 300_000), env_number("BATCH", 30));
-    let path = std::env::temp_dir().join(format!("wukong-bench-storage-{}", std::process::id()));
-    let dir = DataDir::open(&path, NodeId(1), None).expect("failed to create the data directory");
+    let temp_dir = tempfile::tempdir().expect("failed to create a temporary directory");
+    let dir = DataDir::open(temp_dir.path(), NodeId(1), None).expect("failed to create the data directory");
     let (sender, synced) = channel();
     let sink = Box::new(move |_, ops: Vec<_>| sender.send(ops.len()).unwrap_or_default());
     let (storage, mut stores) =
@@ -92,12 +92,12 @@ fn main() {
         }
     };
     write(stored / per_round);
-    let (before, start, stats_before) = (cpu_time_by_thread(), Instant::now(), storage.sample());
+    let counts = |stats: &wukong_storage::Stats| [stats.rows.get(), stats.bytes.get(), stats.syncs.get()];
+    let (before, start, stats_before) = (cpu_time_by_thread(), Instant::now(), counts(storage.stats()));
     write(counted / per_round);
-    let (after, elapsed, stats_after) = (cpu_time_by_thread(), start.elapsed(), storage.sample());
+    let (after, elapsed, stats_after) = (cpu_time_by_thread(), start.elapsed(), counts(storage.stats()));
     drop((stores, store));
     storage.close().expect("failed to close storage");
-    fs::remove_dir_all(&path).expect("failed to remove the data directory");
 
     let messages = (counted / per_round * per_round) as f64;
     println!("{messages} messages of 256 bytes, {per_round} per turn, {stored} already stored; per message:");
@@ -105,9 +105,10 @@ fn main() {
         let time = after.get(thread).unwrap_or(&0.0) - before.get(thread).unwrap_or(&0.0);
         println!("  {label:<18} {:>8.2} us of CPU time", time / messages);
     }
-    println!("  {:<18} {:>8.2}", "rows", (stats_after.rows - stats_before.rows) as f64 / messages);
-    println!("  {:<18} {:>8.1}", "bytes", (stats_after.bytes - stats_before.bytes) as f64 / messages);
-    println!("  {:<18} {:>8.4}", "syncs", (stats_after.syncs - stats_before.syncs) as f64 / messages);
+    let [rows, bytes, syncs] = [0, 1, 2].map(|n| (stats_after[n] - stats_before[n]) as f64 / messages);
+    println!("  {:<18} {:>8.2}", "rows", rows);
+    println!("  {:<18} {:>8.1}", "bytes", bytes);
+    println!("  {:<18} {:>8.4}", "syncs", syncs);
     println!(
         "  {:<18} {:>8.2} us of wall-clock time (not meaningful on a busy host)",
         "total",

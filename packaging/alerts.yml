@@ -70,6 +70,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a P99 SENDACK latency above 1 second"
           description: Check the node's disk sync latency and CPU usage, and the latency of its interceptors.
+      - alert: WuKongIMQueueNearlyFull
+        expr: max by (instance, pool, queue) (wukongim_pool_queue_length / wukongim_pool_queue_capacity) >= 0.8
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Queue {{ $labels.queue }} of the {{ $labels.pool }} pool on {{ $labels.instance }} is 80% full"
+          description: A full queue rejects or delays events. The node's log has the details, such as the channel.
+      - alert: WuKongIMHandlerSlow
+        expr: histogram_quantile(0.99, rate(wukongim_handler_duration_seconds_bucket[5m])) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Handler {{ $labels.chain }}/{{ $labels.handler }} on {{ $labels.instance }} takes over 1 second"
+          description: See "Queues and handlers" in docs/operations/monitoring.md for what this handler waits for.
+      - alert: WuKongIMHandlerFailing
+        expr: rate(wukongim_handler_errors_total{handler=~"quorum_wait|route|enqueue|append|commit_wait|dispatch|confirm_wait"}[2m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Handler {{ $labels.chain }}/{{ $labels.handler }} on {{ $labels.instance }} keeps failing"
+          description: The errors of this handler mean overload, a full disk or lost leadership, not invalid requests.
       - alert: WuKongIMHookFailing
         expr: wukongim_feed_failing == 1 and wukongim_feed_waiting > 0
         for: 5m

@@ -9,6 +9,7 @@
 #     js       the JavaScript SDKs                            Node.js 18    tests/external/sdk/node_modules
 #     python   a virtual environment with the Python SDK      Python 3.11   the cache
 #     go       the test driver, built with the Go SDK         Go 1.20       the cache
+#     openapi  schemathesis and the OpenAPI client generator  Python 3.11   the cache
 #
 # The cache is $WUKONG_CACHE, by default ~/.cache/wukongim. A changed pin causes a new installation. A part that cannot
 # be installed is an error. The script is safe to interrupt and to run concurrently.
@@ -16,12 +17,13 @@ set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 sdk="$root/tests/external/sdk"
+openapi="$root/tests/external/openapi"
 cache="${WUKONG_CACHE:-${HOME:?set HOME or WUKONG_CACHE}/.cache/wukongim}"
 
 say() { printf 'clients: %s\n' "$*"; }
 die() { printf 'clients: error: %s\n' "$*" >&2; exit 2; }
 have() { command -v "$1" >/dev/null 2>&1; }
-usage() { die "$1. Usage: scripts/clients.sh PART... or --locate PART, where PART is web, js, python or go"; }
+usage() { die "$1. Usage: scripts/clients.sh PART... or --locate PART; the parts are web js python go openapi"; }
 checksum() { cat "$@" | cksum | cut -d' ' -f1; }
 
 # Runs a command, and prints the end of its output only if it fails.
@@ -43,6 +45,7 @@ location() {
         web) echo "$root/web/node_modules" ;;
         js) echo "$sdk/node_modules" ;;
         python) echo "$cache/clients-python-$(checksum "$sdk/requirements.txt")" ;;
+        openapi) echo "$cache/clients-openapi-$(checksum "$openapi/requirements.txt")" ;;
         go) echo "$cache/clients-go-$(checksum "$sdk"/go/{go.mod,go.sum,*.go})" ;;
     esac
 }
@@ -52,6 +55,7 @@ is_installed() {
     case "$1" in
         web | js) have node && cmp -s "$(dirname "$2")/package-lock.json" "$2/.installed" ;;
         python) [ -e "$2/.installed" ] && "$2/bin/python" -c 'import wukong_easy_sdk' 2>/dev/null ;;
+        openapi) [ -e "$2/.installed" ] && [ -x "$2/bin/python" ] ;;
         go) [ -x "$2" ] ;;
     esac
 }
@@ -68,14 +72,15 @@ install_npm() {
     cp "$package/package-lock.json" "$1/.installed"
 }
 
+# install_python PATH PIP_ARGUMENT...
 install_python() {
     have python3 || die "python3 not found: install Python 3.11 or newer"
     python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
         || die "$(python3 --version) is too old: install Python 3.11 or newer"
     rm -rf "$1"
     quietly python3 -m venv "$1" || die "python3 -m venv failed (see above). On Debian: apt-get install python3-venv"
-    quietly "$1/bin/python" -m pip install --disable-pip-version-check --only-binary :all: --require-hashes \
-        -r "$sdk/requirements.txt" || die "pip install failed (see above)"
+    quietly "$1/bin/python" -m pip install --disable-pip-version-check --only-binary :all: "${@:2}" \
+        || die "pip install failed (see above)"
     touch "$1/.installed"
 }
 
@@ -114,7 +119,8 @@ for part in "$@"; do
         say "installing $part in $path"
         case "$part" in
             web | js) install_npm "$path" ;;
-            python) install_python "$path" ;;
+            python) install_python "$path" --require-hashes -r "$sdk/requirements.txt" ;;
+            openapi) install_python "$path" --no-deps -r "$openapi/requirements.txt" ;;
             go) install_go "$path" ;;
         esac
     fi

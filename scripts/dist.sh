@@ -2,7 +2,8 @@
 # Packages a server binary into dist/ (or $DIST). `make dist` and `make image` build the server and call this script.
 #
 #     scripts/dist.sh archive BINARY   wukongim-VERSION-linux-ARCH.tar.gz and its checksum. Contains the stripped
-#                                      binary, a systemd unit, a sample configuration, compose files and the docs.
+#                                      binary, a systemd unit, a sample configuration, compose files, shell
+#                                      completions, the docs and the .proto files.
 #     scripts/dist.sh image BINARY     a container image with the binary, its shared libraries and busybox, as -oci.tar
 #                                      and as -docker.tar (for `docker load`). Needs buildah, but no daemon and no
 #                                      base image.
@@ -18,7 +19,7 @@ binary=${2:-}
 [[ -x $binary && -f $binary ]] || die "no executable at '$binary': pass a server binary, as in make dist BINARY=FILE"
 need strip binutils
 version=$("$binary" --version) || die "$binary does not run on this host"
-version=${version##* }
+read -r _ version _ <<<"$version"
 arch=$(uname -m)
 out_dir=${DIST:-$root/dist}
 mkdir -p "$out_dir"
@@ -39,6 +40,12 @@ archive() {
     strip -o "$work/$name/wukongim" "$binary"
     # Keep the repository layout so that relative links in the docs work.
     cp -r "$root"/{docs,packaging,LICENSE} "$work/$name/"
+    mkdir "$work/$name/completions"
+    "$binary" completions bash >"$work/$name/completions/wukongim.bash"
+    "$binary" completions zsh >"$work/$name/completions/_wukongim"
+    "$binary" completions fish >"$work/$name/completions/wukongim.fish"
+    mkdir "$work/$name/proto"
+    cp -r "$root/proto/protobuf" "$work/$name/proto/"
     chmod -R u=rwX,go=rX "$work/$name"
     pack -C "$work" -c "$name" | gzip -n9 >"$out_dir/$name.tar.gz"
     (cd "$out_dir" && sha256sum "$name.tar.gz" >"$name.tar.gz.sha256")

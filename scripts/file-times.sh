@@ -20,6 +20,8 @@ restore)
     done < <(git ls-files -z)
     # These files embed the path of their clone, and cargo does not notice when that path changes. Recompile them.
     git grep -lzF 'env!("CARGO_MANIFEST_DIR")' -- '*.rs' | xargs -0r touch || true
+    # This file embeds the commit, and cargo watches only the repository of the previous build.
+    touch -c runtime/src/main.rs
     # If this run is killed before `save`, COPY no longer matches the artifacts. Without COPY the next run recompiles.
     rm -rf "$copy"
     ;;

@@ -93,6 +93,7 @@ fi
 if [ "$goal" = external ]; then
     compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || need libfaketime "tests shift a node's clock"
     python3 -c 'import ensurepip' 2>/dev/null || need python3-venv "virtual environment for the Python SDK"
+    have java || need default-jre-headless "tests generate a client from the OpenAPI document"
     have age || need age "tests decrypt a backup with the reference implementation"
     have faketime || need faketime "tests run a backup with a wrong clock"
 fi
@@ -131,7 +132,7 @@ case "$goal" in compilers | image) exit 0 ;; esac
 case "$goal" in
 smoke) "$root/scripts/clients.sh" web js ;;
 external)
-    "$root/scripts/clients.sh" web js python go
+    "$root/scripts/clients.sh" web js python go openapi
     "$root/scripts/minio.sh" >/dev/null
     "$root/scripts/promtool.sh" >/dev/null
     "$root/scripts/debian.sh" prometheus usr/bin/prometheus >/dev/null

@@ -18,6 +18,10 @@ jobs:
       - uses: actions/setup-node@v4
         with:
           node-version: 22
+      # Installs cargo-deny from conda-forge (scripts/deny.sh).
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       # The cache holds the RocksDB library and the target directory. Each run starts from the most recent one.
       - uses: actions/cache@v4
         with:

@@ -43,13 +43,11 @@ jobs:
       # These parts have tests that mount a file system, so cargo runs their test binaries as root.
       - if: matrix.part == 'slow' || matrix.part == 'external'
         run: echo "CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_RUNNER=sudo -E env PATH=$PATH" >>"$GITHUB_ENV"
-      # These parts run `scripts/setup.sh external`, which installs programs from conda-forge.
-      - if: matrix.part == 'external' || matrix.part == 'cluster'
+      # These parts install programs from conda-forge.
+      - if: matrix.part == 'external' || matrix.part == 'cluster' || matrix.part == 'dependencies'
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - if: matrix.part == 'dependencies'
-        run: cargo install cargo-deny --locked
       - run: make nightly PART=${{ matrix.part }}
         env:
           REQUIRE_ADVISORIES: "1"

@@ -66,7 +66,9 @@ fn single_message_costs_one_sync() {
     assert_per_message_max(&stats, "batches", stats.batches, 1.01);
     assert_per_message_max(&stats, "loads", stats.loads, 0.0);
     assert_per_message_max(&stats, "allocations", stats.allocs.allocations, 14.0);
-    assert_per_message_max(&stats, "allocated bytes", stats.allocs.bytes, 2_600.0);
+    // Raised from 2,600 when a single node began to use the cluster's delivery path. The number of allocations is the
+    // same, but a push and its ack also carry slots and epochs, and the shard records the origin of each message.
+    assert_per_message_max(&stats, "allocated bytes", stats.allocs.bytes, 2_900.0);
 }
 
 #[test]

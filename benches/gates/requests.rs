@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 use tower::ServiceExt;
 use wukong_benches::counting::{AllocStats, count_allocs};
-use wukong_core::api::{ApiRequest, ApiResponse};
+use wukong_core::api::{ApiRequest, ApiResponse, SendResult};
 use wukong_core::error::Refusal;
 use wukong_http::api::{Api, BenchSettings, Settings, router};
 use wukong_net::cluster::Addresses;
@@ -20,9 +20,15 @@ const MIB: usize = 1 << 20;
 struct StubShards;
 
 impl ShardApi for StubShards {
-    fn call(&self, _: ApiRequest) -> Result<oneshot::Receiver<ApiResponse>, Refusal> {
+    fn call(&self, request: ApiRequest) -> Result<oneshot::Receiver<ApiResponse>, Refusal> {
         let (sender, receiver) = oneshot::channel();
-        let _ = sender.send(ApiResponse::Done);
+        let _ = sender.send(match request {
+            ApiRequest::Send(send) => {
+                let (reason, client_msg_no) = (wukong_proto::ReasonCode::SUCCESS, send.client_msg_no.clone());
+                ApiResponse::Sent(SendResult { message_id: 1, seq: 1, reason, client_msg_no })
+            }
+            _ => ApiResponse::Done,
+        });
         Ok(receiver)
     }
 

@@ -3,7 +3,6 @@
 //! A background task, the *worker* (see `worker.rs`), owns the connection. It reconnects automatically, resends
 //! unacknowledged messages, and acknowledges the received messages that the application has processed.
 
-use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -20,16 +19,23 @@ use crate::sys;
 use crate::worker::{Command, InboxItem, SendWaiter, Worker};
 
 /// An error from [`Client::send`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum SendError {
     /// The server rejected the message with this reason code and did not store it.
+    #[error("the server rejected the message: {0}")]
     Refused(ReasonCode),
     /// The server could not determine whether the message was stored. Send the enclosed draft again; the server stores
     /// it only once.
+    #[error(
+        "the message may or may not be stored: send the same draft again. The server may be overloaded, or a hook may \
+         have failed; check the server log"
+    )]
     Unknown(Box<Draft>),
     /// A field or the payload exceeds a protocol limit.
+    #[error("failed to encode the message: {0}")]
     TooLong(EncodeError),
     /// The client ended before the server responded. The message may or may not be stored.
+    #[error("the message may or may not be stored: {0}")]
     Ended(EndReason),
 }
 
@@ -41,26 +47,11 @@ impl SendError {
     }
 }
 
-impl fmt::Display for SendError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            SendError::Refused(reason) => write!(f, "the server rejected the message: {reason}"),
-            SendError::Unknown(_) => f.write_str(
-                "the message may or may not be stored: send the same draft again. The server may be overloaded, \
-                 or a hook may have failed; check the server log",
-            ),
-            SendError::TooLong(error) => write!(f, "failed to encode the message: {error}"),
-            SendError::Ended(reason) => write!(f, "the message may or may not be stored: {reason}"),
-        }
-    }
-}
-
-impl std::error::Error for SendError {}
-
 /// The reason why a client has ended and does not reconnect.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum EndReason {
     /// The server ended the session, because the user logged in elsewhere or the backend signed the device out.
+    #[error("the server ended the session: {}", if text.is_empty() { reason.to_string() } else { text.clone() })]
     Kicked {
         /// The reason code from the DISCONNECT frame, such as [`ReasonCode::CONNECT_KICK`].
         reason: ReasonCode,
@@ -68,25 +59,12 @@ pub enum EndReason {
         text: String,
     },
     /// A reconnect failed permanently, because the server rejected the login.
+    #[error(transparent)]
     Refused(Arc<ConnectError>),
     /// The application's async runtime shut down.
+    #[error("the client was stopped")]
     Stopped,
 }
-
-impl fmt::Display for EndReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            EndReason::Kicked { reason, text } if text.is_empty() => {
-                write!(f, "the server ended the session: {reason}")
-            }
-            EndReason::Kicked { text, .. } => write!(f, "the server ended the session: {text}"),
-            EndReason::Refused(error) => error.fmt(f),
-            EndReason::Stopped => f.write_str("the client was stopped"),
-        }
-    }
-}
-
-impl std::error::Error for EndReason {}
 
 /// A message or a change of the connection state, returned by [`Inbox::next`].
 #[derive(Clone, Debug)]

@@ -3,7 +3,6 @@
 //! A [`Connection`] exposes every protocol event. It does not reconnect, ping or acknowledge messages automatically.
 //! Most applications should use [`Client`](crate::Client), which is built on it.
 
-use std::fmt;
 use std::io;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -19,43 +18,34 @@ use crate::wire::{StartError, Wire, WireError};
 use crate::ws::WsError;
 
 /// An error while connecting or logging in.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// The address is invalid. The message describes the expected format.
+    #[error("{0}")]
     Address(String),
     /// The TCP connection could not be established.
+    #[error("failed to connect to the server: {0}")]
     Unreachable(io::Error),
     /// The server rejected the login with this reason code.
+    #[error(
+        "the server rejected the login: {}",
+        if *.0 == ReasonCode::AUTH_FAIL { "wrong or missing token".to_owned() } else { .0.to_string() }
+    )]
     Refused(ReasonCode),
     /// The server closed the connection before it responded. The server may have a temporary failure or be shutting
     /// down.
+    #[error("the server closed the connection during login")]
     ClosedWithoutResponse,
     /// The login did not complete within [`CONNECT_TIMEOUT`].
+    #[error("login timed out after {} s", CONNECT_TIMEOUT.as_secs())]
     TimedOut,
     /// The response violates the protocol, for example because another service listens on the port.
+    #[error(transparent)]
     Protocol(WireError),
     /// A field of the login exceeds a protocol limit.
+    #[error("failed to encode the login: {0}")]
     Login(EncodeError),
 }
-
-impl fmt::Display for ConnectError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ConnectError::Address(message) => f.write_str(message),
-            ConnectError::Unreachable(error) => write!(f, "failed to connect to the server: {error}"),
-            ConnectError::Refused(ReasonCode::AUTH_FAIL) => {
-                f.write_str("the server rejected the login: wrong or missing token")
-            }
-            ConnectError::Refused(reason) => write!(f, "the server rejected the login: {reason}"),
-            ConnectError::ClosedWithoutResponse => f.write_str("the server closed the connection during login"),
-            ConnectError::TimedOut => write!(f, "login timed out after {} s", CONNECT_TIMEOUT.as_secs()),
-            ConnectError::Protocol(error) => error.fmt(f),
-            ConnectError::Login(error) => write!(f, "failed to encode the login: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for ConnectError {}
 
 impl ConnectError {
     /// Returns `true` if a later retry with the same login may succeed.
@@ -75,27 +65,22 @@ impl From<StartError> for ConnectError {
 }
 
 /// An error while receiving. The connection cannot be used afterward.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum RecvError {
     /// The server closed the connection, or an I/O error occurred.
+    #[error("{}", describe_close(.0))]
     Closed(io::Error),
     /// The server violated the protocol.
+    #[error(transparent)]
     Protocol(WireError),
 }
 
-impl fmt::Display for RecvError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            RecvError::Closed(e) if e.kind() == io::ErrorKind::UnexpectedEof => {
-                f.write_str("the server closed the connection")
-            }
-            RecvError::Closed(error) => write!(f, "connection lost: {error}"),
-            RecvError::Protocol(error) => error.fmt(f),
-        }
+fn describe_close(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::UnexpectedEof => "the server closed the connection".to_owned(),
+        _ => format!("connection lost: {error}"),
     }
 }
-
-impl std::error::Error for RecvError {}
 
 impl From<WireError> for RecvError {
     fn from(error: WireError) -> RecvError {
@@ -126,7 +111,7 @@ impl Connection {
     ///
     /// Returns a [`ConnectError`] if the address is invalid, or if the server is unreachable or rejects the login.
     pub async fn open(addr: &str, login: &Login) -> Result<Connection, ConnectError> {
-        let address: Address = addr.parse().map_err(ConnectError::Address)?;
+        let address: Address = addr.parse()?;
         timeout(CONNECT_TIMEOUT, Connection::log_in(&address, login)).await.unwrap_or(Err(ConnectError::TimedOut))
     }
 

@@ -18,27 +18,18 @@ use x25519_dalek::{PublicKey, StaticSecret};
 const HEX: &[u8; 16] = b"0123456789abcdef";
 
 /// An error while deriving session keys from the peer's public key and the salt.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// The peer's public key is not 32 bytes in base64.
+    #[error("the public key is not 32 bytes in base64")]
     PublicKey,
     /// The peer's public key is a low-order point, so the shared secret would be predictable.
+    #[error("the public key yields an all-zero shared secret")]
     WeakKey,
     /// The salt is not 16 bytes long.
+    #[error("the salt is not 16 bytes long")]
     Salt,
 }
-
-impl fmt::Display for KeyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            KeyError::PublicKey => "the public key is not 32 bytes in base64",
-            KeyError::WeakKey => "the public key yields an all-zero shared secret",
-            KeyError::Salt => "the salt is not 16 bytes long",
-        })
-    }
-}
-
-impl std::error::Error for KeyError {}
 
 /// The error for a payload that is not valid base64, or not a whole number of correctly padded cipher blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

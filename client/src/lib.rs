@@ -47,6 +47,8 @@ mod client;
 #[cfg(feature = "net")]
 mod connection;
 #[cfg(feature = "net")]
+pub mod http;
+#[cfg(feature = "net")]
 pub mod limits;
 #[cfg(feature = "net")]
 mod message;

@@ -15,8 +15,6 @@
 //! # Ok::<(), wukong_proto::EncodeError>(())
 //! ```
 
-use std::fmt;
-
 use bytes::{Bytes, BytesMut};
 use wukong_proto::{
     ConnAck, Connect, Decoder, EncodeError, Flags, Frame, FrameKind, ReasonCode, Recv, RecvAck, Send, SendAck, Setting,
@@ -97,50 +95,33 @@ pub enum Event {
 }
 
 /// A protocol violation by the server. The session cannot be used afterward.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     /// The received bytes are not a valid frame.
+    #[error("the server sent a malformed frame: {0}")]
     Malformed(Violation),
     /// A frame of this type is not allowed in the current state.
+    #[error("the server sent an unexpected {0} frame")]
     Unexpected(FrameKind),
     /// The public key or the salt in CONNACK is invalid.
+    #[error("the server sent an invalid CONNACK: {0}")]
     Keys(KeyError),
     /// CONNACK selects this version, which is higher than the requested one.
+    #[error("the server selected protocol version {0}, which is higher than requested")]
     Version(u8),
     /// The signature of a RECV is invalid.
+    #[error("message {message_id} has an invalid signature")]
     BadSignature {
         /// The ID of the affected message.
         message_id: i64,
     },
     /// The payload of a RECV cannot be decrypted.
+    #[error("failed to decrypt the payload of message {message_id}")]
     Undecryptable {
         /// The ID of the affected message.
         message_id: i64,
     },
 }
-
-impl fmt::Display for ProtocolError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ProtocolError::Malformed(violation) => {
-                write!(f, "the server sent a malformed frame: {violation}")
-            }
-            ProtocolError::Unexpected(kind) => write!(f, "the server sent an unexpected {kind} frame"),
-            ProtocolError::Keys(error) => write!(f, "the server sent an invalid CONNACK: {error}"),
-            ProtocolError::Version(version) => {
-                write!(f, "the server selected protocol version {version}, which is higher than requested")
-            }
-            ProtocolError::BadSignature { message_id } => {
-                write!(f, "message {message_id} has an invalid signature")
-            }
-            ProtocolError::Undecryptable { message_id } => {
-                write!(f, "failed to decrypt the payload of message {message_id}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for ProtocolError {}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum State {

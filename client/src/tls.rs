@@ -23,6 +23,14 @@ pub const SYSTEM_SETTING: &str = "SSL_CERT_FILE";
 pub const KEY_REMEDY: &str = "Use P-256, P-384, Ed25519, or RSA with 2048 to 4096 bits. Create a key with `openssl \
     genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out key.pem`, and a new certificate for it";
 
+/// The error for a system without a usable CA certificate.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "found no trusted certificates{}. Install ca-certificates, or set {SYSTEM_SETTING} to a PEM file",
+    .0.as_ref().map(|cause| format!(" ({cause})")).unwrap_or_default()
+)]
+pub struct NoTrustedCertificates(Option<rustls_native_certs::Error>);
+
 /// Returns the cryptography that all TLS connections use.
 #[must_use]
 pub fn provider() -> Arc<CryptoProvider> {
@@ -35,8 +43,8 @@ pub fn provider() -> Arc<CryptoProvider> {
 ///
 /// # Errors
 /// Fails if the system has no usable certificate. The message includes the remedy.
-pub fn client_config(has_tls: bool) -> Result<ClientConfig, String> {
-    if has_tls { Verifier::system()? } else { Verifier::empty() }.into_client_config()
+pub fn client_config(has_tls: bool) -> Result<ClientConfig, NoTrustedCertificates> {
+    Ok(if has_tls { Verifier::system()? } else { Verifier::empty() }.into_client_config())
 }
 
 /// Verifies certificates against a set of trusted certificates.
@@ -71,14 +79,11 @@ impl Verifier {
     ///
     /// # Errors
     /// Fails if there is no usable certificate. The message includes the remedy.
-    pub fn system() -> Result<Self, String> {
+    pub fn system() -> Result<Self, NoTrustedCertificates> {
         let (found, mut roots) = (rustls_native_certs::load_native_certs(), RootCertStore::empty());
         roots.add_parsable_certificates(found.certs.iter().cloned());
         if roots.is_empty() {
-            let cause = found.errors.first().map(|error| format!(" ({error})")).unwrap_or_default();
-            return Err(format!(
-                "found no trusted certificates{cause}. Install ca-certificates, or set {SYSTEM_SETTING} to a PEM file"
-            ));
+            return Err(NoTrustedCertificates(found.errors.into_iter().next()));
         }
         Ok(Self { roots: Arc::new(roots), trusted: found.certs, ..Self::empty() })
     }
@@ -90,13 +95,11 @@ impl Verifier {
     }
 
     /// Returns a configuration for TLS 1.2 and 1.3 that uses this verifier and presents no client certificate.
-    ///
-    /// # Errors
-    /// Fails if the cryptography does not support these TLS versions.
-    pub fn into_client_config(self) -> Result<ClientConfig, String> {
+    #[must_use]
+    pub fn into_client_config(self) -> ClientConfig {
         let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-        let builder = builder.map_err(|e| format!("failed to set up TLS: {e}"))?;
-        Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(self)).with_no_client_auth())
+        let builder = builder.expect("ring supports TLS 1.2 and 1.3");
+        builder.dangerous().with_custom_certificate_verifier(Arc::new(self)).with_no_client_auth()
     }
 
     /// Checks everything about a server's certificate except its name.

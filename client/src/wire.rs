@@ -3,7 +3,6 @@
 //! A [`Wire`] consumes the bytes that a socket received, and produces events and bytes to write.
 
 use std::convert::Infallible;
-use std::fmt;
 
 use bytes::{Bytes, BytesMut};
 use wukong_proto::{EncodeError, Recv};
@@ -21,56 +20,26 @@ pub enum Transport {
 }
 
 /// A fatal connection error other than a socket error.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// The server violated the chat protocol.
-    Protocol(ProtocolError),
+    #[error(transparent)]
+    Protocol(#[from] ProtocolError),
     /// The WebSocket was closed, or its handshake or framing failed.
-    WebSocket(WsError),
-}
-
-impl fmt::Display for WireError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            WireError::Protocol(error) => error.fmt(f),
-            WireError::WebSocket(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for WireError {}
-
-impl From<ProtocolError> for WireError {
-    fn from(error: ProtocolError) -> WireError {
-        WireError::Protocol(error)
-    }
-}
-
-impl From<WsError> for WireError {
-    fn from(error: WsError) -> WireError {
-        WireError::WebSocket(error)
-    }
+    #[error(transparent)]
+    WebSocket(#[from] WsError),
 }
 
 /// An error from [`Wire::start`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StartError {
     /// A field of the login exceeds a protocol limit.
+    #[error("failed to encode the login: {0}")]
     Login(EncodeError),
     /// The address is not valid in a WebSocket upgrade request.
+    #[error(transparent)]
     Address(WsError),
 }
-
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            StartError::Login(error) => write!(f, "failed to encode the login: {error}"),
-            StartError::Address(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for StartError {}
 
 /// The sans-IO client side of one connection, including its transport framing.
 #[derive(Debug)]

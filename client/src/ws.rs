@@ -18,25 +18,16 @@ use crate::limits::WEBSOCKET_MESSAGE_MAX;
 const READ_BUFFER_BYTES: usize = 4096;
 
 /// A fatal WebSocket error.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WsError {
     /// The server closed the WebSocket with this close code. The code is 1005 if the server gave none, and 1006 if it
     /// sent no close frame.
+    #[error("the server closed the WebSocket with code {0}")]
     Closed(u16),
     /// The handshake failed, or the server violated the WebSocket protocol. The message gives the details.
+    #[error("WebSocket protocol error: {0}")]
     Protocol(String),
 }
-
-impl fmt::Display for WsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            WsError::Closed(code) => write!(f, "the server closed the WebSocket with code {code}"),
-            WsError::Protocol(message) => write!(f, "WebSocket protocol error: {message}"),
-        }
-    }
-}
-
-impl std::error::Error for WsError {}
 
 impl From<Error> for WsError {
     fn from(error: Error) -> WsError {

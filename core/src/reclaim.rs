@@ -8,14 +8,12 @@
 //! [`Job`], which defines how to read the obsolete rows and the job list. That module also performs the deletion of
 //! each page that has been read, together with any related rows.
 
-use crate::ctx::{Ctx, Timer};
+use crate::ctx::{Ctx, Timer, TimerState};
 use crate::error::StoreFault;
 use crate::ids::SlotId;
 use crate::limits;
 use crate::map::BTreeMap;
-use crate::mutants::Mutant;
 use crate::store::{Page, QueryResult, keys};
-use crate::time::Instant;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -83,13 +81,13 @@ pub struct Reclaimer<J> {
     /// starts.
     lists: VecDeque<JobId>,
     in_flight: Option<InFlight>,
-    /// When to retry a failed read. `Instant::NEVER` if no retry is scheduled.
-    timer_at: Instant,
+    /// Retries a failed read.
+    timer: TimerState,
 }
 
 impl<J> Default for Reclaimer<J> {
     fn default() -> Self {
-        Self { jobs: VecDeque::new(), lists: VecDeque::new(), in_flight: None, timer_at: Instant::NEVER }
+        Self { jobs: VecDeque::new(), lists: VecDeque::new(), in_flight: None, timer: TimerState::default() }
     }
 }
 
@@ -181,9 +179,6 @@ impl<J: Job> Reclaimer<J> {
             results.filter(|results| results.iter().all(QueryResult::is_readable)).unwrap_or_default().into_iter();
         let Some(page) = results.next().and_then(|page| page.into_page().ok()) else {
             self.in_flight = None;
-            if ctx.has_mutant(Mutant::SweepAbandonedOnReadError) {
-                self.jobs.pop_front();
-            }
             self.schedule_retry(ctx);
             return None;
         };
@@ -209,13 +204,13 @@ impl<J: Job> Reclaimer<J> {
 
     /// Sets the timer to retry after `READ_RETRY_INTERVAL`, unless it is already set.
     pub fn schedule_retry(&mut self, ctx: &mut Ctx) {
-        if self.timer_at == Instant::NEVER {
-            ctx.arm(J::TIMER, &mut self.timer_at, ctx.now.mono + limits::READ_RETRY_INTERVAL);
+        if !self.timer.is_armed() {
+            ctx.arm(J::TIMER, &mut self.timer, ctx.now.mono + limits::READ_RETRY_INTERVAL);
         }
     }
 
     pub fn on_timer(&mut self, ctx: &mut Ctx) {
-        self.timer_at = Instant::NEVER;
+        self.timer.mark_fired();
         self.start_next(ctx);
     }
 }

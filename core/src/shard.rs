@@ -8,51 +8,55 @@
 //! is one round of running the state machines that have work, up to a limit on the number of events.
 
 mod clock;
+mod counters;
 mod dispatch;
 mod in_flight;
 mod leader_requests;
 mod leases;
+pub mod limits;
+mod metrics;
 mod peers;
 mod shutdown;
 mod state_machine;
 mod transfer;
 mod view;
+mod waiters;
 
+pub(crate) use counters::ShardCounters;
 pub use in_flight::InFlightCounts;
 pub use view::ShardView;
+pub(crate) use waiters::ShardTimer;
 
-use crate::anti_entropy::{AntiEntropy, AntiEntropyEnv};
-use crate::call::{CallEnv, Calls};
-use crate::channel::contact_check::ContactChecks;
-use crate::channel::{Channels, dirty};
+use crate::anti_entropy::AntiEntropy;
+use crate::call::{CallEnv, Calls, NewestSyncs};
+use crate::channel::Channels;
+use crate::channel::dirty;
 use crate::clock_monitor::ClockMonitor;
 use crate::config::{BootInfo, ShardConfig, TimerKind};
 use crate::conn::Conns;
-use crate::ctx::{Ctx, LoadWaiter, OpResult, PersistWaiter, RunKey, Timer};
-use crate::error::{BootError, StoreFault};
+use crate::ctx::{Ctx, TimerState};
+use crate::error::BootError;
 use crate::hook::Feeds;
 use crate::hook::intercept::Interceptors;
-use crate::ids::{ChannelNo, ConnId, SlotId, channel_type};
-use crate::input::{Completion, Input};
-use crate::limits;
-use crate::mutants::Mutant;
+use crate::ids::{ConnId, SlotId, channel_type};
+use crate::input::Input;
+use crate::link::Item;
 use crate::observation::Observation;
 use crate::output::Output;
 use crate::pusher::Pusher;
-use crate::pusher::cluster::ClusterPusher;
 use crate::rng::{RngStream, Seed};
+use crate::router::Router;
 use crate::shard_msg::{Invalidation, ShardResponse};
 use crate::slot::cluster::ClusterSlot;
 use crate::slot::grants::LeaseGrants;
 use crate::slot::outbox::{self, Outbox};
 use crate::slot::sweep::ListSweeper;
 use crate::slot::{SlotWaiter, Slots};
-use crate::store::QueryResult;
 use crate::system::{self, SystemAccounts};
 use crate::tables::{AppliedChange, Outcome};
 use crate::time::{Instant, Now};
 use crate::timeline::Timeline;
-use crate::user::{Users, ban};
+use crate::user::Users;
 use alloc::vec::Vec;
 
 /// One shard of a node. It holds all protocol state and performs no I/O.
@@ -61,36 +65,36 @@ use alloc::vec::Vec;
 /// returned by [`Self::poll_timeout`].
 #[derive(Clone, Debug)]
 pub struct Shard {
-    ctx: Ctx,
+    ctx: Router,
     conns: Conns,
     users: Users,
     channels: Channels,
-    /// Delivers messages to connections on a standalone node. A cluster uses `cluster_pusher`.
     pusher: Pusher,
-    cluster_pusher: ClusterPusher,
     slots: Slots,
     /// The slot that stores the cluster's identity and shared settings, if this shard hosts it.
     cluster: Option<ClusterSlot>,
     /// Decides on the node's time. Only shard 0 has one.
     clock_monitor: Option<ClockMonitor>,
     calls: Calls,
+    newest_syncs: NewestSyncs,
     anti_entropy: AntiEntropy,
     outbox: Outbox,
     list_sweeper: ListSweeper,
-    contact_checks: ContactChecks,
     system_accounts: SystemAccounts,
     /// The cache leases that this shard has granted to other nodes.
     grants: LeaseGrants,
     /// The pending events for webhooks and other hook receivers.
     feeds: Feeds,
     interceptors: Interceptors,
+    /// Reusable buffer for the items of a received peer frame.
+    link_items: Vec<Item>,
     /// Whether an input has been handled since the last flush in `poll_output`.
     needs_flush: bool,
     /// Whether startup has finished.
     ready: bool,
     /// The end of the shutdown grace period, or `None` if shutdown has not started.
     shutdown_deadline: Option<Instant>,
-    shutdown_timer_at: Instant,
+    shutdown_timer: TimerState,
     shutdown_flush: shutdown::ShutdownFlush,
     transfers: transfer::Transfers,
 }
@@ -102,7 +106,7 @@ impl Shard {
     /// Returns a [`BootError`] if the node ID, shard index, shard count or slot count is out of range.
     ///
     /// # Panics
-    /// Panics if `config.shard_msg_credit` is less than `limits::CONNS_PER_UID`.
+    /// Panics if `config.shard_msg_credit` is 0.
     pub fn new(config: ShardConfig, boot: BootInfo, seed: Seed, now: Now) -> Result<Self, BootError> {
         // A message ID has 10 bits for the node ID.
         if config.node.0 == 0 || config.node.0 > 1023 {
@@ -116,15 +120,15 @@ impl Shard {
         if config.slots == 0 || config.slots == u16::MAX {
             return Err(BootError::SlotsOutOfRange);
         }
-        // A message is delivered to all connections of a user at once, and each connection needs one credit.
-        assert!(config.shard_msg_credit >= limits::CONNS_PER_UID, "shard_msg_credit is too low for one delivery");
+        assert!(config.shard_msg_credit > 0, "shard_msg_credit must be at least 1");
         let mut hash_rng = RngStream::fork(&seed.jitter, "hash");
         let salt = config.hash_salt;
         let mut next_hash_seed = move || hash_rng.u64() ^ salt;
         let election_rng = RngStream::fork(&seed.jitter, "election");
-        let mut ctx = Ctx::new(config, boot, now, next_hash_seed(), election_rng);
+        let hash_seed = next_hash_seed();
+        let mut ctx = Router::new(Ctx::new(config, boot, now, hash_seed, election_rng), hash_seed);
         let conns = Conns::boot(&mut ctx, RngStream::fork(&seed.keys, "session"), next_hash_seed());
-        let users = Users::new(ctx.config.user_limits, ctx.config.is_standalone(), next_hash_seed());
+        let users = Users::new(ctx.config.user_limits, next_hash_seed());
         let hash_seeds = [next_hash_seed(), next_hash_seed(), next_hash_seed()];
         let mut channels = Channels::new(&ctx.config, hash_seeds);
         let slots = Slots::boot(&mut ctx);
@@ -133,25 +137,25 @@ impl Shard {
             cluster: ClusterSlot::boot(&mut ctx),
             clock_monitor: ClockMonitor::boot(&mut ctx),
             feeds: Feeds::new(&ctx),
-            cluster_pusher: ClusterPusher::new(ctx.config.slots),
+            pusher: Pusher::new(ctx.config.slots),
             interceptors: Interceptors::default(),
             ctx,
             conns,
             users,
             channels,
-            pusher: Pusher::default(),
             slots,
             calls: Calls::default(),
+            newest_syncs: NewestSyncs::default(),
             anti_entropy: AntiEntropy::default(),
             outbox: Outbox::default(),
             list_sweeper: ListSweeper::default(),
-            contact_checks: ContactChecks::default(),
             system_accounts: SystemAccounts::default(),
             grants: LeaseGrants::default(),
+            link_items: Vec::new(),
             needs_flush: true,
             ready: false,
             shutdown_deadline: None,
-            shutdown_timer_at: Instant::NEVER,
+            shutdown_timer: TimerState::default(),
             shutdown_flush: shutdown::ShutdownFlush::default(),
             transfers: transfer::Transfers::default(),
         })
@@ -165,11 +169,19 @@ impl Shard {
         self
     }
 
+    /// Makes the shard measure the run time of its handlers with `stopwatch`, which returns a monotonic time in
+    /// nanoseconds. The readings affect only the metrics, so the shard stays deterministic.
+    #[must_use]
+    pub fn with_stopwatch(mut self, stopwatch: fn() -> u64) -> Self {
+        self.ctx.pools.stopwatch = Some(stopwatch);
+        self
+    }
+
     /// Handles one input at time `now`. Never fails, and never panics on untrusted bytes. A shard that has halted after
     /// a fatal storage error ignores all inputs.
     pub fn handle(&mut self, now: Now, input: Input) {
         self.ctx.set_time(now);
-        self.ctx.counters.inputs += 1;
+        self.ctx.counters.shard.inputs += 1;
         if self.ctx.halted {
             return;
         }
@@ -177,7 +189,7 @@ impl Shard {
         // If work is already queued, handle the input but do not run a turn, and leave that to `poll_output`. For
         // example, the delivery to a large group causes thousands of RECVACK inputs. If each of them ran a turn, the
         // next one would have to wait for a full turn of that delivery.
-        let has_backlog = !(self.ctx.run_queue.is_empty() && self.ctx.loopback.is_empty());
+        let has_backlog = self.ctx.backlog() > 0;
         match input {
             Input::ConnOpened { conn, transport, peer } => self.conns.open(&mut self.ctx, conn, transport, peer.ip()),
             Input::ConnReceived { conn, bytes } => self.conns.on_received(&mut self.ctx, conn, bytes),
@@ -224,7 +236,8 @@ impl Shard {
             self.needs_flush = false;
             self.handle_slot_events();
             self.run_turn();
-            self.cluster_pusher.flush(&mut self.ctx, &self.slots, &self.users);
+            self.confirm_leadership();
+            self.pusher.flush(&mut self.ctx, &self.slots, &self.users);
             self.channels.flush(&mut self.ctx, &mut self.slots);
             if self.shutdown_deadline.is_some() && !self.transfers.is_delaying_shutdown() {
                 self.flush_for_shutdown();
@@ -234,7 +247,7 @@ impl Shard {
             self.ctx.return_credit_to_others();
             self.ctx.flush_links();
             // A link to another node has capacity again, so resume the Raft groups that were paused.
-            if self.ctx.links.take_drained() {
+            if self.ctx.take_drained() {
                 let Self { ctx, channels, slots, .. } = self;
                 slots.resume(ctx);
                 channels.resume_paused(ctx, slots);
@@ -254,11 +267,7 @@ impl Shard {
         if self.ctx.halted {
             return None;
         }
-        if !self.ctx.run_queue.is_empty()
-            || !self.ctx.loopback.is_empty()
-            || self.ctx.routes.has_changed()
-            || self.slots.needs_another_turn()
-        {
+        if self.ctx.backlog() > 0 || self.ctx.routes().has_changed() || self.slots.needs_another_turn() {
             return Some((self.ctx.now.mono, TimerKind::Run));
         }
         self.ctx.next_timeout()
@@ -268,9 +277,7 @@ impl Shard {
     /// pass all other inputs even if this is `false`.
     #[must_use]
     pub fn wants_input(&self) -> bool {
-        self.ready
-            && !self.ctx.halted
-            && self.ctx.run_queue.len() + self.ctx.loopback.len() < limits::RUN_QUEUE_THRESHOLD
+        self.ready && !self.ctx.halted && self.ctx.backlog() < limits::RUN_QUEUE_THRESHOLD
     }
 
     /// Returns whether the shard accepts bytes from `conn`. While this is `false`, the driver leaves the bytes in the
@@ -300,14 +307,24 @@ impl Shard {
         ShardView { shard: self }
     }
 
+    /// Starts the leadership confirmations that are due. A sole voter confirms at once, so its waiters continue in the
+    /// current turn and their writes join the current batch.
+    fn confirm_leadership(&mut self) {
+        self.slots.start_confirm_rounds(&mut self.ctx);
+        if !self.slots.outcomes.is_empty() {
+            self.handle_slot_events();
+            self.run_turn();
+        }
+    }
+
     /// Runs one turn: runs the state machines that have work, until none has any or `TURN_EVENTS_MAX` events have been
     /// processed.
     fn run_turn(&mut self) {
         let mut budget = limits::TURN_EVENTS_MAX;
         while budget > 0 {
-            if self.ctx.routes.has_changed() {
+            if self.ctx.routes().has_changed() {
                 self.on_routes_changed();
-            } else if let Some(msg) = self.ctx.loopback.pop_front() {
+            } else if let Some(msg) = self.ctx.pop_loopback() {
                 let me = self.ctx.me();
                 self.on_shard_msg(me, msg);
                 budget -= 1;
@@ -318,172 +335,7 @@ impl Shard {
             }
         }
         self.check_ready();
-        if !self.ctx.inbound_requests.recheck.is_empty() {
-            self.start_waiting_requests();
-        }
-    }
-
-    /// Runs one state machine and returns the number of events that it processed.
-    fn run(&mut self, key: RunKey) -> usize {
-        let Self { ctx, conns, users, channels, pusher, slots, .. } = self;
-        match key {
-            RunKey::Conn(id) => {
-                conns.run(ctx, id);
-                1
-            }
-            RunKey::Sends(id) => conns.run_sends(ctx, id),
-            RunKey::Channel(index) => channels.run(ctx, index),
-            RunKey::ChannelCredit(index) => channels.on_local_credit(ctx, index),
-            RunKey::PushQueue(index) => pusher.run(ctx, users, index),
-            RunKey::OwnerQueue(owner) => self.cluster_pusher.run_owner_queue(ctx, owner),
-            RunKey::Relay => self.cluster_pusher.relay.run(ctx),
-            RunKey::ParkedPushes => self.cluster_pusher.run_parked(ctx, slots, users),
-            RunKey::RetryMessageIds(window_id) => {
-                ctx.renew_message_ids(window_id, |ctx, conn| conns.next_retry_id(ctx, conn))
-            }
-            RunKey::PushesWithoutChannel => channels.dispatch_without_channel(ctx),
-            RunKey::Feeds => {
-                self.feeds.run(ctx, slots);
-                self.handle_slot_events();
-                1
-            }
-            RunKey::RecvRetry => conns.on_retry_timer(ctx),
-            RunKey::SlotPresence => {
-                users.run_slot_presence(ctx, slots);
-                self.handle_slot_events();
-                1
-            }
-        }
-    }
-
-    fn on_completed(&mut self, op: crate::ids::OpId, completion: Completion) {
-        match self.ctx.complete_op(op, completion) {
-            OpResult::Persisted(waiters) => waiters.into_iter().for_each(|w| self.on_persisted(w)),
-            OpResult::Loaded(loaded) => loaded.into_iter().for_each(|(w, results)| self.on_loaded(w, Some(results))),
-            OpResult::LoadFailed(waiters, fault) => {
-                self.ctx.observe(Observation::StoreFailed { fault });
-                waiters.into_iter().for_each(|w| self.on_loaded(w, None));
-            }
-            OpResult::PersistFailed(fault) => self.halt(fault),
-            OpResult::Unmatched => {}
-        }
-        self.handle_slot_events();
-    }
-
-    /// Halts the shard after a fatal storage error. Durability can no longer be guaranteed, so from now on the only
-    /// outputs are [`Observation`]s, which are used for monitoring (cluster-and-raft P9).
-    fn halt(&mut self, fault: StoreFault) {
-        self.ctx.halted = true;
-        self.ctx.observe(Observation::Halted { fault });
-    }
-
-    fn on_persisted(&mut self, waiter: PersistWaiter) {
-        let Self { ctx, conns, channels, slots, .. } = self;
-        match waiter {
-            PersistWaiter::SlotGroup(id, token) => slots.on_group_persisted(ctx, id, token),
-            PersistWaiter::SlotApplied(id) => slots.on_applied_persisted(ctx, id),
-            PersistWaiter::SlotChunk(id, snapshot, last) => slots.on_chunk_persisted(ctx, id, snapshot, last),
-            PersistWaiter::SlotRestored(id) => slots.on_restore_page_persisted(ctx, id),
-            PersistWaiter::ChannelGroup(index, replica, token) => {
-                channels.on_persisted(ctx, slots, index, replica, token);
-            }
-            PersistWaiter::IdBlock => conns.on_id_block_reserved(ctx),
-            PersistWaiter::Clock => self.clock_monitor.iter_mut().for_each(|monitor| monitor.on_saved(ctx)),
-            PersistWaiter::SyncOnly => {}
-        }
-    }
-
-    /// Passes the results of a storage read to the state machine that `waiter` identifies. `results` is `None` if the
-    /// read failed.
-    fn on_loaded(&mut self, waiter: LoadWaiter, results: Option<Vec<QueryResult>>) {
-        let Self { ctx, conns, users, channels, slots, .. } = self;
-        match waiter {
-            LoadWaiter::UserAuth(login_id) => users.on_login_rows(ctx, slots, login_id, results),
-            LoadWaiter::UserRecord(reply_to) => ban::on_record_loaded(ctx, reply_to, results),
-            LoadWaiter::ChannelHead(index, activation) => {
-                channels.on_head_loaded(ctx, slots, index, activation, results)
-            }
-            LoadWaiter::ChannelMetadata(index, activation) => {
-                channels.on_metadata_loaded(ctx, slots, index, activation, results)
-            }
-            LoadWaiter::ChannelLog(index, activation) => channels.on_log_loaded(ctx, slots, index, activation, results),
-            LoadWaiter::ChannelRedelivery(index, replica) => {
-                channels.on_redelivery_loaded(ctx, index, replica, results)
-            }
-            LoadWaiter::ChannelMissedPushes(index, load_id) => channels.on_missed_loaded(ctx, index, load_id, results),
-            LoadWaiter::ChannelEntries(index, replica, request) => {
-                channels.on_entries_loaded(ctx, slots, (index, replica, request), results);
-            }
-            LoadWaiter::ChannelDedup(index, activation, load) => {
-                channels.on_dedup_loaded(ctx, index, activation, load, results)
-            }
-            LoadWaiter::AntiEntropy(load_id) => {
-                self.anti_entropy.on_loaded(&mut AntiEntropyEnv { ctx, slots, channels }, load_id, results);
-            }
-            LoadWaiter::ObsoleteLogs => channels.on_obsolete_list_loaded(ctx, results),
-            LoadWaiter::ObsoleteLogRows(id, channel_no) => {
-                channels.on_obsolete_rows_loaded(ctx, SlotId(id), ChannelNo(channel_no), results)
-            }
-            LoadWaiter::Prune => channels.on_prune_list_loaded(ctx, results),
-            LoadWaiter::PruneRows(slot, generation) => channels.on_prune_rows_loaded(ctx, (slot, generation), results),
-            LoadWaiter::Heads(load) => channels.on_heads_loaded(ctx, load, results),
-            LoadWaiter::Read(read_id) => {
-                // An earlier load of this batch may have applied an event. The read must see the matching buffered
-                // text.
-                self.handle_slot_events();
-                self.channels.on_read_loaded(&mut self.ctx, &mut self.slots, read_id, results);
-            }
-            LoadWaiter::Call(call) => self.with_calls(|calls, env| calls.on_rows(env, call, results)),
-            LoadWaiter::ChannelSenders(index, activation) => channels.on_policy_loaded(ctx, index, activation, results),
-            LoadWaiter::ChannelErased(index, activation) => channels.on_erased_loaded(ctx, index, activation, results),
-            LoadWaiter::ChannelMembers(index, number) => channels.on_members_loaded(ctx, index, number, results),
-            LoadWaiter::Feed(feed, table) => self.feeds.on_rows(ctx, feed, table, results),
-            LoadWaiter::ContactCheck(load_id) => self.contact_checks.on_loaded(ctx, load_id, results),
-            LoadWaiter::SlotOutbox(id) => self.outbox.on_page(ctx, slots, SlotId(id), results),
-            LoadWaiter::ObsoleteLists(id) => self.list_sweeper.on_obsolete_lists(ctx, slots, SlotId(id), results),
-            LoadWaiter::ObsoleteListRows(id, generation) => {
-                self.list_sweeper.on_rows(ctx, slots, SlotId(id), generation, results)
-            }
-            LoadWaiter::SystemAccounts => {
-                if let Some((invalidation, waiting_calls)) = self.system_accounts.on_rows(ctx, results) {
-                    for call in waiting_calls {
-                        self.with_calls(|calls, env| calls.on_system_uids(env, call, &invalidation));
-                    }
-                }
-            }
-            LoadWaiter::Cluster => {
-                if let Some(cluster) = &mut self.cluster {
-                    cluster.on_row(ctx, results);
-                }
-            }
-            LoadWaiter::SlotBoot(id) => slots.on_boot_rows(ctx, id, results),
-            LoadWaiter::SlotEntries(id, from) => slots.on_entries(ctx, id, from, results),
-            LoadWaiter::SlotRows(id, load) => slots.on_rows(ctx, id, load, results),
-            LoadWaiter::SlotLog(id, request) => slots.on_log_read(ctx, id, request, results),
-            LoadWaiter::SlotSnapshot(id, snapshot, offset) => {
-                slots.on_snapshot_page(ctx, id, snapshot, offset, results)
-            }
-            LoadWaiter::SlotStagedRows(id) => slots.on_staged_rows(ctx, id, results),
-            LoadWaiter::SlotDirty(id, after) => {
-                let dirty = slots.on_dirty_page(ctx, id, after, results);
-                channels.on_dirty_loaded(ctx, slots, dirty);
-                self.anti_entropy.on_leadership_won(ctx, SlotId(id));
-            }
-            LoadWaiter::DirtyForLeader(leader, slot) => dirty::on_request_loaded(ctx, leader, slot, results),
-            LoadWaiter::Clock => self.on_clock_loaded(results),
-            LoadWaiter::IdBlock => {
-                if let Err(fault) = conns.ids.on_block_loaded(ctx, results) {
-                    // The stored row records which message IDs may have been used. Without it, new IDs could duplicate
-                    // earlier ones.
-                    self.halt(fault);
-                }
-            }
-            LoadWaiter::NewestMessageIds => {
-                if let Err(fault) = conns.ids.on_newest_ids_loaded(ctx, results) {
-                    self.halt(fault);
-                }
-            }
-        }
+        self.start_waiting_requests();
     }
 
     /// Dispatches leadership changes and the outcomes of slot commands to the state machines that wait for them.
@@ -525,14 +377,18 @@ impl Shard {
                 continue;
             }
             self.announce_leadership(slot);
-            Outbox::on_leadership_won(&mut self.ctx, slot);
-            dirty::query_voters(&mut self.ctx, slot, |_| true);
             self.users.on_leadership_won(&mut self.ctx, &self.slots, slot);
-            self.feeds.on_leadership_won(&mut self.ctx, &self.slots, &self.users, slot);
-            ListSweeper::on_leadership_won(&mut self.ctx, slot);
-            if let Some(epoch) = self.slots.leader_epoch(slot).filter(|_| slot.0 == 0) {
+            if let Some(epoch) = self.slots.authority_epoch(slot).filter(|_| slot.0 == 0) {
                 self.system_accounts.on_leadership_won(&mut self.ctx, epoch);
             }
+            // A stopped slot does no background work.
+            if self.slots.has_stopped(slot) {
+                continue;
+            }
+            Outbox::on_leadership_won(&mut self.ctx, slot);
+            dirty::query_voters(&mut self.ctx, slot, |_| true);
+            self.feeds.on_leadership_won(&mut self.ctx, &self.slots, &self.users, slot);
+            ListSweeper::on_leadership_won(&mut self.ctx, slot);
         }
         while let Some((waiter, outcome)) = self.slots.outcomes.pop_front() {
             let Self { ctx, channels, slots, .. } = self;
@@ -548,7 +404,7 @@ impl Shard {
                 SlotWaiter::AppliedChange { slot, index, change } => self.on_applied_change(slot, index, change),
                 SlotWaiter::HookTasks { number } => channels.on_hook_tasks_applied(ctx, number, &outcome),
                 SlotWaiter::Pushes { slot, push_seq } => {
-                    self.cluster_pusher.on_confirmed(slot, push_seq, outcome == Outcome::Done)
+                    self.pusher.on_confirmed(slot, push_seq, outcome == Outcome::Done)
                 }
                 SlotWaiter::TaskUpdates => self.feeds.on_applied(ctx),
                 SlotWaiter::PresenceWatermarks { slot, epoch } => self.on_presence_watermarks(slot, epoch, outcome),
@@ -598,6 +454,7 @@ impl Shard {
                 grants,
                 feeds,
                 interceptors,
+                newest_syncs: &mut self.newest_syncs,
                 unpruned_logs,
             },
         )
@@ -607,13 +464,12 @@ impl Shard {
     /// command receives its outcome.
     fn on_applied_change(&mut self, slot: SlotId, index: u64, change: AppliedChange) {
         let Self { ctx, users, channels, slots, outbox, .. } = self;
-        // In a cluster, only a leader that is ready to serve broadcasts cache invalidations. Changes that it applied
-        // before it was ready need no broadcast, because other shards invalidate their caches when the leader announces
-        // its new epoch. A standalone node makes no such announcement, so it always broadcasts.
-        let should_broadcast = slots.leads(slot) || ctx.config.is_standalone();
+        // Only a leader that is ready to serve broadcasts cache invalidations. Changes that it applied before it was
+        // ready need no broadcast, because other shards invalidate their caches when the leader announces its epoch.
+        let should_broadcast = slots.authority_epoch(slot).is_some();
         match change {
             AppliedChange::Channel { channel, record, outbox_entry, obsolete_lists } => {
-                channels.on_record_changed(ctx, &channel, &record);
+                channels.on_record_changed(&channel, &record);
                 if channel.kind == channel_type::PERSON {
                     users.on_record_changed(ctx, &channel.id, record.flags);
                     // The API call that made the change also broadcasts this invalidation, but that call may already
@@ -643,73 +499,19 @@ impl Shard {
         }
     }
 
-    fn on_deadline(&mut self) {
-        let mut budget = limits::TURN_EVENTS_MAX;
-        while budget > 0
-            && let Some(timer) = self.ctx.pop_due_timer()
-        {
-            budget -= 1;
-            let Self { ctx, conns, channels, slots, calls, .. } = self;
-            match timer {
-                Timer::Forwards => ctx.on_forwards_timer(),
-                Timer::Conn(id) => conns.on_timer(ctx, id),
-                Timer::RecvRetry => ctx.run_queue.push_back(RunKey::RecvRetry),
-                Timer::Partition => conns.close_partitioned(ctx),
-                Timer::SlotPresence => ctx.run_queue.push_back(RunKey::SlotPresence),
-                Timer::Channel(index) => channels.on_timer(ctx, slots, index),
-                Timer::Slot(id) => slots.on_timer(ctx, id),
-                Timer::Calls => calls.on_timer(ctx),
-                Timer::LeaderRequests => ctx.on_requests_timer(),
-                Timer::Outbox => self.outbox.on_timer(ctx),
-                Timer::Sweep => self.list_sweeper.on_timer(ctx),
-                Timer::SystemAccounts => self.system_accounts.on_timer(ctx),
-                Timer::Cluster => self.cluster.iter_mut().for_each(|cluster| cluster.on_timer(ctx)),
-                Timer::Leases => ctx.wake_lease_waiters(),
-                Timer::LeaseGrants => self.on_leases_expired(),
-                Timer::Streams => channels.on_stream_timer(ctx, slots),
-                Timer::AntiEntropy => self.anti_entropy.on_timer(&mut AntiEntropyEnv { ctx, slots, channels }),
-                Timer::Heads => channels.on_heads_timer(ctx, slots),
-                Timer::ObsoleteLogs => channels.on_obsolete_timer(ctx),
-                Timer::Prune => channels.on_prune_timer(ctx),
-                Timer::PruneDelay => channels.on_prune_delay_timer(ctx),
-                Timer::HookTasks => channels.on_hook_tasks_timer(),
-                Timer::PendingPushes => channels.on_pushes_timer(ctx),
-                Timer::PushAccept => self.cluster_pusher.on_timer(ctx, slots),
-                Timer::Feeds => self.feeds.on_timer(ctx),
-                Timer::Interceptors => self.interceptors.on_timer(ctx),
-                Timer::Dirty => channels.on_dirty_timer(ctx, slots),
-                Timer::PeerUp => channels.on_peer_up_timer(ctx, slots),
-                Timer::Clock => self.clock_monitor.iter_mut().for_each(|monitor| monitor.on_timer(ctx)),
-                Timer::Transfers => self.on_transfers_timer(),
-                Timer::Shutdown => self.on_shutdown_timer(),
-            }
-            self.handle_slot_events();
-        }
-    }
-
     /// Returns whether this node may serve requests, which requires its configuration to match the state in the cluster
     /// slot. Always `true` on a shard that does not host the cluster slot.
     fn is_admitted(&self) -> bool {
-        if self.ctx.has_mutant(Mutant::ServesWithoutAdmission) {
-            return true;
-        }
         self.cluster.as_ref().is_none_or(|cluster| cluster.is_admitted(&self.slots))
     }
 
     /// Marks the shard as ready once its slots have started, it can allocate message IDs, it knows the system accounts
     /// and `is_admitted` returns `true`.
     fn check_ready(&mut self) {
-        let needs_system_uids = !self.ready && self.slots.is_ready() && self.ctx.system_uids.is_none();
-        if needs_system_uids && self.ctx.config.is_standalone() && self.slots.hosts(SlotId(0)) {
-            // The system accounts are normally loaded when this shard becomes the leader of slot 0. If the slot has
-            // stopped, for example because of corruption, that never happens, so load them here. A cluster does not
-            // need this, because another node leads the slot and sends the accounts.
-            self.system_accounts.read_if_idle(&mut self.ctx);
-        }
         if !self.ready
             && self.slots.is_ready()
             && self.conns.ids.is_ready()
-            && self.ctx.system_uids.is_some()
+            && self.ctx.system_uids().is_some()
             && self.is_admitted()
         {
             self.ready = true;

@@ -6,15 +6,13 @@
 //! An API call that changes the accounts responds only after every shard of every node has acknowledged the new list,
 //! or the leases that allow shards to use the old list have expired.
 
-use crate::ctx::{Ctx, LoadWaiter, Timer};
+use crate::ctx::{Ctx, TimerState};
 use crate::error::StoreFault;
-use crate::ids::{Address, Epoch, SlotId};
+use crate::ids::{Epoch, SlotId};
 use crate::limits;
-use crate::mutants::Mutant;
-use crate::route::Route;
-use crate::shard_msg::{Invalidation, ShardRequest, ShardResponse};
+use crate::router::Router;
+use crate::shard_msg::{Invalidation, ShardRequest};
 use crate::store::{Family, Query, QueryResult, keys};
-use crate::time::Instant;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -23,8 +21,22 @@ use wukong_proto::Text;
 /// The slot that stores the system accounts.
 const SLOT: SlotId = SlotId(0);
 
-/// Reads and broadcasts the list of system accounts. Active only on the shard that hosts slot 0.
+/// A timer of the system accounts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SystemTimer {
+    /// Retries a failed read.
+    ReadRetry,
+}
+
+/// A load of the system accounts.
 #[derive(Clone, Debug)]
+pub enum SystemLoad {
+    /// A page of the accounts.
+    Accounts,
+}
+
+/// Reads and broadcasts the list of system accounts. Active only on the shard that hosts slot 0.
+#[derive(Clone, Debug, Default)]
 pub struct SystemAccounts {
     /// The last epoch in which this shard led slot 0.
     epoch: Epoch,
@@ -39,24 +51,8 @@ pub struct SystemAccounts {
     next_calls: Vec<u64>,
     /// The uids that the current read has found so far.
     uids: Vec<Text>,
-    /// When to retry a failed read. `Instant::NEVER` if no retry is scheduled.
-    timer_at: Instant,
-}
-
-impl Default for SystemAccounts {
-    fn default() -> Self {
-        let (waiting_calls, next_calls, uids) = (Vec::new(), Vec::new(), Vec::new());
-        Self {
-            epoch: Epoch(0),
-            read_epoch: Epoch(0),
-            reading: false,
-            needs_reread: false,
-            waiting_calls,
-            next_calls,
-            uids,
-            timer_at: Instant::NEVER,
-        }
-    }
+    /// Retries a failed read.
+    timer: TimerState,
 }
 
 impl SystemAccounts {
@@ -83,14 +79,7 @@ impl SystemAccounts {
         let (rows_max, bytes_max) = (ctx.config.page_sizes.rows, limits::SYNC_BYTES_MAX);
         let to = keys::table_end(SLOT, keys::table::SYSTEM);
         let range = Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false };
-        ctx.load(LoadWaiter::SystemAccounts, [range]);
-    }
-
-    /// Starts reading the accounts, unless a read is in flight or a retry is scheduled.
-    pub fn read_if_idle(&mut self, ctx: &mut Ctx) {
-        if !self.reading && self.timer_at == Instant::NEVER {
-            self.read(ctx);
-        }
+        ctx.load(SystemLoad::Accounts, [range]);
     }
 
     /// Makes the API call `call` wait for a new read. A read that is already in flight does not count, because its
@@ -104,7 +93,13 @@ impl SystemAccounts {
     ///
     /// After the last page, returns the invalidation that carries the full list, and the API calls that waited for the
     /// list. Returns `None` after any other page and after a failed read.
-    pub fn on_rows(&mut self, ctx: &mut Ctx, results: Option<Vec<QueryResult>>) -> Option<(Invalidation, Vec<u64>)> {
+    pub fn on_rows(
+        &mut self,
+        ctx: &mut Router,
+        load: SystemLoad,
+        results: Option<Vec<QueryResult>>,
+    ) -> Option<(Invalidation, Vec<u64>)> {
+        let SystemLoad::Accounts = load;
         let page = match QueryResult::page(results) {
             Ok((rows, more)) => {
                 let uids: Option<Vec<Text>> = rows.iter().map(|(k, _)| keys::parse_system(k)).collect();
@@ -113,13 +108,10 @@ impl SystemAccounts {
             // At startup, treat a corrupt page as the end of the list. Otherwise the node would never become ready.
             // This is safe: the accounts that could not be read are treated as regular users, and no user gains
             // privileges.
-            Err(StoreFault::Corrupt) if ctx.system_uids.is_none() => Some((Vec::new(), None)),
+            Err(StoreFault::Corrupt) if ctx.system_uids().is_none() => Some((Vec::new(), None)),
             _ => None,
         };
         if let Some((uids, next_key)) = &page {
-            if ctx.has_mutant(Mutant::SystemUidsLastPageOnly) {
-                self.uids.clear();
-            }
             self.uids.extend_from_slice(uids);
             if let Some(from) = next_key {
                 Self::load(ctx, from.clone());
@@ -130,17 +122,13 @@ impl SystemAccounts {
         let Some(uids) = page.map(|_| core::mem::take(&mut self.uids)) else {
             self.next_calls.append(&mut self.waiting_calls);
             let at = ctx.now.mono + limits::READ_RETRY_INTERVAL;
-            ctx.arm(Timer::SystemAccounts, &mut self.timer_at, at);
+            ctx.arm(SystemTimer::ReadRetry, &mut self.timer, at);
             return None;
         };
         let invalidation = Invalidation::SystemUids(self.read_epoch, Arc::from(uids));
         let calls = core::mem::take(&mut self.waiting_calls);
-        // A waiting API call that changed the accounts broadcasts the list itself, so a standalone node does not need
-        // this broadcast. In a cluster, always broadcast here: the waiting call may already have ended, and the other
-        // nodes would then never receive the list.
-        if calls.is_empty() || !ctx.config.is_standalone() {
-            broadcast_invalidation(ctx, 0, &invalidation);
-        }
+        // A waiting API call broadcasts the list too, but that call may already have ended.
+        broadcast_invalidation(ctx, 0, &invalidation);
         if core::mem::take(&mut self.needs_reread) {
             self.read(ctx);
         }
@@ -148,44 +136,20 @@ impl SystemAccounts {
     }
 
     /// Retries a failed read.
-    pub fn on_timer(&mut self, ctx: &mut Ctx) {
-        self.timer_at = Instant::NEVER;
+    pub fn on_timer(&mut self, ctx: &mut Ctx, timer: SystemTimer) {
+        let SystemTimer::ReadRetry = timer;
+        self.timer.mark_fired();
         self.read(ctx);
     }
 }
 
 /// Sends `invalidation` to every reachable shard. Each shard sends its acknowledgment to the API call `call`. Pass 0 if
 /// no API call waits for the acknowledgments.
-pub fn broadcast_invalidation(ctx: &mut Ctx, call: u64, invalidation: &Invalidation) {
+pub fn broadcast_invalidation(ctx: &mut Router, call: u64, invalidation: &Invalidation) {
     for shard in ctx.all_shards() {
         ctx.send_request(
             shard,
             ShardRequest::Invalidate { reply_to: ctx.local_address(call), invalidation: invalidation.clone() },
         );
     }
-}
-
-/// Applies an invalidation to this shard's caches, and then acknowledges it.
-pub fn on_invalidate(ctx: &mut Ctx, reply_to: Address<u64>, invalidation: Invalidation) {
-    match invalidation {
-        Invalidation::User(uid) => ctx.invalidate_contacts(&uid),
-        // The acknowledgment is all that is needed. This invalidation is for data that only a slot's leader caches, and
-        // a former leader has already stopped using its cache when this message arrives.
-        Invalidation::FormerLeader => {}
-        Invalidation::Messages(ids) => ctx.deleted_ids.add(&ids),
-        // Ignore a list from an earlier leader of slot 0.
-        Invalidation::SystemUids(epoch, _) if epoch < ctx.system_uids_source.epoch => {}
-        Invalidation::SystemUids(epoch, uids) => {
-            if ctx.has_mutant(Mutant::SystemUidsReachOneShard)
-                && ctx.system_uids.is_some()
-                && reply_to.shard != ctx.me()
-            {
-                return ctx.respond(reply_to.shard, ShardResponse::Invalidated { call: reply_to.id, from: ctx.me() });
-            }
-            ctx.system_uids = Some(uids);
-            ctx.system_uids_source = Route { epoch, leader: reply_to.shard };
-            ctx.wake_lease_waiters();
-        }
-    }
-    ctx.respond(reply_to.shard, ShardResponse::Invalidated { call: reply_to.id, from: ctx.me() });
 }

@@ -3,8 +3,10 @@
 use crate::input::FuzzInput;
 use bytes::Bytes;
 use wukong_core::api::{
-    ApiRequest, ChannelLocator, ConversationSync, CursorMove, EventRequest, EventSync, ListChange, MessageSync,
-    SendRequest,
+    ApiRequest, ChangeList, ChangeSystemUids, ChannelLocator, CloseConn, CommandAck, CommandSync, ConversationChannels,
+    ConversationSync, CursorMove, Disband, EventRequest, EventSync, FindMessages, LastMessage, ListChange, MessageSync,
+    MoveCursor, OnlineStatus, QuitDevices, ReadList, SendBatch, SendRequest, SetChannel, SetToken, SyncByChannels,
+    SystemUids,
 };
 use wukong_core::ids::ShardAddr;
 use wukong_core::ids::{ChannelKey, ConnId, ConnRef};
@@ -120,57 +122,70 @@ fn list_kind(f: &mut FuzzInput<'_>) -> ListKind {
 /// Generates an API request that may be invalid. The HTTP layer validates only some fields, so the core must validate
 /// all of them.
 pub fn api_request(f: &mut FuzzInput<'_>) -> ApiRequest {
-    match f.below(25) {
-        0 => ApiRequest::SetToken { uid: f.name(), token: f.name(), device_flag: f.below(4), device_level: f.below(3) },
-        1 => ApiRequest::QuitDevices { uid: f.name(), flags: f.vec_of(|f| f.below(4)) },
-        2 => ApiRequest::OnlineStatus { uids: f.vec_of(FuzzInput::name) },
-        3 => ApiRequest::ChangeSystemUids { uids: f.vec_of(FuzzInput::name), add: f.flag() },
-        4 => ApiRequest::SystemUids,
+    match f.below(24) {
+        0 => ApiRequest::SetToken(SetToken {
+            uid: f.name(),
+            token: f.name(),
+            device_flag: f.below(4),
+            device_level: f.below(3),
+        }),
+        1 => ApiRequest::QuitDevices(QuitDevices { uid: f.name(), flags: f.vec_of(|f| f.below(4)) }),
+        2 => ApiRequest::OnlineStatus(OnlineStatus { uids: f.vec_of(FuzzInput::name) }),
+        3 => ApiRequest::ChangeSystemUids(ChangeSystemUids { uids: f.vec_of(FuzzInput::name), add: f.flag() }),
+        4 => ApiRequest::SystemUids(SystemUids),
         5 => ApiRequest::Send(Box::new(send(f))),
-        6 => ApiRequest::SendBatch {
+        6 => ApiRequest::SendBatch(SendBatch {
             from_uid: f.name(),
             subscribers: f.vec_of(FuzzInput::name),
             flags: Flags(f.u8()),
             payload: payload(f),
-        },
-        7 => ApiRequest::SetChannel { channel: channel(f), flags: ChannelFlags::from_bits(f.u8()) },
-        8 => ApiRequest::Disband { channel: channel(f) },
-        9 => ApiRequest::ChangeList { channel: channel(f), list: list_kind(f), change: list_change(f) },
-        10 => {
-            ApiRequest::ReadList { channel: channel(f), list: list_kind(f), after: f.name(), limit: f.number() as u32 }
-        }
+        }),
+        7 => ApiRequest::SetChannel(SetChannel { channel: channel(f), flags: ChannelFlags::from_bits(f.u8()) }),
+        8 => ApiRequest::Disband(Disband { channel: channel(f) }),
+        9 => ApiRequest::ChangeList(ChangeList { channel: channel(f), list: list_kind(f), change: list_change(f) }),
+        10 => ApiRequest::ReadList(ReadList {
+            channel: channel(f),
+            list: list_kind(f),
+            after: f.name(),
+            limit: f.number() as u32,
+        }),
         11 => ApiRequest::MessageSync(message_sync(f)),
-        12 => ApiRequest::FindMessages {
+        12 => ApiRequest::FindMessages(FindMessages {
             locator: channel_locator(f),
             seqs: f.vec_of(FuzzInput::number),
             ids: f.vec_of(|f| f.number() as i64),
             client_msg_nos: f.vec_of(FuzzInput::name),
             from_uid: f.name(),
-        },
-        13 => ApiRequest::LastMessage { locator: channel_locator(f) },
+        }),
+        13 => ApiRequest::LastMessage(LastMessage { locator: channel_locator(f) }),
         14 => ApiRequest::ConversationSync(conversation_sync(f)),
-        15 => ApiRequest::SyncByChannels {
+        15 => ApiRequest::SyncByChannels(SyncByChannels {
             uid: f.name(),
             channels: f.vec_of(|f| (f.name(), channel_type(f))),
             msg_count: f.number() as i64,
-        },
-        16 => ApiRequest::ConversationChannels { uid: f.name() },
+        }),
+        16 => ApiRequest::ConversationChannels(ConversationChannels { uid: f.name() }),
         17 => {
             let to = match f.below(3) {
                 0 => CursorMove::Clear,
                 1 => CursorMove::Unread(f.number()),
                 _ => CursorMove::Delete,
             };
-            ApiRequest::MoveCursor { uid: f.name(), channel_id: f.name(), channel_type: channel_type(f), to }
+            ApiRequest::MoveCursor(MoveCursor {
+                uid: f.name(),
+                channel_id: f.name(),
+                channel_type: channel_type(f),
+                to,
+            })
         }
-        18 => ApiRequest::CommandSync { uid: f.name(), limit: f.number() as u32 },
-        19 => ApiRequest::CommandAck { uid: f.name() },
-        20 => ApiRequest::CloseConn {
+        18 => ApiRequest::CommandSync(CommandSync { uid: f.name(), limit: f.number() as u32 }),
+        19 => ApiRequest::CommandAck(CommandAck { uid: f.name() }),
+        20 => ApiRequest::CloseConn(CloseConn {
             conn: ConnRef { shard: ShardAddr(f.below(3).into()), id: ConnId(f.number()) },
             kick: f.flag(),
-        },
+        }),
         21 | 22 => ApiRequest::AppendEvent(Box::new(event(f))),
-        23 => ApiRequest::EventSync(Box::new(EventSync {
+        _ => ApiRequest::EventSync(Box::new(EventSync {
             login_uid: Default::default(),
             from_uid: f.name(),
             channel_id: f.name(),
@@ -182,6 +197,5 @@ pub fn api_request(f: &mut FuzzInput<'_>) -> ApiRequest {
             include_private: f.flag(),
             for_message_id: f.number() as i64,
         })),
-        _ => ApiRequest::DeleteChannel { channel_id: f.name(), channel_type: channel_type(f) },
     }
 }

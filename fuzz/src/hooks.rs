@@ -9,7 +9,10 @@ use crate::input::FuzzInput;
 use bytes::Bytes;
 use std::time::Duration;
 use wukong_core::api::ApiRequest;
-use wukong_core::api::hooks::{HookCall, HookPayload, HookRequest, HookResult};
+use wukong_core::api::hooks::{
+    DropDeadLetter, HookCall, HookPayload, HookResult, ListChannels, ListDeadLetters, ReadDeadLetter, ReadHookState,
+    ReplayChannel, RetryDeadLetter,
+};
 use wukong_core::config::{ChannelTypes, FeedConfig, HookConfig, Interceptor};
 use wukong_core::ids::{ChannelKey, DeadLetterId, FeedKind, Receiver, ShardId, SlotId};
 use wukong_proto::ReasonCode;
@@ -94,13 +97,13 @@ pub fn request(f: &mut FuzzInput<'_>) -> ApiRequest {
     let slot = SlotId(f.below(3).into());
     let dead_letter_id = |f: &mut FuzzInput<'_>| DeadLetterId { slot, index: f.number(), part: f.below(3).into() };
     let channel = |f: &mut FuzzInput<'_>| ChannelKey { id: f.name(), kind: f.below(3) };
-    ApiRequest::Hooks(match f.below(7) {
-        0 => HookRequest::State { shard: ShardId(f.u8()) },
-        1 => HookRequest::DeadLetters { slot, after: f.flag().then(|| dead_letter_id(f)) },
-        2 => HookRequest::DeadLetter(dead_letter_id(f)),
-        3 => HookRequest::Retry(dead_letter_id(f)),
-        4 => HookRequest::Drop(dead_letter_id(f)),
-        5 => HookRequest::Channels { slot, after: f.flag().then(|| channel(f)) },
-        _ => HookRequest::Replay { to: Receiver::WEBHOOK, channel: channel(f) },
-    })
+    match f.below(7) {
+        0 => ReadHookState { shard: ShardId(f.u8()) }.into(),
+        1 => ListDeadLetters { slot, after: f.flag().then(|| dead_letter_id(f)) }.into(),
+        2 => ReadDeadLetter { id: dead_letter_id(f) }.into(),
+        3 => RetryDeadLetter { id: dead_letter_id(f) }.into(),
+        4 => DropDeadLetter { id: dead_letter_id(f) }.into(),
+        5 => ListChannels { slot, after: f.flag().then(|| channel(f)) }.into(),
+        _ => ReplayChannel { to: Receiver::WEBHOOK, channel: channel(f) }.into(),
+    }
 }

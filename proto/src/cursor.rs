@@ -1,47 +1,35 @@
-//! Reads and writes big-endian integers and length-prefixed strings (wire-protocol 2.4). Client frames and the messages
-//! on disk are both encoded with these primitives.
+//! Reads the big-endian integers and length-prefixed strings of client frames (wire-protocol 2.4).
 //!
 //! Reading never panics on invalid input. Strings and byte fields are returned as slices of the source buffer, without
 //! copying.
 
-use core::fmt;
-
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
 use crate::TEXT_MAX;
 use crate::text::Text;
 
 /// An error from a [`Reader`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum ReadError {
     /// The input ends before or inside the field.
+    #[error("input is truncated in the field at offset {at}")]
     Truncated {
         /// Byte offset of the field from the reader's start.
         at: u32,
     },
     /// The length prefix of a string exceeds [`TEXT_MAX`].
+    #[error("string at offset {at} exceeds the limit of {TEXT_MAX} bytes")]
     TextTooLong {
         /// Byte offset of the field from the reader's start.
         at: u32,
     },
     /// A string is not valid UTF-8.
+    #[error("string at offset {at} is not valid UTF-8")]
     InvalidUtf8 {
         /// Byte offset of the field from the reader's start.
         at: u32,
     },
 }
-
-impl fmt::Display for ReadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ReadError::Truncated { at } => write!(f, "input is truncated in the field at offset {at}"),
-            ReadError::TextTooLong { at } => write!(f, "string at offset {at} exceeds the limit of {TEXT_MAX} bytes"),
-            ReadError::InvalidUtf8 { at } => write!(f, "string at offset {at} is not valid UTF-8"),
-        }
-    }
-}
-
-impl core::error::Error for ReadError {}
 
 /// Reads fields sequentially from a buffer.
 ///
@@ -171,84 +159,29 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The error from [`put_str16`] for a string that is longer than [`TEXT_MAX`] bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct TextTooLong {
-    /// The length of the string in bytes.
-    pub len: usize,
-}
-
-impl fmt::Display for TextTooLong {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "string of {} bytes exceeds the limit of {TEXT_MAX} bytes", self.len)
-    }
-}
-
-impl core::error::Error for TextTooLong {}
-
-/// Appends one byte to `out`.
-pub fn put_u8(out: &mut BytesMut, value: u8) {
-    out.put_u8(value);
-}
-
-/// Appends a big-endian `u16`.
-pub fn put_u16(out: &mut BytesMut, value: u16) {
-    out.put_u16(value);
-}
-
-/// Appends a big-endian `u32`.
-pub fn put_u32(out: &mut BytesMut, value: u32) {
-    out.put_u32(value);
-}
-
-/// Appends a big-endian `u64`.
-pub fn put_u64(out: &mut BytesMut, value: u64) {
-    out.put_u64(value);
-}
-
-/// Appends a big-endian `i32` in two's complement.
-pub fn put_i32(out: &mut BytesMut, value: i32) {
-    out.put_i32(value);
-}
-
-/// Appends a big-endian `i64` in two's complement.
-pub fn put_i64(out: &mut BytesMut, value: i64) {
-    out.put_i64(value);
-}
-
-/// Appends `text` with a `u16` length prefix.
-///
-/// # Errors
-///
-/// Fails without appending anything if `text` is longer than [`TEXT_MAX`] bytes.
-pub fn put_str16(out: &mut BytesMut, text: &[u8]) -> Result<(), TextTooLong> {
-    match u16::try_from(text.len()) {
-        Ok(len) if text.len() <= TEXT_MAX => {
-            out.put_u16(len);
-            out.put_slice(text);
-            Ok(())
-        }
-        _ => Err(TextTooLong { len: text.len() }),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use alloc::vec;
+    use bytes::{BufMut, BytesMut};
 
     use super::*;
+
+    fn put_str16(out: &mut BytesMut, text: &[u8]) {
+        out.put_u16(u16::try_from(text.len()).unwrap());
+        out.put_slice(text);
+    }
 
     #[test]
     fn primitives_round_trip() {
         let mut out = BytesMut::new();
-        put_u8(&mut out, 1);
-        put_u16(&mut out, 0x0203);
-        put_u32(&mut out, 0x0405_0607);
-        put_u64(&mut out, 0x0809_0A0B_0C0D_0E0F);
-        put_i32(&mut out, -2);
-        put_i64(&mut out, i64::MIN);
-        put_str16(&mut out, "群".as_bytes()).unwrap();
-        put_str16(&mut out, b"").unwrap();
+        out.put_u8(1);
+        out.put_u16(0x0203);
+        out.put_u32(0x0405_0607);
+        out.put_u64(0x0809_0A0B_0C0D_0E0F);
+        out.put_i32(-2);
+        out.put_i64(i64::MIN);
+        put_str16(&mut out, "群".as_bytes());
+        put_str16(&mut out, b"");
         out.put_slice(b"tail");
         let bytes = out.freeze();
         assert_eq!(&bytes[..15], [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15]);
@@ -290,10 +223,11 @@ mod tests {
     #[test]
     fn text_limit_is_inclusive() {
         let mut out = BytesMut::new();
-        assert_eq!(put_str16(&mut out, &vec![b'x'; TEXT_MAX + 1]), Err(TextTooLong { len: TEXT_MAX + 1 }));
-        assert_eq!(put_str16(&mut out, &vec![b'x'; 70_000]), Err(TextTooLong { len: 70_000 }));
-        assert!(out.is_empty());
-        put_str16(&mut out, &vec![b'x'; TEXT_MAX]).unwrap();
-        assert_eq!(Reader::new(&out.freeze()).str16().unwrap().len(), TEXT_MAX);
+        put_str16(&mut out, &vec![b'x'; TEXT_MAX]);
+        put_str16(&mut out, &vec![b'x'; TEXT_MAX + 1]);
+        let bytes = out.freeze();
+        let mut reader = Reader::new(&bytes);
+        assert_eq!(reader.str16().unwrap().len(), TEXT_MAX);
+        assert_eq!(reader.str16(), Err(ReadError::TextTooLong { at: u32::try_from(TEXT_MAX + 2).unwrap() }));
     }
 }

@@ -6,7 +6,6 @@
 //! This module splits a byte stream into frames and parses their headers. The `body` module parses the bodies.
 
 use alloc::vec::Vec;
-use core::fmt;
 
 use bytes::Bytes;
 
@@ -17,19 +16,22 @@ use crate::frame::Frame;
 use crate::{FRAME_BODY_MAX, TEXT_MAX};
 
 /// A framing or layout error in received bytes. The decoder cannot resynchronize, so the connection must be closed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Violation {
     /// The frame type is one of the reserved values: 0, 13, 14 or 15.
+    #[error("invalid frame type {nibble}")]
     ReservedType {
         /// The high four bits of the header byte.
         nibble: u8,
     },
     /// The Remaining Length varint is longer than four bytes.
+    #[error("{kind}: remaining length field is longer than 4 bytes")]
     LengthTooLong {
         /// The type of the invalid frame.
         kind: FrameKind,
     },
     /// The Remaining Length exceeds [`FRAME_BODY_MAX`].
+    #[error("{kind}: remaining length {len} exceeds the limit of {FRAME_BODY_MAX} bytes")]
     FrameTooLarge {
         /// The type of the invalid frame.
         kind: FrameKind,
@@ -37,6 +39,7 @@ pub enum Violation {
         len: u32,
     },
     /// The body ends before or inside a required field.
+    #[error("{kind}: body is truncated in the field at offset {at}")]
     Truncated {
         /// The type of the invalid frame.
         kind: FrameKind,
@@ -44,6 +47,7 @@ pub enum Violation {
         at: u32,
     },
     /// The length prefix of a string exceeds [`TEXT_MAX`].
+    #[error("{kind}: string at body offset {at} exceeds the limit of {TEXT_MAX} bytes")]
     TextTooLong {
         /// The type of the invalid frame.
         kind: FrameKind,
@@ -51,6 +55,7 @@ pub enum Violation {
         at: u32,
     },
     /// A string is not valid UTF-8.
+    #[error("{kind}: string at body offset {at} is not valid UTF-8")]
     InvalidUtf8 {
         /// The type of the invalid frame.
         kind: FrameKind,
@@ -81,31 +86,6 @@ impl Violation {
         }
     }
 }
-
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Violation::ReservedType { nibble } => write!(f, "invalid frame type {nibble}"),
-            Violation::LengthTooLong { kind } => {
-                write!(f, "{kind}: remaining length field is longer than 4 bytes")
-            }
-            Violation::FrameTooLarge { kind, len } => {
-                write!(f, "{kind}: remaining length {len} exceeds the limit of {FRAME_BODY_MAX} bytes")
-            }
-            Violation::Truncated { kind, at } => {
-                write!(f, "{kind}: body is truncated in the field at offset {at}")
-            }
-            Violation::TextTooLong { kind, at } => {
-                write!(f, "{kind}: string at body offset {at} exceeds the limit of {TEXT_MAX} bytes")
-            }
-            Violation::InvalidUtf8 { kind, at } => {
-                write!(f, "{kind}: string at body offset {at} is not valid UTF-8")
-            }
-        }
-    }
-}
-
-impl core::error::Error for Violation {}
 
 /// The parsed fixed header of a frame.
 #[derive(Clone, Copy)]

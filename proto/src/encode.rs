@@ -3,8 +3,6 @@
 //! Each frame is encoded in two passes. The first pass measures and validates the body, and the second writes it
 //! directly to the caller's buffer. If a function returns an [`EncodeError`], the buffer is unchanged.
 
-use core::fmt;
-
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::body::{Body, Sink};
@@ -14,9 +12,10 @@ use crate::text::Text;
 use crate::{FRAME_BODY_MAX, TEXT_MAX};
 
 /// The reason why a frame cannot be encoded in the requested protocol version. The output buffer is unchanged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum EncodeError {
     /// A string is longer than [`TEXT_MAX`] bytes.
+    #[error("{field} has {len} bytes, which exceeds the limit of {TEXT_MAX}")]
     TextTooLong {
         /// The name of the field that holds the string.
         field: &'static str,
@@ -24,38 +23,22 @@ pub enum EncodeError {
         len: usize,
     },
     /// The body is larger than [`FRAME_BODY_MAX`] bytes.
+    #[error("frame body of {len} bytes exceeds the limit of {FRAME_BODY_MAX} bytes")]
     BodyTooLarge {
         /// The size of the body in bytes.
         len: usize,
     },
     /// The message seq exceeds `u32::MAX`, but versions below 6 have only four bytes for it. The message must not be
     /// delivered to a client that uses such a version (wire-protocol 4.5).
+    #[error("sequence number {seq} requires protocol version 6")]
     SeqTooLarge {
         /// The message seq that does not fit.
         seq: u64,
     },
     /// A RECV has the `STREAM` setting bit but no stream fields. Versions 2 to 4 require the fields if that bit is set.
+    #[error("the stream bit is set, but the stream fields are missing")]
     StreamMissing,
 }
-
-impl fmt::Display for EncodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            EncodeError::TextTooLong { field, len } => {
-                write!(f, "{field} has {len} bytes, which exceeds the limit of {TEXT_MAX}")
-            }
-            EncodeError::BodyTooLarge { len } => {
-                write!(f, "frame body of {len} bytes exceeds the limit of {FRAME_BODY_MAX} bytes")
-            }
-            EncodeError::SeqTooLarge { seq } => {
-                write!(f, "sequence number {seq} requires protocol version 6")
-            }
-            EncodeError::StreamMissing => f.write_str("the stream bit is set, but the stream fields are missing"),
-        }
-    }
-}
-
-impl core::error::Error for EncodeError {}
 
 /// Appends `frame` to `out` in the layout of the given protocol version.
 ///

@@ -29,8 +29,12 @@ use crate::text::Text;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use core::fmt;
 use prost::Message;
+
+/// The messages that `build.rs` generates from `protobuf/handshake.proto`.
+mod wire {
+    include!(concat!(env!("OUT_DIR"), "/wukong.handshake.rs"));
+}
 
 /// The oldest version of the node-to-node wire format that this build supports.
 pub const WIRE_VERSION_MIN: u16 = 2;
@@ -95,7 +99,7 @@ impl Hello {
     pub fn encode(&self) -> Bytes {
         let split = |v: u128| ((v >> 64) as u64, v as u64);
         let ((cluster_high, cluster_low), (store_high, store_low)) = (split(self.cluster), split(self.store));
-        let message = HelloMessage {
+        let message = wire::Hello {
             cluster_high,
             cluster_low,
             node: u32::from(self.node),
@@ -119,7 +123,7 @@ impl Hello {
     ///
     /// Returns [`Malformed`] if `bytes` is not a hello or a field is out of range.
     pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-        let m = HelloMessage::decode(bytes).map_err(|_| Malformed("hello message"))?;
+        let m = wire::Hello::decode(bytes).map_err(|_| Malformed("hello message"))?;
         let join = |high, low| (u128::from(high) << 64) | u128::from(low);
         let to_u16 = |v: u32| u16::try_from(v).map_err(|_| Malformed("wire version"));
         let hello = Self {
@@ -226,18 +230,13 @@ refusals! {
 }
 
 /// The rejection of a stream, which is sent to the other node.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{reason}")]
 pub struct Refusal {
     /// The machine-readable cause.
     pub code: RefusalCode,
     /// An explanation for the operator of the other node.
     pub reason: Text,
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.reason)
-    }
 }
 
 /// A message of the handshake.
@@ -265,7 +264,7 @@ impl Handshake {
     /// Encodes the message as protobuf. A refusal reason is truncated to 300 characters.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut message = HandshakeMessage::default();
+        let mut message = wire::Handshake::default();
         match self {
             Self::Hello { hello } => {
                 message.hello = hello.clone();
@@ -277,7 +276,7 @@ impl Handshake {
             Self::Welcome => {}
             Self::Refused(refusal) => {
                 let reason = refusal.reason.chars().take(REASON_MAX).collect();
-                message.refused = Some(RefusedMessage { code: refusal.code as u32, reason });
+                message.refused = Some(wire::Refusal { code: refusal.code as u32, reason });
             }
         }
         message.encode_to_vec().into()
@@ -292,7 +291,7 @@ impl Handshake {
         if bytes.len() > HANDSHAKE_MAX {
             return Err(Malformed("handshake message (too long)"));
         }
-        let m = HandshakeMessage::decode(bytes).map_err(|_| Malformed("handshake message"))?;
+        let m = wire::Handshake::decode(bytes).map_err(|_| Malformed("handshake message"))?;
         Ok(if let Some(refused) = m.refused {
             let code = RefusalCode::from_u32(refused.code).unwrap_or(RefusalCode::Other);
             let reason: String = refused.reason.chars().filter(|c| !c.is_control()).take(REASON_MAX).collect();
@@ -311,21 +310,16 @@ impl Handshake {
 }
 
 /// The error for an invalid handshake message. The string names the part that failed to decode.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("malformed {0}")]
 pub struct Malformed(pub &'static str);
-
-impl fmt::Display for Malformed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "malformed {}", self.0)
-    }
-}
 
 /// Encodes a keepalive ping for the stream of the control class. `count` is the sender's ping counter.
 #[must_use]
 pub fn encode_ping(count: u64) -> Bytes {
     let mut out = alloc::vec![TRANSPORT_PREFIX];
     // Encoding into a `Vec` cannot fail.
-    let _ = LinkPingMessage { count }.encode(&mut out);
+    let _ = wire::Ping { count }.encode(&mut out);
     out.into()
 }
 
@@ -333,64 +327,6 @@ pub fn encode_ping(count: u64) -> Bytes {
 #[must_use]
 pub fn is_transport(message: &[u8]) -> bool {
     message.first() == Some(&TRANSPORT_PREFIX)
-}
-
-/// The protobuf form of `Hello`.
-#[derive(Clone, PartialEq, Eq, Message)]
-struct HelloMessage {
-    #[prost(fixed64, tag = "1")]
-    cluster_high: u64,
-    #[prost(fixed64, tag = "2")]
-    cluster_low: u64,
-    #[prost(uint32, tag = "3")]
-    node: u32,
-    #[prost(fixed64, tag = "4")]
-    store_high: u64,
-    #[prost(fixed64, tag = "5")]
-    store_low: u64,
-    #[prost(uint64, tag = "6")]
-    incarnation: u64,
-    #[prost(uint32, tag = "7")]
-    shards: u32,
-    #[prost(uint32, tag = "8")]
-    wire_min: u32,
-    #[prost(uint32, tag = "9")]
-    wire_max: u32,
-    #[prost(uint32, tag = "10")]
-    class: u32,
-    #[prost(uint64, tag = "11")]
-    link: u64,
-    #[prost(bytes = "bytes", tag = "12")]
-    nonce: Bytes,
-    #[prost(fixed64, tag = "13")]
-    settings: u64,
-}
-
-/// The protobuf form of `Handshake`. At most one field is set, and a message without fields is `Welcome`.
-#[derive(Clone, PartialEq, Eq, Message)]
-struct HandshakeMessage {
-    #[prost(bytes = "bytes", tag = "1")]
-    hello: Bytes,
-    #[prost(bytes = "bytes", tag = "2")]
-    authenticator: Bytes,
-    #[prost(message, optional, tag = "3")]
-    refused: Option<RefusedMessage>,
-    #[prost(bytes = "bytes", tag = "4")]
-    node_rpc: Bytes,
-}
-
-#[derive(Clone, PartialEq, Eq, Message)]
-struct RefusedMessage {
-    #[prost(uint32, tag = "1")]
-    code: u32,
-    #[prost(string, tag = "2")]
-    reason: String,
-}
-
-#[derive(Clone, PartialEq, Eq, Message)]
-struct LinkPingMessage {
-    #[prost(uint64, tag = "1")]
-    count: u64,
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 //! - [`jsonrpc`] decodes and encodes the same frames as JSON-RPC.
 //! - [`events`] parses and builds the JSON of message events, such as the parts of a streamed text.
 //! - [`hello`] defines the handshake between two nodes, and [`peer`] defines the frames that follow it.
-//! - [`cursor`] reads and writes big-endian integers and strings, for frames and for the messages on disk.
+//! - [`cursor`] reads the big-endian integers and strings of frames.
 //!
 //! This crate performs no I/O, reads no clock and has no business logic. No function panics on untrusted input. A
 //! citation such as "wire-protocol 2.1" refers to a section of the document with that name in `docs/spec`.

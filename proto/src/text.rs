@@ -21,7 +21,8 @@ use serde::ser::{Serialize, Serializer};
 pub struct Text(Bytes);
 
 /// The error from converting bytes that are not valid UTF-8 into a [`Text`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid UTF-8 at byte offset {valid_up_to}")]
 pub struct InvalidUtf8 {
     /// The length of the valid prefix in bytes.
     pub valid_up_to: usize,
@@ -214,14 +215,6 @@ impl fmt::Display for Text {
         fmt::Display::fmt(self.as_str(), f)
     }
 }
-
-impl fmt::Display for InvalidUtf8 {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "invalid UTF-8 at byte offset {}", self.valid_up_to)
-    }
-}
-
-impl core::error::Error for InvalidUtf8 {}
 
 impl Serialize for Text {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {

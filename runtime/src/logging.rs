@@ -1,4 +1,4 @@
-//! Writers for the log (standard error) and for startup and shutdown messages (standard output).
+//! Sets up the log (standard error), and writes the startup and shutdown messages (standard output).
 //!
 //! An output may be a file on a full disk, or a pipe whose reader has exited or stalled. Such an output must not crash
 //! or block the server. A line that cannot be written is therefore dropped and counted, and the next successful write
@@ -7,14 +7,23 @@
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::retry_on_intr;
 use std::fmt;
-use std::io::{self, Stderr, Stdout, Write};
+use std::io::{self, IsTerminal, Stderr, Stdout, Write};
 use std::os::fd::AsFd;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{LazyLock, Mutex, PoisonError};
+use tracing::Level;
 use tracing::field::Field;
 use tracing_subscriber::field::MakeExt as _;
+use tracing_subscriber::filter::{FilterExt as _, Targets};
 use tracing_subscriber::fmt::format::{FormatFields, Writer, debug_fn};
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{Layer as _, Registry, reload};
 
+/// The target of the events that replace plain output in a JSON log. The log filter does not apply to them.
+const STATUS_TARGET: &str = "status";
+/// A line break within one message of the startup banner. The next line is indented by the width of the labels.
+const CONTINUATION: &str = "\n            ";
 /// Time to wait for a slow reader. After a line is dropped, later writes skip this wait, until one of them succeeds.
 const WRITE_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 const NO_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
@@ -23,10 +32,63 @@ const CHUNK_BYTES: usize = 4_096;
 
 static STDERR: LazyLock<LossyWriter<Stderr>> = LazyLock::new(|| LossyWriter::new(io::stderr()));
 static STDOUT: LazyLock<LossyWriter<Stdout>> = LazyLock::new(|| LossyWriter::new(io::stdout()));
+/// `true` once a JSON log is installed.
+static IS_JSON: AtomicBool = AtomicBool::new(false);
+
+/// The format of the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum LogFormat {
+    /// One line of text per event
+    #[default]
+    Text,
+    /// One JSON object per line, including the startup and shutdown messages
+    Json,
+}
+
+/// Installs the global log subscriber, which writes to standard error. Returns a handle for changing `filter`.
+pub fn init(filter: Targets, format: LogFormat) -> reload::Handle<Targets, Registry> {
+    let (filter, handle) = reload::Layer::new(filter);
+    // The layer would print its internal errors with `eprintln!`, which panics if standard error is not writable.
+    let layer = tracing_subscriber::fmt::layer().with_writer(|| LogWriter).log_internal_errors(false);
+    let layer = match format {
+        LogFormat::Text => {
+            layer.with_ansi(io::stderr().is_terminal()).fmt_fields(escaped_fields()).with_filter(filter).boxed()
+        }
+        LogFormat::Json => {
+            IS_JSON.store(true, Ordering::Relaxed);
+            std::panic::set_hook(Box::new(|panic| tracing::error!(target: STATUS_TARGET, %panic, "thread panicked")));
+            let status = Targets::new().with_target(STATUS_TARGET, Level::INFO);
+            layer.json().flatten_event(true).with_filter(filter.or(status)).boxed()
+        }
+    };
+    tracing_subscriber::registry().with(layer).init();
+    handle
+}
 
 /// Writes `text` and a newline to standard output. Drops the text if the output is not writable.
+///
+/// With a JSON log, each message becomes a log event instead. A label that is followed by two spaces is its `topic`.
 pub fn print_line(text: &str) {
-    STDOUT.write_lines(format!("{}\n", text.trim_end()).as_bytes());
+    if !IS_JSON.load(Ordering::Relaxed) {
+        return STDOUT.write_lines(format!("{}\n", text.trim_end()).as_bytes());
+    }
+    for line in text.replace(CONTINUATION, " ").lines().map(str::trim).filter(|line| !line.is_empty()) {
+        match line.split_once("  ").map_or((None, line), |(topic, text)| (Some(topic), text.trim_start())) {
+            (Some(topic), text) if topic.eq_ignore_ascii_case("warning") => {
+                tracing::warn!(target: STATUS_TARGET, text, "server warning");
+            }
+            (topic, text) => tracing::info!(target: STATUS_TARGET, topic, text, "server status"),
+        }
+    }
+}
+
+/// Writes the error that ends the process to standard error, in the format of the log.
+pub fn print_error(error: &str) {
+    if IS_JSON.load(Ordering::Relaxed) {
+        tracing::error!(target: STATUS_TARGET, error, "server failed");
+    } else {
+        STDERR.write_lines(format!("wukongim: {error}\n").as_bytes());
+    }
 }
 
 /// Returns the number of dropped writes to standard error and standard output. A multi-line write counts once.
@@ -39,8 +101,7 @@ pub fn dropped_lines() -> u64 {
 ///
 /// The default formatter escapes only the message, so untrusted text in a `%field` could control the terminal or
 /// forge a log line.
-#[must_use]
-pub fn escaped_fields() -> impl for<'w> FormatFields<'w> + Send + Sync + 'static {
+fn escaped_fields() -> impl for<'w> FormatFields<'w> + Send + Sync + 'static {
     debug_fn(write_field).delimited(" ")
 }
 
@@ -61,7 +122,7 @@ fn write_field(writer: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug) -
 }
 
 /// The writer for `tracing`. Each call to `write` contains one log event. The call never fails.
-pub struct LogWriter;
+struct LogWriter;
 
 impl Write for LogWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
@@ -104,10 +165,13 @@ impl<F: AsFd> LossyWriter<F> {
         let timeout = if state.unreported_drops == 0 { self.timeout } else { NO_WAIT };
         if state.unreported_drops > 0 {
             let line_break = if state.is_mid_line { "\n" } else { "" };
-            let notice = format!(
-                "{line_break}... {} lines were dropped because the output was not writable\n",
-                state.unreported_drops
-            );
+            let (count, message) = (state.unreported_drops, "lines were dropped because the output was not writable");
+            let notice = if IS_JSON.load(Ordering::Relaxed) {
+                let event = serde_json::json!({"level": "WARN", "message": message, "count": count});
+                format!("{line_break}{event}\n")
+            } else {
+                format!("{line_break}... {count} {message}\n")
+            };
             let written = self.write(notice.as_bytes(), timeout);
             state.is_mid_line |= written > 0;
             if written < notice.len() {

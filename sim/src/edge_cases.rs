@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use wukong_check::clock::SEC;
 use wukong_check::history::{Event, History};
 use wukong_check::scenario::fault::FaultKind;
-use wukong_core::api::{ApiRequest, ApiResponse};
-use wukong_core::limits::{APPEND_BYTES_MAX, PENDING_ACK_BYTES_MAX, PENDING_ACKS_MAX, STREAM_IDLE_TIMEOUT};
+use wukong_core::api::{ApiRequest, ApiResponse, ListPage, ReadList, UserChannels};
+use wukong_core::channel::limits::STREAM_IDLE_TIMEOUT;
+use wukong_core::limits::{APPEND_BYTES_MAX, PENDING_ACK_BYTES_MAX, PENDING_ACKS_MAX};
 
 /// Adds the edge cases found in the history `h` to `coverage`.
 pub fn count_edge_cases(coverage: &mut Coverage, h: &History) {
@@ -118,10 +119,10 @@ fn count_pages(coverage: &mut Coverage, h: &History) {
             (ApiRequest::ConversationSync(q), Some(ApiResponse::Conversations(list))) => {
                 coverage.conversation_pages += u64::from(q.page > 1 && !list.is_empty());
             }
-            (ApiRequest::UserChannels { after: Some(_), .. }, Some(ApiResponse::Channels(list))) => {
+            (ApiRequest::UserChannels(UserChannels { after: Some(_), .. }), Some(ApiResponse::Channels(list))) => {
                 coverage.channel_pages += u64::from(!list.is_empty());
             }
-            (ApiRequest::ReadList { after, .. }, Some(ApiResponse::List { entries, .. })) => {
+            (ApiRequest::ReadList(ReadList { after, .. }), Some(ApiResponse::List(ListPage { entries, .. }))) => {
                 coverage.list_pages += u64::from(!after.is_empty() && !entries.is_empty());
             }
             _ => {}

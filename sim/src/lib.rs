@@ -19,5 +19,4 @@ pub mod run;
 pub mod runtime;
 pub mod sometimes;
 pub mod state_machine;
-pub mod stub;
 pub mod world;

@@ -1,6 +1,7 @@
 //! The `sim` binary: the command-line interface of the deterministic simulator.
 #![forbid(unsafe_code)]
 
+use anyhow::{Result, anyhow};
 use clap::{Parser, Subcommand};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -8,9 +9,10 @@ use std::time::Duration;
 use wukong_check::scenario::line::Value;
 use wukong_check::scenario::plan;
 use wukong_sim::cli::determinism::{TraceSource, check_determinism, print_trace};
+use wukong_sim::cli::search::SearchArgs;
 use wukong_sim::cli::seeds::{SweepOptions, parse_number, parse_seed_count};
 use wukong_sim::cli::sweep::{WorkloadFlags, sweep};
-use wukong_sim::cli::{load, mutants, raft, replay, run_and_report, shrink, speed};
+use wukong_sim::cli::{load, raft, replay, run_and_report, shrink, speed};
 use wukong_sim::world::RunOptions;
 
 #[global_allocator]
@@ -120,22 +122,8 @@ enum Command {
         #[arg(long, default_value_t = 10_000)]
         events: u64,
     },
-    /// Enable each mutant (a deliberate bug) in turn, and fail if one is not detected
-    Mutants {
-        /// Test only the mutant with this name
-        #[arg(long)]
-        only: Option<String>,
-        /// Number of nodes. With 1, the single-node mutants are tested. With more, the cluster and retention mutants
-        /// are tested
-        #[arg(long, default_value_t = 1)]
-        nodes: u8,
-        /// Maximum number of generated scenarios per mutant. With 0, only the mutant's handwritten scenarios run
-        #[arg(long, default_value_t = 300)]
-        seeds: u64,
-        /// Minimum number of inputs per generated run
-        #[arg(long, default_value_t = 10_000)]
-        events: u64,
-    },
+    /// Run scenario files and then generated scenarios until one fails (used by `make mutants`)
+    Search(SearchArgs),
     /// Simulate the Raft layer only: elections, replication and the assignment of channel leaders
     #[command(subcommand)]
     Raft(raft::Command),
@@ -181,7 +169,7 @@ fn main() -> ExitCode {
             speed::measure_speed(seeds, events);
             true
         }
-        Command::Mutants { only, nodes, seeds, events } => mutants::run_mutants(only.as_deref(), nodes, seeds, events),
+        Command::Search(args) => args.run(),
         Command::Raft(command) => raft::main(command),
         Command::Trace { file, seed, events, nodes, hash, print_from, print_to } => {
             let source = file.map_or(TraceSource::Seed { nodes, seed, events }, TraceSource::File);
@@ -191,7 +179,7 @@ fn main() -> ExitCode {
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn report_result(result: Result<(), String>) -> bool {
+fn report_result(result: Result<()>) -> bool {
     if let Err(e) = &result {
         eprintln!("{e}");
     }
@@ -231,7 +219,7 @@ fn shrink_file(file: &std::path::Path, seconds: u64) -> bool {
             print!("{}", shrunk.to_text());
             true
         }
-        None => report_result(Err(format!("{}: nothing to shrink, because the scenario passes", file.display()))),
+        None => report_result(Err(anyhow!("{}: nothing to shrink, because the scenario passes", file.display()))),
     }
 }
 

@@ -11,7 +11,9 @@ use wukong_check::external::ExternalView;
 use wukong_check::history::{Event, Violation};
 use wukong_check::oracle;
 use wukong_check::scenario::Scenario;
-use wukong_core::api::{ApiRequest, ApiResponse, CursorMove, ListChange};
+use wukong_core::api::{
+    ApiRequest, ApiResponse, ChangeList, CommandPage, CursorMove, LanePage, ListChange, ListPage, MoveCursor,
+};
 use wukong_core::store::lists::ListKind;
 
 /// The result of one run.
@@ -85,7 +87,6 @@ pub fn finish<M: SimStateMachine>(world: &mut World<M>) -> Outcome {
                 }
             }
         }
-        wukong_check::generations::split(&mut world.history, &mut logs, world.replicas.ended_generations());
         world.history.heads = world.channels_on_any_disk();
         world.record_idle_conns();
         let (oracle_violations, counts) = oracle::check_all(&world.history, &logs);
@@ -155,7 +156,7 @@ fn count_history(coverage: &mut Coverage, h: &wukong_check::history::History) {
                 coverage.conversations_full += u64::from(h.conversations_max.is_some_and(|max| c.len() == max));
                 coverage.unread_seen += u64::from(c.iter().any(|c| c.unread > 0 && c.read_to > 0));
             }
-            Some(ApiResponse::Commands(c, _)) => {
+            Some(ApiResponse::Commands(CommandPage { commands: c, .. })) => {
                 coverage.commands_synced += u64::from(!c.is_empty());
                 let channels: BTreeSet<_> = c.iter().map(|(k, _)| &k.id).collect();
                 coverage.commands_of_several_channels += u64::from(channels.len() > 1);
@@ -168,38 +169,42 @@ fn count_history(coverage: &mut Coverage, h: &wukong_check::history::History) {
                 coverage.message_finished += u64::from(e.event_key == wukong_core::tables::events::FINISH_LANE);
                 coverage.lane_closed += u64::from(e.status.is_terminal());
             }
-            Some(ApiResponse::Events(lanes, _)) => coverage.events_read += u64::from(!lanes.is_empty()),
+            Some(ApiResponse::Events(LanePage { lanes, .. })) => coverage.events_read += u64::from(!lanes.is_empty()),
             Some(ApiResponse::Refused(wukong_core::error::Refusal::MessageNotFound)) => {
                 coverage.event_without_message += 1
             }
             Some(ApiResponse::Refused(wukong_core::error::Refusal::StreamClosed)) => coverage.event_after_close += 1,
             Some(ApiResponse::SentBatch(failed)) => coverage.batch_partly_refused += u64::from(!failed.is_empty()),
-            Some(ApiResponse::List { entries, .. }) => coverage.long_list_read += u64::from(entries.len() > 512),
+            Some(ApiResponse::List(ListPage { entries, .. })) => {
+                coverage.long_list_read += u64::from(entries.len() > 512)
+            }
             Some(ApiResponse::Refused(wukong_core::error::Refusal::Invalid(_))) => coverage.call_invalid += 1,
             Some(ApiResponse::Refused(wukong_core::error::Refusal::Timeout)) => coverage.call_timed_out += 1,
             _ => {}
         }
         let counter = match (&call.request, &call.response) {
             (_, None) if call.lost => Some(&mut coverage.call_lost),
-            (ApiRequest::CommandAck { .. }, Some(ApiResponse::Done)) => Some(&mut coverage.commands_acked),
+            (ApiRequest::CommandAck(_), Some(ApiResponse::Done)) => Some(&mut coverage.commands_acked),
             (
-                ApiRequest::ChangeList { change: ListChange::Set(_), list: ListKind::Members, .. },
+                ApiRequest::ChangeList(ChangeList { change: ListChange::Set(_), list: ListKind::Members, .. }),
                 Some(ApiResponse::Done),
             ) => Some(&mut coverage.members_replaced),
-            (ApiRequest::ChangeList { channel, .. }, Some(ApiResponse::Done)) if channel.kind == 1 => {
+            (ApiRequest::ChangeList(ChangeList { channel, .. }), Some(ApiResponse::Done)) if channel.kind == 1 => {
                 Some(&mut coverage.person_list_changed)
             }
-            (ApiRequest::MoveCursor { to: CursorMove::Clear, .. }, Some(ApiResponse::Done)) => {
+            (ApiRequest::MoveCursor(MoveCursor { to: CursorMove::Clear, .. }), Some(ApiResponse::Done)) => {
                 Some(&mut coverage.unread_cleared)
             }
-            (ApiRequest::MoveCursor { to: CursorMove::Unread(n), .. }, Some(ApiResponse::Done)) if *n > 0 => {
+            (ApiRequest::MoveCursor(MoveCursor { to: CursorMove::Unread(n), .. }), Some(ApiResponse::Done))
+                if *n > 0 =>
+            {
                 Some(&mut coverage.unread_set)
             }
-            (ApiRequest::MoveCursor { to: CursorMove::Delete, .. }, Some(ApiResponse::Done)) => {
+            (ApiRequest::MoveCursor(MoveCursor { to: CursorMove::Delete, .. }), Some(ApiResponse::Done)) => {
                 Some(&mut coverage.conversation_deleted)
             }
-            (ApiRequest::QuitDevices { .. }, Some(ApiResponse::Done)) => Some(&mut coverage.devices_quit),
-            (ApiRequest::Disband { .. }, Some(ApiResponse::Done)) => Some(&mut coverage.disbanded),
+            (ApiRequest::QuitDevices(_), Some(ApiResponse::Done)) => Some(&mut coverage.devices_quit),
+            (ApiRequest::Disband(_), Some(ApiResponse::Done)) => Some(&mut coverage.disbanded),
             _ => None,
         };
         if let Some(count) = counter {

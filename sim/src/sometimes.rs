@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_check::scenario::PopulationKind;
 use wukong_check::scenario::line::Value as _;
-use wukong_core::counters::Counters;
+use wukong_core::Counters;
 use wukong_core::error::CloseReason;
 
 /// Defines [`Coverage`] with one `u64` field per listed name.
@@ -34,8 +34,8 @@ macro_rules! coverage_counters {
             pub reasons: BTreeMap<u8, u64>,
             /// Number of CONNACKs, by reason code.
             pub connacks: BTreeMap<u8, u64>,
-            /// The core's own counters, summed over all shards, by name.
-            pub counters: BTreeMap<&'static str, u64>,
+            /// The core's own counters, summed over all shards.
+            pub counters: Counters,
             /// Number of connections that the core closed, by reason.
             pub closes: BTreeMap<CloseReason, u64>,
             /// Number of injected load errors, by row kind.
@@ -277,13 +277,6 @@ coverage_counters! {
 }
 
 impl Coverage {
-    /// Adds the counters of one shard to the totals.
-    pub fn add_counters(&mut self, counters: &Counters) {
-        for (name, value) in counters.iter() {
-            *self.counters.entry(name).or_default() += value;
-        }
-    }
-
     /// Increments the counter `name` in [`Self::hits`].
     pub fn hit(&mut self, name: &'static str) {
         *self.hits.entry(name).or_default() += 1;
@@ -297,7 +290,7 @@ impl Coverage {
     /// Adds the counts of another run. `sessions` is not merged.
     pub fn merge(&mut self, other: &Self) {
         self.merge_named_counters(other);
-        merge_counts(&mut self.counters, &other.counters);
+        self.counters.add(&other.counters);
         merge_counts(&mut self.closes, &other.closes);
         merge_counts(&mut self.hits, &other.hits);
         merge_counts(&mut self.load_errors, &other.load_errors);
@@ -311,7 +304,7 @@ impl Coverage {
     #[must_use]
     pub fn all_counts(&self) -> Vec<(String, u64)> {
         let named = self.named_counters().into_iter().map(|(n, v)| (n.to_owned(), v));
-        let core = self.counters.iter().map(|(n, v)| (format!("core.{n}"), *v));
+        let core = self.counters.iter().map(|counter| (format!("core.{}", counter.name), counter.value));
         let closes = self.closes.iter().map(|(r, v)| (format!("close.{r:?}"), *v));
         let populations = self.populations.iter().map(|(s, v)| (format!("population.{}", s.show()), *v));
         let reasons = self.reasons.iter().map(|(r, v)| (format!("reason.{r}"), *v));
@@ -342,6 +335,15 @@ fn merge_counts<K: Ord + Clone>(to: &mut BTreeMap<K, u64>, from: &BTreeMap<K, u6
     }
 }
 
+/// Returns the name under which [`Coverage::all_counts`] lists a field of [`Counters`]. Does not compile if there is no
+/// such field.
+macro_rules! core_counter {
+    ($group:ident.$name:ident) => {{
+        let _ = std::mem::offset_of!(Counters, $group.$name);
+        concat!("core.", stringify!($name))
+    }};
+}
+
 /// Counters that must be above 0 after 200 runs with all kinds of faults.
 const REQUIRED: &[&str] = &[
     "crash_mid_drain",
@@ -360,7 +362,7 @@ const REQUIRED: &[&str] = &[
     "sync_failed",
     "disk_full",
     "space_low",
-    "core.space_refusals",
+    core_counter!(overload.space_refusals),
     "read_failed",
     "chunked",
     "resends",
@@ -394,19 +396,19 @@ const REQUIRED: &[&str] = &[
     "message_sync_nonempty",
     "conversation_sync_nonempty",
     "conversations_full",
-    "core.dedup_hits",
-    "core.dedup_loads",
-    "core.recv_retries",
-    "core.recvacks",
-    "core.sendacks_refused",
-    "core.sendacks_timed_out",
-    "core.connections_lagged",
-    "core.lagging_too_many_messages",
-    "core.recvs_caught_up",
-    "core.recvs_dropped",
-    "core.channels_quiesced",
-    "core.channels_evicted",
-    "core.violations",
+    core_counter!(channel.dedup_hits),
+    core_counter!(channel.dedup_loads),
+    core_counter!(conn.recv_retries),
+    core_counter!(conn.recvacks),
+    core_counter!(conn.sendacks_refused),
+    core_counter!(conn.sendacks_timed_out),
+    core_counter!(conn.connections_lagged),
+    core_counter!(conn.lagging_too_many_messages),
+    core_counter!(conn.recvs_caught_up),
+    core_counter!(conn.recvs_dropped),
+    core_counter!(channel.channels_quiesced),
+    core_counter!(channel.channels_evicted),
+    core_counter!(conn.violations),
     "close.Idle",
     "close.PeerDisconnect",
     "close.Violation",
@@ -429,7 +431,7 @@ const REQUIRED: &[&str] = &[
     "event_without_message",
     "event_after_close",
     "events_read",
-    "core.events_sent",
+    core_counter!(conn.events_sent),
     "unread_seen",
     "unread_cleared",
     "unread_set",
@@ -452,6 +454,11 @@ const REQUIRED: &[&str] = &[
     "recv_of_audience_command",
     "recv_of_system",
     "api_deduplicated",
+    core_counter!(conn.presence_resyncs),
+    core_counter!(router.lease_waits),
+    core_counter!(router.leader_requests),
+    core_counter!(router.sends_retried),
+    core_counter!(channel.pushes_from_log),
     "hook_responded_twice",
     "hook_responded_late",
     "hook_accepted_without_response",
@@ -494,11 +501,11 @@ pub const RARE: &[&str] = &[
     "reason.22",
     "reason.28",
     "disconnects",
-    "core.shard_msgs_credit_waits",
-    "core.queue_refusals",
-    "core.late_completions",
-    "core.untracked_recvs",
-    "core.lagging_unreadable",
+    core_counter!(router.shard_msgs_credit_waits),
+    core_counter!(overload.queue_refusals),
+    core_counter!(store.late_completions),
+    core_counter!(conn.untracked_recvs),
+    core_counter!(conn.lagging_unreadable),
     "close.ConnectRefused",
     "close.ConnectUnavailable",
     "close.FirstFrameTimeout",

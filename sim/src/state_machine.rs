@@ -1,6 +1,6 @@
-//! The interface through which the simulator drives a shard. The real `Shard` and the test stub implement it.
+//! The interface through which the simulator drives a shard. `Shard` and `ShardMirror` implement it.
 
-use wukong_core::counters::Counters;
+use wukong_core::Counters;
 use wukong_core::error::BootError;
 use wukong_core::ids::{ChannelKey, ConnId, SlotId};
 use wukong_core::rng::Seed;
@@ -33,8 +33,6 @@ pub struct ShardStatus {
 /// The state of one channel replica, as its shard sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ChannelStatus {
-    /// The generation of the channel, which changes when the channel is deleted and recreated.
-    pub generation: u64,
     /// The last committed seq.
     pub committed: u64,
     /// The seq up to which the channel's messages have been distributed to their recipients. After a crash, the
@@ -67,9 +65,7 @@ pub trait SimStateMachine: Sized {
     /// Returns a snapshot of the shard's state.
     fn status(&self) -> ShardStatus;
     /// Returns the number of connections that are lagging or are catching up on missed messages. Scans all connections.
-    fn catching_up(&self) -> usize {
-        0
-    }
+    fn catching_up(&self) -> usize;
     /// Returns the counts of the shard's pending work, by name. An idle shard has no pending work. Scans all state of
     /// the shard.
     fn in_flight(&self) -> InFlightCounts {
@@ -86,13 +82,9 @@ pub trait SimStateMachine: Sized {
     /// Returns the shard's metric counters.
     fn counters(&self) -> &Counters;
     /// Returns whether the shard leads the slot and serves its requests.
-    fn leads_slot(&self, _: SlotId) -> bool {
-        true
-    }
+    fn leads_slot(&self, slot: SlotId) -> bool;
     /// Returns the state of the shard's replica of a channel, or `None` if the replica is not in memory.
-    fn channel_status(&self, _: &ChannelKey) -> Option<ChannelStatus> {
-        None
-    }
+    fn channel_status(&self, key: &ChannelKey) -> Option<ChannelStatus>;
 }
 
 impl SimStateMachine for Shard {
@@ -161,7 +153,6 @@ impl SimStateMachine for Shard {
     fn channel_status(&self, key: &ChannelKey) -> Option<ChannelStatus> {
         let view = self.view();
         let (committed, distributed) = view.channel_seqs(key)?;
-        let generation = view.channel_generation(key)?;
-        Some(ChannelStatus { generation, committed, distributed, is_leader: view.leads_channel(key) })
+        Some(ChannelStatus { committed, distributed, is_leader: view.leads_channel(key) })
     }
 }

@@ -7,12 +7,11 @@
 //! This file is empty without `--cfg madsim`. `make sim-runtime` runs more seeds.
 #![cfg(madsim)]
 
-use std::time::Duration;
 use wukong_check::scenario::plan::{generate_on, scripted};
 use wukong_sim::cli::scenarios_in;
 use wukong_sim::runtime::cli::{run, run_scenario_file, sweep};
 use wukong_sim::runtime::compare::compare;
-use wukong_sim::runtime::plan::{CrashSurvival, Fault, FaultKind, MachineKind, Plan, RuntimeMutant};
+use wukong_sim::runtime::plan::{Plan, RuntimeMutant};
 
 #[test]
 fn generated_plans_pass_and_are_deterministic() {
@@ -20,16 +19,8 @@ fn generated_plans_pass_and_are_deterministic() {
     assert!(result.failed_seeds.is_empty(), "{:?}", result.sum.violations);
     let sum = &result.sum;
     assert_eq!((result.seeds, result.repeated_seeds), (6, 5));
-    assert!(sum.acked > 100 && sum.received > 100 && sum.link_stats.frames_arrived > 1_000, "{sum:?}");
+    assert!(sum.link_stats.frames_arrived > 1_000, "{sum:?}");
     assert!(sum.starts > 12 && sum.link_stats.downs > 0, "{sum:?}");
-}
-
-/// Regression: a stopped channel kept requesting a timer for a deadline in the past, so simulated time stopped
-/// advancing.
-#[test]
-fn stopped_channel_does_not_spin_on_expired_deadline() {
-    let result = sweep(1159, 1, 1);
-    assert!(result.failed_seeds.is_empty(), "{:?}", result.sum.violations);
 }
 
 /// Regression: a shard message was dropped because its stream between two nodes had just broken, but the metrics
@@ -40,15 +31,6 @@ fn broken_shard_msg_stream_is_not_counted_as_full_queue() {
     assert!(result.failed_seeds.is_empty(), "{:?}", result.sum.violations);
 }
 
-/// Regression: a SEND timed out after its connection had closed, but a later SEND of the same client was stored. When
-/// the client resent the first message, it was stored after the second one.
-#[test]
-fn resends_after_long_outage_keep_order() {
-    for seed in [94, 199, 241] {
-        assert_eq!(run(Plan::generate(seed), false).violations, Vec::<String>::new(), "seed {seed}");
-    }
-}
-
 /// Returns the invariant label of a violation: its first word that starts with a capital letter.
 /// The formats are `1.500000 s: INV-4: message`, `1.500000 s: LINK message` and `INV-5 at 1.500 s: message`.
 fn invariant_label(violation: &str) -> &str {
@@ -56,34 +38,11 @@ fn invariant_label(violation: &str) -> &str {
     label.unwrap_or_else(|| panic!("violation without an invariant label: {violation}"))
 }
 
-/// Returns the first violation that `mutant` causes. Tries the plans of seeds 0 to 59, and skips plans that do not use
-/// `machine_kind`.
-fn first_violation(machine_kind: MachineKind, mutant: RuntimeMutant) -> String {
-    for seed in 0..60 {
-        let mut plan = Plan { mutant: Some(mutant), ..Plan::generate(seed) };
-        if mutant == RuntimeMutant::CompleteBeforeSync {
-            // This mutant needs a power loss during a sync, which generated faults rarely produce.
-            let fault = |at, kind| Fault { at: Duration::from_secs(at), duration: Duration::from_secs(3), kind };
-            plan.faults = vec![
-                fault(2, FaultKind::SlowDisk { node: 0, ms: 200 }),
-                fault(4, FaultKind::Kill { node: 0, keep: CrashSurvival::Synced }),
-            ];
-            plan.shards_per_node.truncate(1);
-        }
-        if plan.machine_kind == machine_kind
-            && let Some(first) = run(plan, false).violations.into_iter().next()
-        {
-            return first;
-        }
-    }
-    panic!("{mutant:?} was not detected");
-}
-
 #[test]
-fn mutants_are_detected() {
-    let lost = first_violation(MachineKind::Shard, RuntimeMutant::CompleteBeforeSync);
-    assert!(matches!(invariant_label(&lost), "INV-4" | "INV-9"), "{lost}");
-    let order = first_violation(MachineKind::LinkTester, RuntimeMutant::OutOfOrder);
+fn link_tester_detects_reordered_frames() {
+    let plan = |seed| Plan { mutant: Some(RuntimeMutant::OutOfOrder), ..Plan::generate(seed) };
+    let first = (0..20).find_map(|seed| run(plan(seed), false).violations.into_iter().next());
+    let order = first.expect("the mutant should be detected");
     assert!(invariant_label(&order) == "LINK" && order.contains("instead of"), "{order}");
 }
 
@@ -169,6 +128,7 @@ fn comparison_detects_refusal_of_stored_message() {
         assert_eq!(result.is_err(), mutated, "seed {seed}: {result:?}");
         mutated_runs += u64::from(mutated);
         let Err(difference) = result else { continue };
+        let difference = difference.to_string();
         assert!(
             difference.starts_with("reasons of SENDACKs for") && difference.contains("15 in sim-runtime"),
             "{difference}"

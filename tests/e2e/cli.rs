@@ -86,6 +86,31 @@ fn every_command_prints_help() {
 }
 
 #[test]
+fn version_and_varz_show_the_same_commit() {
+    let varz = Server::start(Options::default()).api().get("/varz").json();
+    let commit = varz["commit"].as_str().expect("the commit is a string");
+    let version = combined_output(&wukongim(&["--version"]).output().expect("failed to run the command"));
+    assert_eq!(version.trim(), format!("wukongim {} (commit {commit})", env!("CARGO_PKG_VERSION")));
+    if wukong_tests::workspace_root().join(".git").exists() && option_env!("WUKONGIM_COMMIT").is_none() {
+        assert!(commit.len() >= 12 && commit.bytes().all(|b| b.is_ascii_hexdigit()), "{commit}");
+    }
+}
+
+#[test]
+fn completions_offer_commands_and_visible_flags() {
+    for shell in ["bash", "zsh", "fish"] {
+        let output = wukongim(&["completions", shell]).output().expect("failed to run the command");
+        let script = combined_output(&output);
+        assert!(output.status.success() && !script.contains("test-unsafe-no-sync"), "{shell}: {script}");
+        assert_contains_all(&script, &["check-data", "log-format"]);
+    }
+    let complete = r#"source <("$0" completions bash); COMP_WORDS=(wukongim stop --ti); COMP_CWORD=2
+                      _wukongim wukongim --ti stop; echo "${COMPREPLY[*]}""#;
+    let output = Command::new("bash").args(["-c", complete]).arg(server_binary()).output().expect("failed to run bash");
+    assert_eq!(combined_output(&output).trim(), "--timeout");
+}
+
+#[test]
 fn data_dir_rejects_second_process_and_other_node_id() {
     let mut first = Server::start(Options::default());
     let text = startup_error(first.dir(), &Ports::claim(), &[]);

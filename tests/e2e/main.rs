@@ -42,6 +42,7 @@ mod resource_exhaustion;
 mod retention;
 mod search;
 mod security;
+mod stop;
 mod streams;
 mod tls;
 mod unauthenticated;

@@ -6,7 +6,26 @@ use serde_json::{Value, json};
 use wukong_client::Login;
 use wukong_client::blocking::Connection;
 use wukong_tests::support::large_integers::assert_large_integers_have_strings;
+use wukong_tests::support::openapi::contradictions;
 use wukong_tests::support::{Api, HttpResponse, Options, Server};
+
+/// The routes whose example is rejected, because it names something that the server does not have.
+const REJECTED_EXAMPLES: [&str; 6] =
+    ["/backup/read", "/hooks/dead_letter", "/plugin/uninstall", "/pluginconfig/{plugin}", "/plugins/{path}", "/tag"];
+
+/// Returns the server's OpenAPI document, with every reference replaced by its target.
+pub fn dereferenced_spec(api: &Api) -> Value {
+    fn dereference(spec: &Value, value: &Value) -> Value {
+        match (value["$ref"].as_str(), value) {
+            (Some(pointer), _) => dereference(spec, spec.pointer(&pointer[1..]).expect("dangling reference")),
+            (_, Value::Object(fields)) => fields.iter().map(|(name, v)| (name, dereference(spec, v))).collect(),
+            (_, Value::Array(elements)) => elements.iter().map(|element| dereference(spec, element)).collect(),
+            _ => value.clone(),
+        }
+    }
+    let spec = api.get("/openapi.json").json();
+    dereference(&spec, &spec)
+}
 
 /// Returns the path, method and operation object of each route.
 fn routes(spec: &Value) -> Vec<(&str, &str, &Value)> {
@@ -19,42 +38,14 @@ fn routes(spec: &Value) -> Vec<(&str, &str, &Value)> {
 
 /// Builds the example URL of a GET route, leaving out the parameter `omitted`.
 fn example_url(path: &str, parameters: &[Value], omitted: &str) -> String {
-    let included = parameters.iter().filter(|p| p["example"] != Value::Null && p["name"] != omitted);
+    let included = parameters.iter().filter(|p| p["in"] == "query" && !p["example"].is_null() && p["name"] != omitted);
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let pairs: Vec<String> = included.map(|p| format!("{}={}", text(&p["name"]), text(&p["example"]))).collect();
-    format!("{}?{}", path.replace("{path}", "x"), pairs.join("&"))
+    format!("{}?{}", path.replace("{path}", "x").replace("{file}", "index.css"), pairs.join("&"))
 }
 
 fn string_list(list: &Value) -> Vec<&str> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str).collect()
-}
-
-/// Asserts recursively that `value` has the type and the required fields that `schema` specifies.
-fn assert_matches_schema(location: &str, schema: &Value, value: &Value) {
-    let kind = match value {
-        Value::Object(_) => "object",
-        Value::Array(_) => "array",
-        Value::String(_) => "string",
-        Value::Number(_) => "integer",
-        Value::Bool(_) => "boolean",
-        Value::Null => "null",
-    };
-    assert!(
-        schema["type"].as_str().is_none_or(|expected| expected == kind),
-        "{location}: {value} does not have type {}",
-        schema["type"]
-    );
-    for name in string_list(&schema["required"]) {
-        assert!(value.get(name).is_some(), "{location}: required field {name} is missing from {value}");
-    }
-    for (name, schema) in schema["properties"].as_object().into_iter().flatten() {
-        if let Some(value) = value.get(name) {
-            assert_matches_schema(&format!("{location} {name}"), schema, value);
-        }
-    }
-    for element in value.as_array().into_iter().flatten() {
-        assert_matches_schema(location, &schema["items"], element);
-    }
 }
 
 fn assert_rejects_missing_field(response: &HttpResponse, name: &str, path: &str) {
@@ -94,7 +85,7 @@ fn post_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
         let without = api.post(&path.replace("{plugin}", "x"), &partial);
         if required.contains(&name.as_str()) {
             assert_rejects_missing_field(&without, name, path);
-        } else if operation["responses"].get("200").is_some() {
+        } else if !REJECTED_EXAMPLES.contains(&path) {
             // An optional field may still be required, depending on another field. The description of such a field says
             // "Needed with" or "Needed without". Omitting such a field from the example must fail.
             let description = body["schema"]["properties"][name]["description"].as_str().unwrap_or("");
@@ -107,9 +98,9 @@ fn post_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
 
 #[test]
 fn server_matches_openapi_spec() {
-    let server = Server::start(Options::default().arg("--search"));
+    let server = Server::start(Options::default().arg("--search").env("WK_BENCH_APIENABLE", "true"));
     let api = server.api();
-    let spec = api.get("/openapi.json").json();
+    let spec = dereferenced_spec(&api);
     let _ann = Connection::connect(&server.tcp(), &Login::new("ann")).expect("login failed");
     // Create the group and the message that the examples refer to.
     let group = json!({"channel_id": "group1", "channel_type": 2, "subscribers": ["ann", "bob"]});
@@ -123,21 +114,18 @@ fn server_matches_openapi_spec() {
     for (path, method, operation) in routes(&spec) {
         let response =
             if method == "get" { get_example(&api, path, operation) } else { post_example(&api, path, operation) };
-        let Some(ok_response) = operation["responses"].get("200") else { continue };
-        assert_eq!(response.status, 200, "{method} {path}: {response:?}");
-        let (content_type, content) =
-            ok_response["content"].as_object().and_then(|types| types.iter().next()).expect("missing content type");
-        assert!(
-            response.header("content-type").is_some_and(|actual| actual.starts_with(content_type.as_str())),
-            "{path}: {response:?}"
-        );
+        let is_rejected = REJECTED_EXAMPLES.contains(&path);
+        assert_eq!(response.status, if is_rejected { 400 } else { 200 }, "{method} {path}: {response:?}");
+        let content = operation["responses"][if is_rejected { "default" } else { "200" }]["content"].as_object();
+        let content_type = content.and_then(|types| types.keys().next()).expect("missing content type");
+        let actual_type = response.header("content-type").expect("missing header");
+        assert!(content_type == "*/*" || actual_type.starts_with(content_type.as_str()), "{path}: {response:?}");
         if content_type == "application/json" {
-            assert_matches_schema(path, &content["schema"], &response.json());
             large_integers += assert_large_integers_have_strings(path, &response.json());
         }
         checked += 1;
     }
-    assert!(checked > 55 && large_integers > 5, "{checked} {large_integers}");
+    assert!(checked > 110 && large_integers > 5, "{checked} {large_integers}");
 }
 
 #[test]
@@ -197,7 +185,7 @@ fn extreme_values(schema: &Value) -> Vec<Value> {
 fn extreme_field_values_do_not_crash_server() {
     let server = Server::start(Options::default().arg("--search"));
     let api = server.api();
-    let (spec, mut checked) = (api.get("/openapi.json").json(), 0);
+    let (spec, mut checked) = (dereferenced_spec(&api), 0);
     let group = json!({"channel_id": "group1", "channel_type": 2, "subscribers": ["ann", "bob"]});
     let message = json!({
         "channel_id": "group1", "channel_type": 2, "payload": "aGVsbG8=", "client_msg_no": "n1", "is_stream": 1,
@@ -224,4 +212,22 @@ fn extreme_field_values_do_not_crash_server() {
     }
     assert_eq!(api.post("/channel", &group).status, 200);
     assert!(checked > 500, "{checked}");
+}
+
+#[test]
+fn validation_detects_responses_that_contradict_the_document() {
+    let server = Server::start(Options::default());
+    let message = json!({"channel_id": "bob", "channel_type": 1, "from_uid": "ann", "payload": "aGVsbG8="});
+    let valid = server.api().post("/message/send", &message);
+    let errors_after = |change: fn(&mut Value)| {
+        let (mut body, mut response) = (valid.json(), valid.clone());
+        change(&mut body);
+        response.body = body.to_string();
+        contradictions("POST", "/message/send", &response).len()
+    };
+    assert_eq!(errors_after(|_| {}), 0);
+    assert_ne!(errors_after(|body| body["data"]["undeclared"] = json!(1)), 0);
+    assert_ne!(errors_after(|body| body["data"]["message_id"] = json!("1")), 0);
+    assert_ne!(errors_after(|body| drop(body.as_object_mut().unwrap().remove("data"))), 0);
+    assert_eq!(contradictions("POST", "/undeclared", &valid), ["the operation is not declared"]);
 }

@@ -42,6 +42,9 @@ fn archive_contains_all_installation_files() {
     let server = unpacked.join("wukongim");
     assert!(run_ok(Command::new(&server).arg("--version")).starts_with("wukongim "));
     run_ok(Command::new(&server).args(["config", "--check", "docs/wukongim.yaml"]).current_dir(&unpacked));
+    for script in ["wukongim.bash", "_wukongim", "wukongim.fish"] {
+        assert!(fs::read_to_string(unpacked.join("completions").join(script)).expect(script).contains("data-dir"));
+    }
     // The archive must contain the installation guide and the files that the guide refers to.
     let guide = fs::read_to_string(unpacked.join("docs/operations/operating.md"))
         .expect("failed to read the installation guide");

@@ -9,6 +9,7 @@ mod browser;
 mod faketime;
 mod mount;
 mod node;
+mod openapi;
 mod openssl;
 mod plugins;
 mod programs;

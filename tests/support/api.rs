@@ -3,10 +3,19 @@
 use super::{TIMEOUT, Victim};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use reqwest::blocking::Client;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use wukong_client::blocking;
+use std::sync::LazyLock;
+use wukong_client::{blocking, tls};
+
+/// The client of [`Api::request`]. It keeps no connections, because tests restart servers on the same port.
+static CLIENT: LazyLock<Client> = LazyLock::new(|| {
+    let builder = Client::builder().tls_backend_preconfigured(tls::client_config(false).expect("no CA is needed"));
+    let builder = builder.redirect(reqwest::redirect::Policy::none()).no_proxy().pool_max_idle_per_host(0);
+    builder.timeout(TIMEOUT).build().expect("failed to build the HTTP client")
+});
 
 /// An HTTP response with its status, headers and body.
 #[derive(Clone, Debug)]
@@ -14,7 +23,7 @@ pub struct HttpResponse {
     /// The status code, such as 200.
     pub status: u16,
     headers: Vec<(String, String)>,
-    /// The body, with any chunked encoding removed.
+    /// The body.
     pub body: String,
 }
 
@@ -61,30 +70,56 @@ pub struct Api {
     /// The cluster node that is killed repeatedly during the test, if there is one. [`Victim`] schedules the kills by
     /// counting steps, and each API call is one step.
     pub(super) victim: Victim,
+    /// Whether responses must match the OpenAPI document. That is not so on other ports, such as the console's.
+    pub(super) validates: bool,
 }
 
 impl Api {
     /// Creates a client for the API at `addr` (`host:port`).
     #[must_use]
     pub fn new(addr: &str) -> Api {
-        Api { addr: addr.to_owned(), http: blocking::Api::new(addr), victim: Victim::default() }
+        Api { addr: addr.to_owned(), http: blocking::Api::new(addr), victim: Victim::default(), validates: false }
     }
 
     /// Sends one request on a new connection and returns the response, whatever its status.
     ///
     /// # Panics
-    /// Panics if there is no valid HTTP response.
+    /// Panics if there is no valid HTTP response, or if a response of the API contradicts the OpenAPI document.
     #[must_use]
     pub fn request(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> HttpResponse {
-        let mut request = format!("{method} {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n", self.addr);
-        for (name, value) in headers {
-            request += &format!("{name}: {value}\r\n");
+        let response = self.exchange(method, path, headers, body);
+        if self.validates {
+            let errors = super::openapi::contradictions(method, path, &response);
+            assert!(errors.is_empty(), "{method} {path} contradicts the OpenAPI document: {errors:#?}\n{response:?}");
         }
-        request += &format!("Content-Length: {}\r\n\r\n{body}", body.len());
-        self.send_raw(&request)
+        response
     }
 
-    /// Sends `request` unchanged on a new connection, and reads until the server closes the connection.
+    fn exchange(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> HttpResponse {
+        let url = reqwest::Url::parse(&format!("http://{}{path}", self.addr)).expect("invalid URL");
+        if !path.starts_with(url.path()) {
+            // The client would normalize the path, for example by removing `..`, but the server must see it unchanged.
+            let headers: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
+            let head = format!("{method} {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n{headers}", self.addr);
+            return self.send_raw(&format!("{head}Content-Length: {}\r\n\r\n{body}", body.len()));
+        }
+        self.victim.step();
+        let send = || {
+            let request = CLIENT.request(method.parse().expect("invalid method"), url).header("connection", "close");
+            let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+            let response = request.body(body.to_owned()).send()?;
+            let text = |value: &[u8]| String::from_utf8(value.to_vec()).expect("invalid UTF-8");
+            let headers = response.headers().iter().map(|(name, value)| (name.to_string(), text(value.as_bytes())));
+            let (status, headers) = (response.status().as_u16(), headers.collect());
+            reqwest::Result::Ok(HttpResponse { status, headers, body: text(&response.bytes()?) })
+        };
+        // The blocking client panics on a thread of an async runtime, and some tests are async.
+        let response = std::thread::scope(|scope| scope.spawn(send).join()).expect("invalid request or response");
+        response.unwrap_or_else(|e| panic!("{method} {path} failed: {e:?}"))
+    }
+
+    /// Sends `request` unchanged on a new connection, and reads until the server closes the connection. Use it only for
+    /// requests that an HTTP client would not send. A chunked response body is not decoded.
     ///
     /// # Panics
     /// Panics if there is no valid HTTP response, or if the server keeps the connection open.
@@ -153,6 +188,9 @@ impl Api {
                 "start_message_seq": next, "end_message_seq": 0, "limit": 1000, "pull_mode": 1,
             });
             let page = self.http.post("/channel/messagesync", &body).unwrap_or_else(|e| panic!("messagesync: {e}"));
+            let headers = vec![("content-type".to_owned(), "application/json".to_owned())];
+            let response = HttpResponse { status: 200, headers, body: page.to_string() };
+            assert_eq!(super::openapi::contradictions("POST", "/channel/messagesync", &response), [""; 0]);
             let messages = page["messages"].as_array().expect("expected an array");
             all.extend(messages.iter().map(parse_message));
             match (page["more"].as_i64(), messages.last()) {
@@ -184,22 +222,5 @@ fn parse_response(text: &str) -> HttpResponse {
         .filter_map(|line| line.split_once(':'))
         .map(|(name, value)| (name.to_owned(), value.trim().to_owned()))
         .collect();
-    let mut response = HttpResponse { status: status.expect("invalid status line"), headers, body: body.to_owned() };
-    if response.header("transfer-encoding") == Some("chunked") {
-        response.body = dechunk(body);
-    }
-    response
-}
-
-fn dechunk(mut rest: &str) -> String {
-    let mut body = String::new();
-    while let Some((size, after)) = rest.split_once("\r\n") {
-        let size = usize::from_str_radix(size, 16).expect("invalid chunk size");
-        if size == 0 {
-            break;
-        }
-        body += &after[..size];
-        rest = after[size..].strip_prefix("\r\n").expect("missing CRLF after a chunk");
-    }
-    body
+    HttpResponse { status: status.expect("invalid status line"), headers, body: body.to_owned() }
 }

@@ -11,6 +11,7 @@ pub mod hooks;
 pub mod json;
 pub mod large_integers;
 pub mod monitor;
+pub mod openapi;
 pub mod pages;
 pub mod plugins;
 pub mod ports;

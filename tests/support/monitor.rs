@@ -115,10 +115,12 @@ pub fn metric(server: &Server, name: &str) -> f64 {
     series(&page).find(|(series, _)| *series == name).unwrap_or_else(|| panic!("no {name} in {page}")).1
 }
 
-/// The `/metrics` page of a cluster node that has delivered a message and rejected a login, with webhooks enabled.
+/// The `/metrics` page of a cluster node that has delivered a message and rejected a login, with a webhook and an
+/// interceptor.
 pub static SAMPLE_METRICS: LazyLock<String> = LazyLock::new(|| {
-    let backend = Sink::start(200);
-    let cluster = Cluster::start(&options().env("WK_WEBHOOK_HTTPADDR", &backend.url));
+    let (backend, interceptor) = (Sink::start(200), Sink::start(500));
+    let options = options().env("WK_BEFORESEND_HTTPADDR", &interceptor.url).env("WK_BEFORESEND_FAILOPEN", "true");
+    let cluster = Cluster::start(&options.env("WK_WEBHOOK_HTTPADDR", &backend.url));
     let node = &cluster.nodes[0];
     create_group(node, json!(["ann", "bob"]));
     let mut bob = connect(node, "bob");

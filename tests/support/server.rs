@@ -164,7 +164,7 @@ impl Server {
     ///
     /// # Panics
     /// Panics if the server is already running.
-    pub fn try_launch(&mut self) -> Result<(), String> {
+    pub fn try_launch(&mut self) -> anyhow::Result<()> {
         self.spawn()?;
         self.wait_until_ready()
     }
@@ -176,11 +176,11 @@ impl Server {
     ///
     /// # Panics
     /// Panics if the server is already running.
-    pub fn spawn(&mut self) -> Result<(), String> {
+    pub fn spawn(&mut self) -> anyhow::Result<()> {
         assert!(self.child.is_none(), "the server is already running");
         let _ = fs::remove_file(self.ready_file());
         let mut command = self.command();
-        self.child = Some(command.spawn().map_err(|e| format!("cannot start {command:?}: {e}"))?);
+        self.child = Some(command.spawn().map_err(|e| anyhow::anyhow!("cannot start {command:?}: {e}"))?);
         self.pid = self.child.as_ref().map_or(0, Child::id);
         Ok(())
     }
@@ -192,16 +192,16 @@ impl Server {
     ///
     /// # Panics
     /// Panics if the server was not started.
-    pub fn wait_until_ready(&mut self) -> Result<(), String> {
+    pub fn wait_until_ready(&mut self) -> anyhow::Result<()> {
         let deadline = Instant::now() + TIMEOUT;
         while !self.ready_file().exists() {
             let child = self.child.as_mut().expect("the server was not started");
             if let Ok(Some(status)) = child.try_wait() {
                 self.child = None;
-                return Err(format!("the server exited before it was ready: {status}"));
+                return Err(anyhow::anyhow!("the server exited before it was ready: {status}"));
             }
             if Instant::now() > deadline {
-                return Err(format!("the server is not ready after {TIMEOUT:?}"));
+                return Err(anyhow::anyhow!("the server is not ready after {TIMEOUT:?}"));
             }
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -209,7 +209,7 @@ impl Server {
         let content = fs::read_to_string(self.ready_file()).unwrap_or_default();
         let content: serde_json::Value = serde_json::from_str(&content).unwrap_or_default();
         let pid = content["pid"].as_u64().and_then(|pid| u32::try_from(pid).ok());
-        self.pid = pid.ok_or_else(|| format!("the ready file has no pid: {content}"))?;
+        self.pid = pid.ok_or_else(|| anyhow::anyhow!("the ready file has no pid: {content}"))?;
         Ok(())
     }
 
@@ -350,7 +350,15 @@ impl Server {
     #[must_use]
     pub fn api(&self) -> Api {
         let mut api = Api::new(&self.http());
-        api.victim = self.victim.clone();
+        (api.victim, api.validates) = (self.victim.clone(), true);
+        api
+    }
+
+    /// Like [`Self::api`], but always for this node, and without counting steps for [`Victim`].
+    #[must_use]
+    pub fn own_api(&self) -> Api {
+        let mut api = Api::new(&self.own_http());
+        api.validates = true;
         api
     }
 

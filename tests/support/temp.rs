@@ -1,14 +1,12 @@
 //! Temporary directories for tests.
 
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::path::Path;
 
 /// A unique directory under the system's temporary directory.
 ///
 /// It is removed on drop. If the test is panicking, the directory is kept and its path is printed.
 #[derive(Debug)]
-pub struct TempDir(PathBuf);
+pub struct TempDir(tempfile::TempDir);
 
 impl TempDir {
     /// Creates an empty directory.
@@ -17,19 +15,19 @@ impl TempDir {
     /// Panics if the directory cannot be created.
     #[must_use]
     pub fn new() -> TempDir {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
-        let name = format!("wukongim-test-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let path = std::env::temp_dir().join(name);
-        // Remove any leftovers from an earlier process with the same pid.
-        let _ = fs::remove_dir_all(&path);
-        fs::create_dir_all(&path).unwrap_or_else(|e| panic!("cannot create {}: {e}", path.display()));
-        TempDir(path)
+        let mut dirs = std::iter::repeat_with(|| {
+            tempfile::Builder::new().prefix("wukongim-test-").tempdir().expect("cannot create a temporary directory")
+        });
+        // Plugins convert the path of their socket to lowercase, so the random name must have no capital letters.
+        let is_lowercase =
+            |dir: &tempfile::TempDir| dir.path().file_name().is_some_and(|name| name == name.to_ascii_lowercase());
+        TempDir(dirs.find(is_lowercase).expect("the iterator is endless"))
     }
 
     /// Returns the directory's path.
     #[must_use]
     pub fn path(&self) -> &Path {
-        &self.0
+        self.0.path()
     }
 }
 
@@ -42,9 +40,8 @@ impl Default for TempDir {
 impl Drop for TempDir {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("test directory kept for inspection: {}", self.0.display());
-        } else {
-            let _ = fs::remove_dir_all(&self.0);
+            eprintln!("test directory kept for inspection: {}", self.path().display());
+            self.0.disable_cleanup(true);
         }
     }
 }

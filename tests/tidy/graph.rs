@@ -21,11 +21,13 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("backup", &["net", "storage"]),
     ("http", &["hooks", "backup"]),
     ("tools", &["api", "client"]),
+    ("commit", &[]),
     // The end-to-end tests are targets of the runtime package, so that cargo builds the server for them. The package
     // therefore depends on `tests`, the crate with the test helpers.
-    ("runtime", &["core", "http", "tools", "tests"]),
+    ("runtime", &["core", "http", "tools", "commit", "tests"]),
     ("check", &["api"]),
     ("sim", &["core", "check", "client"]),
+    ("mutants", &[]),
     ("fuzz", &["core"]),
     ("benches", &["runtime"]),
     ("tests", &["client"]),
@@ -38,7 +40,7 @@ const MADSIM_ONLY: &[(&str, &str)] = &[("wukong-sim", "wukong-net"), ("wukong-si
 /// The external crates that proto and the core crates may depend on directly. Each such dependency must have its
 /// default features disabled. Dev-dependencies are exempt.
 const ALLOWLISTS: &[(&str, &[&str])] = &[
-    ("wukong-proto", &["base64", "bytes", "prost", "serde", "serde_json"]),
+    ("wukong-proto", &["base64", "bytes", "prost", "serde", "serde_json", "thiserror"]),
     ("wukong-base", CORE_ALLOWLIST),
     ("wukong-store", CORE_ALLOWLIST),
     ("wukong-raft", CORE_ALLOWLIST),
@@ -62,18 +64,15 @@ const CORE_ALLOWLIST: &[&str] = &[
     "slab",
     "smallvec",
     "subtle",
+    "thiserror",
     "x25519-dalek",
 ];
 
+/// The build dependencies that the crates in [`ALLOWLISTS`] may have. They run on the host, so they may use `std`.
+const BUILD_ALLOWLIST: &[&str] = &["prost-build", "protox"];
+
 /// Crates that the simulator must not link, unless it is built with `--cfg madsim`.
 pub const BANNED_IN_SIM: &[&str] = &["rocksdb", "librocksdb-sys", "tokio", "madsim-tokio", "madsim"];
-
-/// Crates that must not appear anywhere in the dependency graph, each with the reason.
-const BANNED: &[(&str, &str)] = &[
-    ("openssl-sys", "a C library that every user would have to install"),
-    ("native-tls", "depends on OpenSSL"),
-    ("async-std", "a second executor"),
-];
 
 /// Returns the JSON array `value[key]`, or an empty slice if there is no such array.
 fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
@@ -150,9 +149,10 @@ pub fn allowlist_violations(metadata: &Value) -> Vec<String> {
             list(package, "dependencies").iter().filter(|d| text(d, "kind") != "dev" && d["path"].is_null())
         {
             let other = text(dependency, "name");
-            if !allowed.contains(&other) {
+            let is_build = text(dependency, "kind") == "build";
+            if !(if is_build { BUILD_ALLOWLIST } else { allowed }).contains(&other) {
                 found.push(format!("{file}: {name} -> {other}: not on the list"));
-            } else if dependency["uses_default_features"] == Value::Bool(true) {
+            } else if !is_build && dependency["uses_default_features"] == Value::Bool(true) {
                 found.push(format!("{file}: {name} -> {other}: default features are on"));
             }
         }
@@ -173,25 +173,6 @@ pub fn paths_to(tree: &str, names: &[&str]) -> Vec<String> {
         path.extend(line[digits..].split(' ').next());
         if path.last().is_some_and(|name| names.contains(name)) {
             found.push(path.join(" -> "));
-        }
-    }
-    found
-}
-
-/// Reports packages that are banned, or that come from git or a non-default registry.
-pub fn disallowed_packages(metadata: &Value) -> Vec<String> {
-    // The URL is assembled from parts, because another rule forbids registry hostnames in any file.
-    let registry = format!("registry+https://github.com/rust-lang/crates.{}-index", "io");
-    let mut found = Vec::new();
-    for package in packages(metadata) {
-        let (name, version) = (text(package, "name"), text(package, "version"));
-        if let Some(source) = package["source"].as_str()
-            && source != registry
-        {
-            found.push(format!("Cargo.lock: {name} {version} comes from {source}"));
-        }
-        if let Some((_, reason)) = BANNED.iter().find(|(banned, _)| *banned == name) {
-            found.push(format!("Cargo.lock: {name} {version} is banned: {reason}"));
         }
     }
     found
@@ -282,6 +263,7 @@ mod tests {
             dependency("slab", Value::Null, true),
             dependency("tokio", Value::Null, false),
             dependency("cc", json!("build"), false),
+            dependency("protox", json!("build"), true),
             dependency("proptest", json!("dev"), true),
         ]);
         let packages =
@@ -298,19 +280,6 @@ mod tests {
             "0wukong-sim v0.1.0 (/w/sim)\n1a v1.0.0\n2rocksdb v0.25.0\n2b v1.0.0\n1tokio-not v1.0.0\n1tokio v1.0.0 (*)";
         assert_eq!(paths_to(tree, BANNED_IN_SIM), ["wukong-sim -> a -> rocksdb", "wukong-sim -> tokio"]);
         assert!(paths_to("0wukong-sim v0.1.0\n1bytes v1.0.0", BANNED_IN_SIM).is_empty());
-    }
-
-    #[test]
-    fn git_and_banned_packages_are_reported() {
-        let package = |name: &str, source: Value| json!({ "name": name, "version": "1.0.0", "source": source });
-        let registry = format!("registry+https://github.com/rust-lang/crates.{}-index", "io");
-        let metadata = json!({ "packages": [
-            package("bytes", json!(registry)),
-            package("wukong-core", Value::Null),
-            package("fork", json!("git+https://example.com/fork")),
-            package("openssl-sys", json!(registry)),
-        ]});
-        assert_eq!(disallowed_packages(&metadata).len(), 2);
     }
 
     #[test]

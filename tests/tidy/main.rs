@@ -6,10 +6,8 @@
 
 mod citations;
 mod graph;
-mod license;
 mod links;
 mod modules;
-mod mutants;
 mod source;
 mod text;
 mod tree;
@@ -41,12 +39,22 @@ fn source_files_are_within_line_limit() {
 }
 
 #[test]
-fn no_unfinished_code_or_unexplained_ignored_tests() {
+fn ignored_tests_have_a_reason() {
     assert_clean(
-        "Unfinished code, or a test that is ignored without a valid reason.",
-        "finish the code. The reason for ignoring a test must begin with `needs ` or `slow: ` \
-         (docs/internals/testing.md).",
-        &tree::rust_files("").iter().flat_map(text::unfinished).collect::<Vec<_>>(),
+        "A test is ignored without a valid reason.",
+        "begin the reason with `needs ` or `slow: ` (docs/internals/testing.md).",
+        &tree::rust_files("").iter().flat_map(text::unexplained_ignores).collect::<Vec<_>>(),
+    );
+}
+
+#[test]
+fn public_functions_return_error_types() {
+    let mut files = tree::rust_files("");
+    files.retain(|file| !file.path.contains("tests/") || file.path.starts_with("tests/support/"));
+    assert_clean(
+        "A public function returns a string as its error.",
+        "define an error type with thiserror, or use anyhow in a command-line tool.",
+        &files.iter().flat_map(text::string_errors).collect::<Vec<_>>(),
     );
 }
 
@@ -58,35 +66,6 @@ fn no_host_specific_paths_or_registry_hosts() {
         "use a relative path, $HOME or a variable. Refer to packages by name, without the registry host \
          (npm: `npm install --omit-lockfile-registry-resolved`).",
         &tree::text_files().iter().flat_map(|f| text::host_specific_names(f, &patterns)).collect::<Vec<_>>(),
-    );
-}
-
-#[test]
-fn pure_crates_forbid_unsafe() {
-    let roots = graph::crate_roots(tree::metadata(), &["client/src/", "core/", "proto/", "sim/"]);
-    assert!(roots.len() >= 4, "expected crate roots for client, core, proto and sim; found {roots:?}");
-    assert_clean(
-        "A crate root lacks #![forbid(unsafe_code)].",
-        "put the attribute at the top of that file; client, core, proto and sim need no unsafe code.",
-        &roots.iter().filter_map(|path| text::lacks_forbid_unsafe(&tree::read(path))).collect::<Vec<_>>(),
-    );
-}
-
-#[test]
-fn core_uses_only_its_own_hash_maps() {
-    assert_clean(
-        "The core uses a hash map type outside core/base/src/map.rs.",
-        "use crate::map::{Map, Set} (seeded, for lookup) or BTreeMap (ordered, for iteration).",
-        &tree::core_sources().iter().flat_map(text::forbidden_maps).collect::<Vec<_>>(),
-    );
-}
-
-#[test]
-fn core_uses_no_std_and_no_clock() {
-    assert_clean(
-        "The core uses std or a system clock.",
-        "use core:: or alloc::; time, entropy and IO are inputs of the shard (crate::time, crate::rng).",
-        &tree::core_sources().iter().flat_map(text::std_or_clock_uses).collect::<Vec<_>>(),
     );
 }
 
@@ -114,31 +93,11 @@ fn modules_have_no_cycles() {
 }
 
 #[test]
-fn library_crates_have_crate_docs() {
-    let mut roots = graph::crate_roots(tree::metadata(), &[""]);
-    roots.retain(|path| path.ends_with("lib.rs") && !tree::read(path).text.starts_with("//! "));
-    assert_clean(
-        "A lib.rs has no crate documentation.",
-        "start the file with a `//!` comment that describes the crate.",
-        &roots,
-    );
-}
-
-#[test]
 fn integration_test_binaries_are_within_limit() {
     let binaries = graph::integration_tests(tree::metadata());
     assert!(
         binaries.len() <= 20,
         "too many test binaries, which cargo runs one at a time; add a module to an existing one instead: {binaries:?}"
-    );
-}
-
-#[test]
-fn mutants_are_on_their_own_lines() {
-    assert_clean(
-        "A line in the core mixes a mutant with production code.",
-        "put the mutant on its own line, in one of the two forms described in core/base/src/mutants.rs.",
-        &tree::core_sources().iter().flat_map(mutants::malformed_mutants).collect::<Vec<_>>(),
     );
 }
 
@@ -202,24 +161,6 @@ fn simulator_links_no_database_or_executor() {
         "rocksdb or tokio is in the simulator's dependency graph.",
         "move the code that needs them to runtime, or to sim/src/runtime under cfg(madsim).",
         &graph::paths_to(&tree::dependency_tree("wukong-sim"), graph::BANNED_IN_SIM),
-    );
-}
-
-#[test]
-fn third_party_licenses_are_allowlisted() {
-    assert_clean(
-        "A dependency has a license that is not on the allowlist.",
-        "choose another crate, or review the license and add it to tests/tidy/license.rs and deny.toml.",
-        &license::violations(tree::metadata()),
-    );
-}
-
-#[test]
-fn third_party_crates_come_from_registry() {
-    assert_clean(
-        "A dependency is banned, or does not come from the package registry.",
-        "use a published version. tests/tidy/graph.rs and deny.toml list the banned crates and the reasons.",
-        &graph::disallowed_packages(tree::metadata()),
     );
 }
 

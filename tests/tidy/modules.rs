@@ -6,10 +6,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The modules of `core/src`, lowest layer first. A module may import from its own layer and from lower ones.
 const CORE_LAYERS: &[&[&str]] = &[
-    &["ctx", "reclaim", "system"],
+    &["ctx"],
+    &["router"],
+    &["rate_limit", "reclaim", "system"],
     &["clock_monitor", "conn", "hook", "pusher", "slot", "user"],
     &["anti_entropy", "call", "channel", "flight", "shard"],
 ];
+
+/// The files that combine one type from each module of the core: the timers, waiters and run keys, and the counters.
+const CORE_KEYS_FILES: [&str; 2] = ["src/ctx/waiters.rs", "src/ctx/counters.rs"];
+
+/// Returns whether `path`, the text after `crate::`, imports only such types, as in `conn::{ConnLoad, ConnTimer};`.
+fn imports_only_keys(path: &str) -> bool {
+    let is_key = |name: &&str| ["Timer", "Load", "Persist", "Run", "Counters"].iter().any(|end| name.ends_with(end));
+    path.split_once("::").is_some_and(|(_, names)| first_segments(names).iter().all(is_key))
+}
 
 /// Maps each pair of (importing module, imported module) to the `file:line` of the first such import.
 pub type Imports = BTreeMap<(String, String), String>;
@@ -44,7 +55,8 @@ fn first_segments(text: &str) -> Vec<&str> {
 }
 
 /// Finds the imports between the top-level modules of the crate whose source directory is `src`. Every `crate::` path
-/// counts as an import, except in unit tests. Paths that start with `super::` are not detected.
+/// counts as an import, except in unit tests and except for the types that [`CORE_KEYS_FILES`] combine. Paths that
+/// start with `super::` are not detected.
 pub fn imports(src: &str, files: &[File]) -> Imports {
     let modules: BTreeSet<&str> = files.iter().filter_map(|file| module_of(src, file)).collect();
     let mut found = Imports::new();
@@ -53,7 +65,18 @@ pub fn imports(src: &str, files: &[File]) -> Imports {
         let code = code_only(&file.text);
         let code = code.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
         for (at, prefix) in code.match_indices("crate::") {
-            for to in first_segments(&code[at + prefix.len()..]) {
+            let path = &code[at + prefix.len()..];
+            if CORE_KEYS_FILES.iter().any(|name| file.path.ends_with(name))
+                && !path.starts_with('{')
+                && imports_only_keys(path)
+            {
+                continue;
+            }
+            // Each table is declared once, in `tables`. The key builders need only the generated ID constants.
+            if file.path == "core/store/src/keys.rs" && path.starts_with("tables::table;") {
+                continue;
+            }
+            for to in first_segments(path) {
                 if to != from && modules.contains(to) {
                     let location = || format!("{}:{}", file.path, code[..at].matches('\n').count() + 1);
                     found.entry((from.to_owned(), to.to_owned())).or_insert_with(location);
@@ -105,6 +128,14 @@ mod tests {
         let upward = [("ctx/mod", "\nuse crate::conn::ids::START;"), ("conn", "")];
         assert_eq!(upward_in_core(&imports_of(&upward)), ["src/ctx/mod.rs:2: ctx -> conn: a higher layer"]);
         assert_eq!(upward_in_core(&imports_of(&[("new", "fn f() { crate::ctx::f() }"), ("ctx", "")])).len(), 1);
+    }
+
+    #[test]
+    fn only_key_types_in_the_keys_file_are_exempt() {
+        let upward = |file, text| upward_in_core(&imports_of(&[(file, text), ("conn", "")])).len();
+        assert_eq!(upward("ctx/waiters", "use crate::conn::{ConnRun, ConnTimer};"), 0);
+        assert_eq!(upward("ctx/waiters", "use crate::conn::{ConnRun, Conns};"), 1);
+        assert_eq!(upward("ctx/mod", "use crate::conn::ConnTimer;"), 1);
     }
 
     #[test]

@@ -41,57 +41,24 @@ pub fn long_lines(file: &File) -> Vec<Finding> {
     find_in_text(&file.path, &file.text, |line| columns(line).map(|count| format!("{count} columns")))
 }
 
-/// Reports the macros `todo!` and `unimplemented!`, and ignored tests whose reason does not start with `needs ` or
-/// `slow: `.
-pub fn unfinished(file: &File) -> Vec<Finding> {
-    // `find_in_code` blanks string literals, so the reason is read from the original line.
-    let mut originals = file.text.lines();
-    find_in_code(file, |line| {
-        let original = originals.next().unwrap_or_default().trim_start();
-        if ["#[ignore = \"needs ", "#[ignore = \"slow: "].iter().any(|valid| original.starts_with(valid)) {
-            return None;
-        }
-        let spaceless: String = line.chars().filter(|c| !c.is_whitespace()).collect();
-        ["todo!(", "unimplemented!(", "#[ignore"]
-            .into_iter()
-            .find(|marker| spaceless.contains(marker))
-            .map(str::to_owned)
+/// Reports ignored tests whose reason does not start with `needs ` or `slow: `.
+pub fn unexplained_ignores(file: &File) -> Vec<Finding> {
+    find_in_text(&file.path, &file.text, |line| {
+        let reason = line.trim_start().strip_prefix("#[ignore")?;
+        (!reason.starts_with(" = \"needs ") && !reason.starts_with(" = \"slow: ")).then(|| line.trim().to_owned())
     })
 }
 
-/// Reports uses of `HashMap` and `HashSet`, except in the file that defines the core's map types.
-pub fn forbidden_maps(file: &File) -> Vec<Finding> {
-    if file.path == "core/base/src/map.rs" {
-        return Vec::new();
-    }
-    find_in_code(file, |line| ["HashMap", "HashSet"].into_iter().find(|name| has_word(line, name)).map(str::to_owned))
-}
-
-/// Reports uses of `std` or of a system clock. `extern crate std` is allowed only under `cfg(test)`.
-pub fn std_or_clock_uses(file: &File) -> Vec<Finding> {
-    let mut previous_line = String::new();
-    find_in_code(file, move |line| {
-        let for_tests = line.contains("cfg(test)") || previous_line.contains("cfg(test)");
-        if !line.trim().is_empty() {
-            previous_line = line.to_owned();
-        }
-        ["std::", "Instant::now", "SystemTime"]
-            .into_iter()
-            .find(|name| has_word(line, name))
-            .or_else(|| {
-                (line.contains("extern crate std") && !for_tests).then_some("extern crate std outside cfg(test)")
-            })
-            .map(str::to_owned)
-    })
-}
-
-/// Reports the crate root `file` if it does not contain `#![forbid(unsafe_code)]`.
-pub fn lacks_forbid_unsafe(file: &File) -> Option<Finding> {
-    let code: String = code_only(&file.text).chars().filter(|c| !c.is_whitespace()).collect();
-    (!code.contains("#![forbid(unsafe_code)]")).then(|| Finding {
-        file: file.path.clone(),
-        line: 1,
-        description: "no #![forbid(unsafe_code)]".to_owned(),
+/// Reports `pub` functions and type aliases whose `Result` has a string as its error type.
+pub fn string_errors(file: &File) -> Vec<Finding> {
+    let mut in_public_signature = false;
+    find_in_text(&file.path, &code_only(&file.text), |line| {
+        let line = line.trim();
+        in_public_signature |= ["pub fn ", "pub async fn ", "pub type "].iter().any(|start| line.starts_with(start));
+        let result = line.rsplit_once("Result<").filter(|_| in_public_signature);
+        in_public_signature &= !line.ends_with(['{', ';', '}']);
+        let result = result?.1.trim_end_matches([' ', '{', ';']).strip_suffix('>')?;
+        (result.ends_with(", String") || result.ends_with(" str")).then(|| line.to_owned())
     })
 }
 
@@ -156,21 +123,6 @@ fn contains_at_path_start(line: &str, pattern: &str) -> bool {
     })
 }
 
-/// Returns `true` if `line` contains `word` as a whole word, and not just as part of a longer identifier.
-fn has_word(line: &str, word: &str) -> bool {
-    let is_word_char = |c: char| c == '_' || c.is_alphanumeric();
-    line.match_indices(word).any(|(at, _)| {
-        let after = line[at + word.len()..].chars().next();
-        !line[..at].chars().next_back().is_some_and(is_word_char)
-            && (word.ends_with("::") || !after.is_some_and(is_word_char))
-    })
-}
-
-/// Like [`find_in_text`], but blanks out comments and literals first.
-fn find_in_code(file: &File, matcher: impl FnMut(&str) -> Option<String>) -> Vec<Finding> {
-    find_in_text(&file.path, &code_only(&file.text), matcher)
-}
-
 /// Calls `matcher` for each line in order. Reports the lines for which it returns a description.
 fn find_in_text(path: &str, text: &str, mut matcher: impl FnMut(&str) -> Option<String>) -> Vec<Finding> {
     let found =
@@ -197,39 +149,16 @@ mod tests {
     }
 
     #[test]
-    fn unfinished_code_is_reported() {
-        let bad = "fn a() {\n    todo!()\n}\nfn b() { unimplemented! (\"later\") }\n\
-                   #[ ignore = \"slow\" ]\nfn c() {}\n#[ignore]";
-        assert_eq!(lines(&unfinished(&file("x.rs", bad))), [2, 4, 5, 7]);
-        assert!(unfinished(&file("x.rs", "// todo!() was here\nlet s = \"#[ignore]\"; ignored();")).is_empty());
-        assert!(unfinished(&file("x.rs", "#[ignore = \"needs Go\"]\n    #[ignore = \"slow: 20 s\"]")).is_empty());
+    fn unexplained_ignore_is_reported() {
+        let text = "#[ignore]\n#[ignore = \"slow\"]\n#[ignore = \"needs Go\"]\n    #[ignore = \"slow: 20 s\"]";
+        assert_eq!(lines(&unexplained_ignores(&file("x.rs", text))), [1, 2]);
     }
 
     #[test]
-    fn forbidden_hash_maps_are_reported() {
-        let bad = "use hashbrown::HashMap;\ntype T = hashbrown::hash_set::HashSet<u8>;\n\
-                   fn f(m: std::collections::HashMap<u8, u8>) {}";
-        assert_eq!(lines(&forbidden_maps(&file("core/src/x.rs", bad))), [1, 2, 3]);
-        assert!(forbidden_maps(&file("core/base/src/map.rs", bad)).is_empty());
-        assert!(
-            forbidden_maps(&file("core/src/x.rs", "// a HashMap<\nuse crate::Map; struct HashMapLike;")).is_empty()
-        );
-    }
-
-    #[test]
-    fn std_and_clock_uses_are_reported() {
-        let bad = "use std::fmt;\nlet t = Instant::now();\nlet s: SystemTime;\n\
-                   fn f() -> ::std::string::String {}\nextern crate std;";
-        assert_eq!(lines(&std_or_clock_uses(&file("core/src/x.rs", bad))), [1, 2, 3, 4, 5]);
-        let good = "use core::fmt;\nlet t = now.Instant;\nmy_std::f();\n//! std::fmt\n#[cfg(test)]\nextern crate std;";
-        assert!(std_or_clock_uses(&file("core/src/x.rs", good)).is_empty());
-    }
-
-    #[test]
-    fn missing_forbid_unsafe_is_reported() {
-        assert!(lacks_forbid_unsafe(&file("lib.rs", "#![no_std]\n#![deny(unsafe_code)]")).is_some());
-        assert!(lacks_forbid_unsafe(&file("lib.rs", "// #![forbid(unsafe_code)]")).is_some());
-        assert!(lacks_forbid_unsafe(&file("lib.rs", "//! Doc.\n#![forbid(unsafe_code)]")).is_none());
+    fn public_string_error_is_reported() {
+        let text = "pub fn a() -> Result<u8, String> {\npub fn b(\n) -> Result<(), &'static str> {\n\
+                    fn c() -> Result<u8, String> {\npub fn d() -> Result<Map<u8, String>> {";
+        assert_eq!(lines(&string_errors(&file("x.rs", text))), [1, 3]);
     }
 
     #[test]

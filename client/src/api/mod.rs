@@ -8,56 +8,40 @@ mod types;
 
 pub use types::{ChannelFlags, Conversation, HistoryRange, OnlineDevice, Page, SendOptions, Token};
 
-use std::fmt;
-
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full};
-use hyper::body::Incoming;
-use hyper::header::{CONTENT_TYPE, HeaderValue};
-use hyper::{Method, Request, Response, Uri};
-use hyper_rustls::HttpsConnector;
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
+use reqwest::header::{CONTENT_TYPE, HeaderValue};
+use reqwest::{Client, Method, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::time::timeout;
 use wukong_proto::ReasonCode;
 
+use crate::http::{self, BodyError};
 use crate::limits::{RESPONSE_BYTES_MAX, RESPONSE_IDLE_TIMEOUT};
 use crate::tls;
 
 /// An error from a request to the HTTP API.
-#[derive(Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum ApiError {
     /// The request could not be built, for example because the address or the token is invalid.
+    #[error("{0}")]
     Request(String),
     /// The connection failed, broke or timed out. The server may or may not have executed the request.
     ///
     /// The typed methods of [`Api`] are safe to retry, with one exception: a message with the flag `NO_PERSIST` is
     /// never stored, so a retry may deliver it twice.
+    #[error("{0}")]
     Unreachable(String),
     /// The response does not have the expected format, or is too large.
+    #[error("invalid response: {0}")]
     Malformed(&'static str),
     /// The HTTP status is not 200. Holds the status and the first 300 bytes of the response body.
+    #[error("status {0}: {1}")]
     Status(u16, String),
     /// The server rejected the request with this reason code.
+    #[error("request rejected: {0}")]
     Refused(ReasonCode),
 }
-
-impl fmt::Display for ApiError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ApiError::Request(message) | ApiError::Unreachable(message) => f.write_str(message),
-            ApiError::Malformed(message) => write!(f, "invalid response: {message}"),
-            ApiError::Status(status, body) => write!(f, "status {status}: {body}"),
-            ApiError::Refused(reason) => write!(f, "request rejected: {reason}"),
-        }
-    }
-}
-
-impl std::error::Error for ApiError {}
 
 /// A client for the HTTP API of one server. Clones are cheap and share a connection pool.
 ///
@@ -75,7 +59,7 @@ impl std::error::Error for ApiError {}
 #[derive(Clone, Debug)]
 pub struct Api {
     /// The HTTP client. If the TLS setup failed, this holds the error, and every request fails with it.
-    http: Result<Client<HttpsConnector<HttpConnector>, Full<Bytes>>, String>,
+    http: Result<Client, ApiError>,
     /// The base URL, with a scheme and without a trailing slash.
     base_url: String,
     /// The manager token, which authorizes requests to the HTTP API. Empty if none is sent.
@@ -92,11 +76,10 @@ impl Api {
     pub fn new(addr: &str) -> Api {
         let scheme = if addr.contains("://") { "" } else { "http://" };
         let base_url = format!("{scheme}{}", addr.trim_end_matches('/'));
-        let mut tcp = HttpConnector::new();
-        tcp.set_nodelay(true);
-        tcp.enforce_http(false);
-        let http = tls::client_config(base_url.starts_with("https://"))
-            .map(|tls| Client::builder(TokioExecutor::new()).build(HttpsConnector::from((tcp, tls))));
+        let http = match tls::client_config(base_url.starts_with("https://")) {
+            Ok(tls) => http::client_builder(tls).read_timeout(RESPONSE_IDLE_TIMEOUT).build().map_err(|e| to_error(&e)),
+            Err(e) => Err(ApiError::Request(e.to_string())),
+        };
         Api { http, base_url, manager_token: String::new() }
     }
 
@@ -146,56 +129,41 @@ impl Api {
     }
 
     async fn call(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, ApiError> {
-        let uri: Uri = format!("{}{path}", self.base_url)
-            .parse()
-            .map_err(|_| ApiError::Request(format!("invalid URL: {}{path}", self.base_url)))?;
-        let mut request = Request::new(Full::new(body));
-        (*request.method_mut(), *request.uri_mut()) = (method, uri);
-        request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        let url = format!("{}{path}", self.base_url);
+        let url = reqwest::Url::parse(&url).map_err(|_| ApiError::Request(format!("invalid URL: {url}")))?;
+        let mut request = self.http.clone()?.request(method, url).header(CONTENT_TYPE, "application/json").body(body);
         if !self.manager_token.is_empty() {
             // Upstream WuKongIM reads only the `token` header.
             for (name, scheme) in [("authorization", "Bearer "), ("token", "")] {
                 let value = HeaderValue::from_str(&format!("{scheme}{}", self.manager_token))
                     .map_err(|_| ApiError::Request("the manager token is not a valid HTTP header value".to_owned()))?;
-                request.headers_mut().insert(name, value);
+                request = request.header(name, value);
             }
         }
-        let http = self.http.as_ref().map_err(|reason| ApiError::Request(reason.clone()))?;
-        let response =
-            with_timeout(http.request(request)).await?.map_err(|e| ApiError::Unreachable(describe_error(&e)))?;
-        let (status, body) = (response.status(), read_body(response).await?);
-        if status.as_u16() == 200 {
+        let mut response = request.send().await.map_err(|e| to_error(&e))?;
+        let body = http::read_body(&mut response, RESPONSE_BYTES_MAX).await.map_err(|e| match e {
+            BodyError::TooLarge(_) => ApiError::Malformed("body is larger than 64 MiB"),
+            BodyError::Transport(e) => to_error(&e),
+        })?;
+        if response.status() == StatusCode::OK {
             return Ok(body);
         }
         let text = String::from_utf8_lossy(&body[..body.len().min(300)]).into_owned();
-        Err(ApiError::Status(status.as_u16(), text))
+        Err(ApiError::Status(response.status().as_u16(), text))
     }
-}
-
-async fn with_timeout<F: Future>(future: F) -> Result<F::Output, ApiError> {
-    let timed_out =
-        |_| ApiError::Unreachable(format!("no response from the server for {} s", RESPONSE_IDLE_TIMEOUT.as_secs()));
-    timeout(RESPONSE_IDLE_TIMEOUT, future).await.map_err(timed_out)
-}
-
-async fn read_body(response: Response<Incoming>) -> Result<Bytes, ApiError> {
-    let mut body = response.into_body();
-    let mut buffer = Vec::new();
-    while let Some(frame) = with_timeout(body.frame()).await? {
-        // A frame without data holds HTTP trailers, which are ignored.
-        let Ok(data) = frame.map_err(|e| ApiError::Unreachable(describe_error(&e)))?.into_data() else { continue };
-        if buffer.len() + data.len() > RESPONSE_BYTES_MAX {
-            return Err(ApiError::Malformed("body is larger than 64 MiB"));
-        }
-        buffer.extend_from_slice(&data);
-    }
-    Ok(buffer.into())
 }
 
 fn parse_json<T: DeserializeOwned>(response: &[u8]) -> Result<T, ApiError> {
     serde_json::from_slice(response).map_err(|_| ApiError::Malformed("body is not the JSON that this route returns"))
 }
 
-fn describe_error(error: &(dyn std::error::Error + 'static)) -> String {
-    tls::describe_error(error, tls::SYSTEM_SETTING)
+fn to_error(error: &reqwest::Error) -> ApiError {
+    let cause = tls::describe_error(error, tls::SYSTEM_SETTING);
+    if error.is_builder() {
+        ApiError::Request(cause)
+    } else if error.is_timeout() {
+        ApiError::Unreachable(format!("no response from the server for {} s", RESPONSE_IDLE_TIMEOUT.as_secs()))
+    } else {
+        ApiError::Unreachable(cause)
+    }
 }

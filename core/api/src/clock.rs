@@ -9,8 +9,8 @@
 //!
 //! Shard 0 decides on the [`NodeClock`], and sends it to the other shards of the node.
 
+use crate::limits::{CLOCK_DOWNTIME_MAX_MS, CLOCK_JUMP_MAX_MS, CLOCK_ROUNDING_MS};
 use serde::{Deserialize, Serialize};
-use wukong_base::limits::{CLOCK_DOWNTIME_MAX_MS, CLOCK_JUMP_MAX_MS, CLOCK_ROUNDING_MS};
 use wukong_base::time::{Now, SteadyClock, WallTime};
 use wukong_store::Record;
 

@@ -1,6 +1,7 @@
 //! The configuration of a shard: the operator's settings, and the runtime's information about the data directory.
 
 mod hooks;
+pub mod limits;
 mod seq_skip;
 
 pub use hooks::{ChannelTypes, FeedConfig, HookConfig, Interceptor};
@@ -10,9 +11,6 @@ use alloc::vec::Vec;
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{Incarnation, NodeId, ShardId, SlotId, StoreId, channel, shard_of};
-use wukong_base::limits;
-#[cfg(feature = "mutants")]
-use wukong_base::mutants::Mutant;
 use wukong_base::page_sizes::PageSizes;
 use wukong_proto::Text;
 use wukong_raft::config::Replica;
@@ -72,7 +70,7 @@ pub struct ShardConfig {
     /// The seqs that new channels skip because the data was restored from a backup.
     pub seq_skip: SeqSkip,
     /// The maximum number of [`Work`](crate::shard_msg::Work) messages in flight to one shard. A work message carries a
-    /// login or a chat message to its next processing stage. The value must be at least `limits::CONNS_PER_UID`, and
+    /// login or a chat message to its next processing stage. The value must be at least 1, and
     /// does not affect results.
     pub shard_msg_credit: usize,
     /// The maximum number of bytes of shard messages in one frame to another node. A larger batch is sent in fragments.
@@ -122,10 +120,6 @@ pub struct ShardConfig {
     /// A salt for the seeds of hash tables. It does not affect results.
     #[serde(skip)]
     pub hash_salt: u64,
-    /// The mutant (deliberate bug) that is active in this run, if any.
-    #[cfg(feature = "mutants")]
-    #[serde(skip)]
-    pub mutant: Option<Mutant>,
 }
 
 impl Default for ShardConfig {
@@ -169,8 +163,6 @@ impl Default for ShardConfig {
             page_sizes: PageSizes::default(),
             hooks: HookConfig::default(),
             hash_salt: 0,
-            #[cfg(feature = "mutants")]
-            mutant: None,
         }
     }
 }

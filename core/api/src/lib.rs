@@ -14,6 +14,7 @@ pub mod api;
 pub mod clock;
 pub mod config;
 pub mod input;
+pub mod limits;
 pub mod link;
 pub mod observation;
 pub mod output;
@@ -22,9 +23,7 @@ pub mod shard_msg;
 pub mod state_machine;
 pub mod status;
 
-pub use wukong_base::{
-    counters, error, histograms, ids, limits, map, mutants, network, page_sizes, rng, time, timeline,
-};
+pub use wukong_base::{counters, error, histograms, ids, map, network, page_sizes, pools, rng, time, timeline};
 pub use wukong_raft as raft;
 pub use wukong_store as store;
 pub use wukong_store::{bootstrap, tables};
@@ -32,4 +31,4 @@ pub use wukong_store::{bootstrap, tables};
 pub use config::{BootInfo, ShardConfig, TimerKind};
 pub use error::CloseReason;
 pub use input::{CloseCause, Completion, Input, Transport};
-pub use output::{Destination, Effect, Frames, Output, PersistClass};
+pub use output::{Effect, Frames, Output, PersistClass};

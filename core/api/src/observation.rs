@@ -142,6 +142,19 @@ pub enum Observation {
         /// A description of the error, for the log.
         reason: &'static str,
     },
+    /// A queue of a pool is at least 80% full. Reported at most once per minute for each kind of queue.
+    QueueNearlyFull {
+        /// The name of the pool.
+        pool: &'static str,
+        /// The name of the kind of queue.
+        queue: &'static str,
+        /// The length of the queue.
+        length: usize,
+        /// The length at which the queue is full.
+        capacity: usize,
+        /// The channel that owns the queue. `None` if the queue does not belong to a channel.
+        channel: Option<wukong_base::ids::ChannelKey>,
+    },
 }
 
 /// Identifies a shard message between two nodes, as the sending or the receiving shard observed it.

@@ -1,5 +1,7 @@
-//! The outputs of a shard. Outputs for the same [`Destination`] are ordered (FIFO). Different destinations are
-//! independent, except that a read waits for earlier writes (see [`Effect::Load`]).
+//! The outputs of a shard. The driver must execute the outputs for one destination in order. A *destination* is a
+//! client connection, another shard, one stream of the link to a node, the store's writes, the store's reads, the API
+//! callers, the hook receivers, or monitoring. Different destinations are independent, except that a read waits for
+//! earlier writes (see [`Effect::Load`]).
 
 use crate::api::ApiResponse;
 use crate::api::hooks::HookCall;
@@ -16,7 +18,7 @@ use wukong_store::{Load, WriteBatch};
 pub type Frames = SmallVec<[Bytes; 2]>;
 
 /// The urgency of a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum PersistClass {
     /// The write triggers a sync (fsync) and completes after that sync.
     Sync,
@@ -25,7 +27,7 @@ pub enum PersistClass {
 }
 
 /// A storage operation that the runtime executes for a shard.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub enum Effect {
     /// Writes a batch atomically.
     Persist {
@@ -103,44 +105,4 @@ pub enum Output {
     },
     /// Reports an event for logs and metrics.
     Observation(Observation),
-}
-
-/// The target of an [`Output`]. Outputs for one destination keep their order. Different destinations are independent,
-/// except that a read waits for earlier writes (see [`Effect::Load`]).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Destination {
-    /// A client connection.
-    Conn(ConnId),
-    /// Another shard of this node.
-    ShardMsg(ShardId),
-    /// The store, for writes.
-    Persist,
-    /// The store, for reads.
-    Load,
-    /// The callers of the API.
-    ApiResponse,
-    /// One stream of the link to another node.
-    Peer(NodeId, LinkClass),
-    /// Logs and metrics.
-    Observation,
-    /// The hook receivers.
-    Hook,
-}
-
-impl Output {
-    /// Returns the destination of this output. The runtime must execute the outputs for one destination in order.
-    #[must_use]
-    pub const fn destination(&self) -> Destination {
-        match self {
-            Self::Write { conn, .. } | Self::Close { conn, .. } => Destination::Conn(*conn),
-            Self::ShardMsg { to, .. } => Destination::ShardMsg(*to),
-            Self::Start { effect: Effect::Persist { .. }, .. } => Destination::Persist,
-            Self::Start { effect: Effect::Load(_), .. } => Destination::Load,
-            Self::ApiResponse { .. } => Destination::ApiResponse,
-            Self::PeerFrame { to, class, .. } => Destination::Peer(*to, *class),
-            Self::PeerReset { to, .. } => Destination::Peer(*to, LinkClass::Control),
-            Self::Hook { .. } => Destination::Hook,
-            Self::Observation(_) => Destination::Observation,
-        }
-    }
 }

@@ -4,10 +4,9 @@
 //! slots to each node that connects later. The table may still be stale, so a request can reach a shard that no longer
 //! leads the slot. That shard then responds that it is not the leader.
 
-use crate::config::ShardConfig;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
-use wukong_base::ids::{Epoch, ShardAddr, SlotId, shard_of};
+use wukong_base::ids::{Epoch, ShardAddr, SlotId};
 
 /// The newest known epoch of a slot, and the shard that leads the slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,16 +32,11 @@ const fn bump_version(version: &mut u32) {
 }
 
 impl Routes {
-    /// Creates the routing table. On a standalone node, all routes are known from the start and never change.
+    /// Creates a table of `slots` routes without leaders.
     #[must_use]
-    pub fn new(config: &ShardConfig, local_addr: ShardAddr) -> Self {
-        let local_leader = |slot| local_addr.with_shard(shard_of(SlotId(slot), config.shards));
-        let route = |slot| Route {
-            epoch: Epoch(0),
-            leader: if config.is_standalone() { local_leader(slot) } else { ShardAddr::NONE },
-        };
-        let versions = alloc::vec![0; usize::from(config.slots)];
-        Self { by_slot: (0..config.slots).map(route).collect(), versions, changed: false }
+    pub fn new(slots: u16) -> Self {
+        let slots = usize::from(slots);
+        Self { by_slot: alloc::vec![Route::default(); slots], versions: alloc::vec![0; slots], changed: false }
     }
 
     /// Returns the route of a slot, or the default route if the slot is out of range.

@@ -2,16 +2,19 @@
 //! [`Store`], which executes the shard's storage effects.
 
 use crate::clock::ClockStatus;
+use crate::counters::MetricValue;
 use crate::histograms::Histograms;
 use crate::ids::{ConnId, OpId};
 use crate::input::{Completion, Input};
 use crate::output::{Output, PersistClass};
+use crate::pools::{HandlerMetrics, QueueMetrics};
 use crate::route::Route;
 use crate::status::{ClusterReport, ConnStats, SlotReport};
 use crate::store::{Load, WriteBatch};
 use crate::time::{Instant, Now};
 use crate::timeline::TimelineSnapshot;
 use alloc::vec::Vec;
+use wukong_base::counters;
 
 /// The sans-IO interface of a shard, as the runtime's event loop (the reactor) uses it.
 pub trait StateMachine: Send + 'static {
@@ -79,16 +82,38 @@ pub struct LifecycleState {
     pub cluster_mismatch: bool,
 }
 
+counters! {
+    /// The metrics that the server itself reads, for `/varz`, `/stats` and the metrics history.
+    ActivitySummary:
+    /// Open client connections.
+    connections,
+    /// Lagging client connections.
+    connections_lagging,
+    /// Users with at least one connection.
+    users_online,
+    /// SEND frames received from clients.
+    sends,
+    /// Messages appended to channel logs by their leaders.
+    appended_entries,
+    /// RECV frames sent to clients.
+    recvs,
+}
+
 /// The metrics of a shard at one point in time.
 #[derive(Clone, Debug, Default)]
 pub struct MetricsSnapshot {
-    /// Monotonic counters, as (stable name, value).
-    pub counters: Vec<(&'static str, u64)>,
-    /// Gauges, as (stable name, value).
-    pub gauges: Vec<(&'static str, u64)>,
-    /// The counters of the Raft links to other nodes, as (stable name, value). Empty until the shard has sent its first
-    /// frame to another node.
-    pub links: Vec<(&'static str, u64)>,
+    /// Monotonic counters.
+    pub counters: Vec<MetricValue>,
+    /// Gauges.
+    pub gauges: Vec<MetricValue>,
+    /// The counters of the Raft links to other nodes. Empty until the shard has sent its first frame to another node.
+    pub links: Vec<MetricValue>,
+    /// A typed copy of some counters and gauges, so that no reader has to find them by name.
+    pub summary: ActivitySummary,
+    /// The fill level of each kind of queue of the pools.
+    pub queues: Vec<QueueMetrics>,
+    /// The metrics of each handler. All shards list the same handlers in the same order.
+    pub handlers: Vec<HandlerMetrics>,
     /// The shard's histograms.
     pub histograms: Histograms,
     /// The status of the node's clock.

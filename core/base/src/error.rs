@@ -4,55 +4,62 @@
 //! [`Refusal`] is a request that the server rejects. A [`StoreFault`] is a failure of the environment. A bug in the
 //! server itself is an assertion failure.
 
-use core::fmt;
+use alloc::string::ToString;
 use serde::{Deserialize, Serialize};
 use wukong_proto::{ReasonCode, Text};
 
 /// A failed storage operation. After a failed write, the shard acknowledges no further writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum StoreFault {
     /// An IO error occurred, or the outcome of a sync is unknown.
+    #[error("the storage engine reported an IO error")]
     Io,
     /// The disk is full. Reads still work.
+    #[error("the disk is full")]
     Full,
     /// The requested data is permanently unreadable: a block or row fails its checksum, or this version does not know
     /// its format.
+    #[error("the stored data is corrupt")]
     Corrupt,
     /// A process or system limit was reached, such as the file descriptor limit. The disk itself is healthy.
+    #[error("the server reached a resource limit, such as the file descriptor limit")]
     ResourceLimit,
 }
 
-impl fmt::Display for StoreFault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Io => "the storage engine reported an IO error",
-            Self::Full => "the disk is full",
-            Self::Corrupt => "the stored data is corrupt",
-            Self::ResourceLimit => "the server reached a resource limit, such as the file descriptor limit",
-        })
-    }
-}
-
 /// An invalid configuration that prevents a shard from starting.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BootError {
     /// The node id is not between 1 and 1023.
+    #[error("the node id must be between 1 and 1023")]
     NodeOutOfRange,
     /// The shard count is not between 1 and 16, or the shard id is not below it.
+    #[error("the shard count must be between 1 and 16, and the shard id must be below it")]
     ShardOutOfRange,
     /// The slot count is not between 1 and 65534.
+    #[error("the slot count must be between 1 and 65534")]
     SlotsOutOfRange,
 }
 
-impl core::error::Error for BootError {}
+/// The reason why a uid or a channel id in a request is invalid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum IdError {
+    /// The uid is blank, is too long or contains a reserved character.
+    #[error("a uid must be 1 to 120 bytes and must not contain @, # or &")]
+    MalformedUid,
+    /// The server uses the uid itself.
+    #[error("this uid is reserved; choose a different one")]
+    ReservedUid,
+    /// The channel id is not valid for the channel type.
+    #[error("invalid channel_id or channel_type; for channel_type 1 and 11, give a uid or use an id such as ann@bob")]
+    MalformedChannel,
+    /// The channel is a chat in which the requesting user does not take part.
+    #[error("invalid channel_id: the id names a chat between two other users; use a participant's uid")]
+    ForeignChannel,
+}
 
-impl fmt::Display for BootError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NodeOutOfRange => "the node id must be between 1 and 1023",
-            Self::ShardOutOfRange => "the shard count must be between 1 and 16, and the shard id must be below it",
-            Self::SlotsOutOfRange => "the slot count must be between 1 and 65534",
-        })
+impl From<IdError> for Refusal {
+    fn from(error: IdError) -> Self {
+        Self::Invalid(error.to_string().into())
     }
 }
 
@@ -89,14 +96,17 @@ impl Refusal {
 }
 
 /// The reason why a login was rejected. The `Display` text is meant for the server log, not for the client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum LoginError {
     /// The token does not match the token registered for the device.
+    #[error("wrong token")]
     WrongToken,
     /// The client sent a token, but none is registered for its device flag (the device type: app, web or PC). Holds
     /// that device flag.
+    #[error("wrong token: no token is registered for device_flag {0}")]
     NoTokenRegistered(u8),
     /// The token is registered for a different device flag of the same user.
+    #[error("wrong token: it is registered for device_flag {registered}, but the client sent {announced}")]
     WrongDeviceFlag {
         /// The device flag that the client sent.
         announced: u8,
@@ -104,16 +114,22 @@ pub enum LoginError {
         registered: u8,
     },
     /// The client sent no token.
+    #[error("no token")]
     NoToken,
     /// The user is banned.
+    #[error("banned")]
     Banned,
     /// The uid, token or device id is malformed or too long.
+    #[error("invalid uid, token or device id")]
     InvalidFields,
     /// The client sent no public key for the key exchange.
+    #[error("no client key")]
     NoClientKey,
     /// No shared secret can be derived from the client's public key.
+    #[error("invalid client key")]
     InvalidClientKey,
     /// The manager token was not checked, because too many logins as the manager failed at the client's address.
+    #[error("too many wrong manager tokens came from this address")]
     TooManyGuesses,
 }
 
@@ -146,24 +162,6 @@ impl LoginError {
     #[must_use]
     pub const fn is_wrong_token(self) -> bool {
         matches!(self, Self::WrongToken | Self::NoTokenRegistered(_) | Self::WrongDeviceFlag { .. })
-    }
-}
-
-impl fmt::Display for LoginError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::WrongToken => f.write_str("wrong token"),
-            Self::NoTokenRegistered(flag) => write!(f, "wrong token: no token is registered for device_flag {flag}"),
-            Self::WrongDeviceFlag { announced, registered } => {
-                write!(f, "wrong token: it is registered for device_flag {registered}, but the client sent {announced}")
-            }
-            Self::NoToken => f.write_str("no token"),
-            Self::Banned => f.write_str("banned"),
-            Self::InvalidFields => f.write_str("invalid uid, token or device id"),
-            Self::NoClientKey => f.write_str("no client key"),
-            Self::InvalidClientKey => f.write_str("invalid client key"),
-            Self::TooManyGuesses => f.write_str("too many wrong manager tokens came from this address"),
-        }
     }
 }
 

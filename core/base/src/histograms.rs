@@ -1,12 +1,10 @@
-//! Per-shard metrics other than the plain [`Counters`](crate::counters::Counters): latency histograms, rejections by
-//! reason, and bytes by frame type.
+//! Per-shard metrics of client traffic: latency histograms and rejections by reason.
 
-use crate::counters;
 use crate::map::BTreeMap;
 use crate::time::Instant;
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
-use wukong_proto::{Frame, ReasonCode};
+use wukong_proto::ReasonCode;
 
 /// Inclusive upper bounds of the [`Histogram`] buckets, in microseconds. The metrics history on disk uses the same
 /// buckets.
@@ -55,40 +53,6 @@ impl Histogram {
 pub fn since_send(now: Instant, deadline: Instant, send_timeout: Duration) -> u32 {
     let elapsed = (now + send_timeout).since(deadline);
     u32::try_from(elapsed.as_micros()).unwrap_or(u32::MAX)
-}
-
-counters! {
-    /// Bytes of client frames by frame type, binary or JSON, excluding WebSocket and TLS overhead.
-    FrameBytes:
-    /// Bytes of CONNECT frames received from clients.
-    connect_bytes,
-    /// Bytes of CONNACK frames sent to clients.
-    connack_bytes,
-    /// Bytes of SEND frames received from clients.
-    send_bytes,
-    /// Bytes of SENDACK frames sent to clients.
-    sendack_bytes,
-    /// Bytes of RECV frames sent to clients.
-    recv_bytes,
-    /// Bytes of RECVACK frames received from clients.
-    recvack_bytes,
-    /// Bytes of PING frames received from clients.
-    ping_bytes,
-    /// Bytes of PONG frames sent to clients.
-    pong_bytes,
-}
-
-impl FrameBytes {
-    /// Adds `bytes` to the counter for the type of an inbound `frame`. Frame types without a counter are ignored.
-    pub const fn record_received(&mut self, frame: &Frame, bytes: u64) {
-        match frame {
-            Frame::Connect(_) => self.connect_bytes += bytes,
-            Frame::Send(_) => self.send_bytes += bytes,
-            Frame::RecvAck(_) => self.recvack_bytes += bytes,
-            Frame::Ping => self.ping_bytes += bytes,
-            _ => {}
-        }
-    }
 }
 
 /// The latency histograms and rejection counts of one shard since it started.

@@ -5,7 +5,8 @@
 //!
 //! Each size has a default in [`limits`], where it is described in more detail.
 
-use crate::limits;
+pub mod limits;
+
 use serde::{Deserialize, Serialize};
 
 macro_rules! page_sizes {

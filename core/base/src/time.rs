@@ -56,14 +56,6 @@ impl Sub<Duration> for Instant {
     }
 }
 
-impl WallTime {
-    /// Returns whole seconds since the Unix epoch, as used in a message's timestamp (semantics 4.9.5).
-    #[must_use]
-    pub const fn seconds(self) -> u64 {
-        self.0 / 1000
-    }
-}
-
 /// A millisecond clock that advances with the monotonic clock, so that jumps of the wall clock do not affect it. It
 /// orders messages and provides the timestamps in message ids. All shards of a process see the same value.
 ///

@@ -15,7 +15,6 @@ use super::message::Message;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use wukong_base::ids::{Epoch, Incarnation, Position};
-use wukong_base::mutants::RaftMutant;
 use wukong_base::replica::Assignment;
 use wukong_base::time::Instant;
 
@@ -44,7 +43,7 @@ pub struct Handover {
 const QUIESCE_ATTEMPTS_MAX: u32 = 5;
 
 /// The part of a replica's state that is specific to assigned mode.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct AssignedState {
     /// The latest assignment from the slot, or `None` if none has arrived yet.
     pub assignment: Option<Arc<Assignment>>,
@@ -58,18 +57,6 @@ pub struct AssignedState {
     pub quiesced: bool,
 }
 
-impl Default for AssignedState {
-    fn default() -> Self {
-        Self {
-            assignment: None,
-            config: Arc::new(Config::default()),
-            last_led_epoch: Epoch(0),
-            handover: None,
-            quiesced: false,
-        }
-    }
-}
-
 impl RaftGroup {
     /// Applies an assignment from the slot. The slot only sends assignments that it has committed.
     pub(super) fn on_assign(&mut self, a: Arc<Assignment>) {
@@ -78,8 +65,6 @@ impl RaftGroup {
         }
         let me = self.config.me;
         let assigned_to_me = a.leader == Some((me, self.config.incarnation));
-        let assigned_to_me =
-            self.config.mutate(RaftMutant::SameEpochRestart, assigned_to_me, a.leader.is_some_and(|(r, _)| r == me));
         if a.epoch > self.epoch {
             if assigned_to_me && self.role == Role::Leader && self.assigned.handover.is_none() {
                 self.install_assignment(&a);
@@ -90,8 +75,6 @@ impl RaftGroup {
         }
         self.install_assignment(&a);
         let is_new_epoch = self.assigned.last_led_epoch < a.epoch && self.log.end().epoch < a.epoch;
-        let is_new_epoch =
-            self.config.mutate(RaftMutant::SameEpochRestart, is_new_epoch, self.assigned.last_led_epoch < a.epoch);
         match a.leader {
             Some(_) if assigned_to_me && is_new_epoch && self.role == Role::Follower => {
                 self.assigned.handover = None;
@@ -244,9 +227,6 @@ impl RaftGroup {
         if target_caught_up && end.epoch == self.epoch {
             self.report(Report::HandoverReady { epoch: self.epoch, end, target: h.target });
             self.assigned.handover = Some(Handover { deadline, fenced: true, ..h });
-            if self.config.has_mutant(RaftMutant::HandoverKeepsWriting) {
-                return;
-            }
             self.step_down();
         }
     }
@@ -278,9 +258,6 @@ impl RaftGroup {
             }
         } else {
             self.assigned.handover = None;
-            if self.config.has_mutant(RaftMutant::TransferStuck) {
-                self.assigned.handover = Some(Handover { deadline: Instant::NEVER, ..h });
-            }
         }
     }
 
@@ -331,9 +308,6 @@ impl RaftGroup {
 
     /// Returns `true` if the leader has no outstanding work and every recently active peer is up to date.
     fn can_quiesce(&self) -> bool {
-        if self.config.has_mutant(RaftMutant::QuiesceBeforeDurable) {
-            return true;
-        }
         let end = self.log.end();
         let Some(lead) = self.leader_state.as_ref() else { return false };
         // A peer that has been silent for this long is considered down, and does not prevent quiescing.
@@ -417,7 +391,6 @@ impl RaftGroup {
             .as_ref()
             .and_then(|l| l.progress(peer))
             .is_some_and(|p| p.durable != end || !p.quiesce_acked);
-        let lags = self.config.mutate(RaftMutant::WakeStorm, lags, true);
         if lags {
             self.wake_peer(peer);
         }

@@ -2,13 +2,11 @@
 //!
 //! The commit index is called `hw` (high watermark), and an *epoch* is a Raft term. An *epoch marker* is the first log
 //! item of a new leader, like Raft's no-op entry. A channel's group runs in *assigned mode*: it holds no elections, and
-//! the leader of the channel's slot chooses the group's leader. A *mutant* is a deliberate bug that only tests enable.
+//! the leader of the channel's slot chooses the group's leader.
 
 use super::config::Replica;
 use super::group::{Batch, Mode, Outcome, Output, RaftGroup, Report, Role};
 use super::message::{Body, RefuseKind};
-use alloc::vec::Vec;
-use wukong_base::mutants::RaftMutant;
 
 impl RaftGroup {
     /// Returns the highest index of the leader's log that is durable on replica `r`.
@@ -16,9 +14,6 @@ impl RaftGroup {
     /// Returns `None` if `r` does not count toward the quorum: its durable log does not end in the current epoch, or it
     /// has lost acknowledged entries.
     fn match_index(&self, r: Replica) -> Option<u64> {
-        if self.config.has_mutant(RaftMutant::CommitByCount) {
-            return self.match_index_in_any_epoch(r);
-        }
         if r == self.config.me {
             let durable = self.reported_durable();
             return (durable.epoch == self.epoch).then_some(durable.index);
@@ -27,20 +22,8 @@ impl RaftGroup {
         (p.durable.epoch == self.epoch && !p.lost_acked_entries).then_some(p.durable.index)
     }
 
-    /// Variant of `match_index` for the `CommitByCount` mutant (M3), which ignores the epoch.
-    fn match_index_in_any_epoch(&self, r: Replica) -> Option<u64> {
-        if r == self.config.me {
-            return Some(self.reported_durable().index);
-        }
-        let p = self.leader_state.as_ref()?.progress(r)?;
-        (!p.lost_acked_entries).then_some(p.pos.unwrap_or_default().index)
-    }
-
     /// Returns the highest index that is durable on a quorum, or `None` if no quorum has reached the current epoch.
     fn quorum_index(&self) -> Option<u64> {
-        if self.config.has_mutant(RaftMutant::LearnerCounted) {
-            return self.quorum_index_with_learners();
-        }
         if self.has_peers() {
             return self.membership().quorum_value(|r| self.match_index(r));
         }
@@ -54,18 +37,10 @@ impl RaftGroup {
         own_index
     }
 
-    /// Variant of `quorum_index` for the `LearnerCounted` mutant (M5), which counts learners as voters.
-    fn quorum_index_with_learners(&self) -> Option<u64> {
-        let mut indexes: Vec<u64> = self.membership().members().iter().filter_map(|r| self.match_index(*r)).collect();
-        indexes.sort_unstable_by(|a, b| b.cmp(a));
-        indexes.get(self.membership().voters.len() / 2).copied()
-    }
-
     /// Advances the commit index to the highest index that a quorum has made durable in the current epoch.
     pub(super) fn try_commit(&mut self) {
         let Some(lead) = self.leader_state.as_ref() else { return };
         let min_index = self.hw.max(lead.marker_index);
-        let min_index = self.config.mutate(RaftMutant::CommitByCount, min_index, self.hw);
         // After a membership change, the quorum index can be lower than the commit index. Such an index is ignored.
         let Some(quorum_index) = self.quorum_index().filter(|n| *n >= min_index) else { return };
         let first_commit = !core::mem::replace(&mut self.leader_state_mut().epoch_committed, true);
@@ -115,7 +90,6 @@ impl RaftGroup {
     pub(super) fn proposal_refusal(&self) -> Option<RefuseKind> {
         let Some(lead) = self.leader_state.as_ref() else { return Some(RefuseKind::NotLeader) };
         let handing_over = self.assigned.handover.is_some();
-        let handing_over = self.config.mutate(RaftMutant::HandoverKeepsWriting, handing_over, false);
         let transferring = lead.transfer.is_some() || handing_over;
         let full = lead.uncommitted_bytes >= self.config.bounds.uncommitted_bytes;
         // In assigned mode, a leader does not step down when it loses its quorum. It must reject proposals instead, or

@@ -7,7 +7,6 @@ use super::config::Replica;
 use super::group::{Mode, Op, RaftGroup, Role};
 use super::message::{Message, RefuseKind, TransferToken};
 use wukong_base::ids::{Epoch, Position};
-use wukong_base::mutants::RaftMutant;
 use wukong_base::time::Instant;
 
 impl RaftGroup {
@@ -37,27 +36,17 @@ impl RaftGroup {
     /// replica then rejects candidates (leader stickiness).
     pub(super) fn has_live_leader(&self) -> bool {
         let election_timeout = self.config.timing.election_timeout;
-        let leader_alive = match self.role {
+        match self.role {
             Role::Leader => self.is_quorum_active(),
             _ => {
                 self.leader.is_some()
                     && self.follower_state.last_contact.is_some_and(|at| self.now.since(at) < election_timeout)
             }
-        };
-        // Before its restart, this replica may have acknowledged a heartbeat that gave the leader a read lease. That
-        // lease may still be valid.
-        let just_started = self.config.lease
-            && self.now.since(self.started_at) < election_timeout
-            && self.membership().voters.len() > 1;
-        let just_started = self.config.mutate(RaftMutant::NoBootStickiness, just_started, false);
-        leader_alive || just_started
+        }
     }
 
     /// Returns `true` if a log that ends at `pos` is at least as up-to-date as this replica's log.
     fn is_up_to_date(&self, pos: Position) -> bool {
-        if self.config.has_mutant(RaftMutant::ElectionByIndex) {
-            return pos.index >= self.log.end().index;
-        }
         pos >= self.log.end()
     }
 
@@ -170,7 +159,6 @@ impl RaftGroup {
             return;
         }
         let can_vote = self.voted_for == Some(from) || (self.voted_for.is_none() && self.leader.is_none());
-        let can_vote = self.config.mutate(RaftMutant::VoteLost, can_vote, true);
         let granted = self.role == Role::Follower && self.is_up_to_date(pos) && can_vote;
         if granted {
             if self.voted_for != Some(from) {
@@ -219,9 +207,6 @@ impl RaftGroup {
                 return false;
             }
             Role::Candidate | Role::PreCandidate => {
-                if self.config.has_mutant(RaftMutant::CandidateIgnoresWinner) && self.role == Role::Candidate {
-                    return false;
-                }
                 self.role = Role::Follower;
                 self.votes.clear();
             }

@@ -6,8 +6,8 @@
 
 use super::config::Replica;
 use super::group::{Mode, RaftGroup, Role};
+use crate::limits;
 use wukong_base::ids::{Epoch, Position};
-use wukong_base::limits;
 use wukong_base::time::Instant;
 
 /// The order, by node ID, in which followers campaign after losing their leader.
@@ -38,12 +38,10 @@ impl RaftGroup {
     /// avoid split votes.
     pub(super) fn on_peer_down(&mut self, peer: Replica, order: CampaignOrder) {
         self.abort_handover(peer);
-        // Read leases are safe only if the followers elect no other leader before the election timeout has passed.
-        let can_campaign_early = self.config.mode == Mode::Elected && !self.config.lease;
         // If no leader is known, treat the candidate that this replica voted for as the leader. In the typical case,
         // that candidate is the target of a leadership transfer: it has deposed the old leader and has then crashed.
         let leader_lost = self.leader.or(self.voted_for).is_none_or(|r| r == peer);
-        if !can_campaign_early || self.role != Role::Follower || !leader_lost {
+        if self.config.mode != Mode::Elected || self.role != Role::Follower || !leader_lost {
             return;
         }
         (self.leader, self.follower_state.last_contact, self.follower_state.campaign_order) = (None, None, Some(order));
@@ -72,8 +70,7 @@ impl RaftGroup {
     }
 
     /// Infers from a pre-vote request that the current leadership has ended. `epoch` is the sender's current epoch, and
-    /// `pos` is the end of its log. Does nothing unless `epoch` is higher than this replica's epoch and read leases are
-    /// disabled.
+    /// `pos` is the end of its log. Does nothing unless `epoch` is higher than this replica's epoch.
     ///
     /// There are two cases:
     ///
@@ -84,7 +81,7 @@ impl RaftGroup {
     /// Without this step, this replica would reject the request because it still considers the old leader alive. That
     /// would delay the election by one election timeout, because the sender does not repeat the request earlier.
     pub(super) fn learn_from_pre_vote(&mut self, from: Replica, epoch: Epoch, pos: Position) {
-        if self.config.mode != Mode::Elected || self.config.lease || epoch <= self.epoch {
+        if self.config.mode != Mode::Elected || epoch <= self.epoch {
             return;
         }
         if self.role == Role::Follower && self.leader == Some(from) {

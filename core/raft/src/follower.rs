@@ -10,13 +10,11 @@
 
 use super::config::Replica;
 use super::group::{Alarm, Mode, Op, RaftGroup, Role};
-use super::leader::Proposal;
 use super::message::{Body, Fetch, Item, Message, RefuseKind};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 use wukong_base::ids::{Epoch, Position};
-use wukong_base::mutants::RaftMutant;
 use wukong_base::replica::Assignment;
 use wukong_base::time::Instant;
 
@@ -52,9 +50,6 @@ pub struct FollowerState {
     pub repair_fetch_seq: u64,
     /// The epoch that was on disk when the replica was loaded. A leader of an older epoch cannot set `repair_target`.
     pub repair_epoch_min: Epoch,
-    /// Proposals left over from an earlier leadership. Used only by the `WaiterByIndex` mutant (M13), a deliberate bug
-    /// for tests.
-    pub orphan_proposals: Vec<Proposal>,
 }
 
 impl Default for FollowerState {
@@ -72,7 +67,6 @@ impl Default for FollowerState {
             repair_target: None,
             repair_fetch_seq: 0,
             repair_epoch_min: Epoch(0),
-            orphan_proposals: Vec::new(),
         }
     }
 }
@@ -159,12 +153,8 @@ impl RaftGroup {
     /// Advances the commit index to the leader's `hw`, but only as far as the log is known to match the leader's log.
     fn update_hw_from_leader(&mut self, hw: u64) {
         let validated = self.follower_state.validated;
-        let validated = self.config.mutate(RaftMutant::HwUnvalidated, validated, Some(self.log.end()));
         if let Some(validated) = validated {
             self.advance_hw(hw.min(validated.index));
-            if self.config.has_mutant(RaftMutant::WaiterByIndex) {
-                self.commit_orphan_proposals();
-            }
         }
     }
 
@@ -219,9 +209,6 @@ impl RaftGroup {
         self.follower_state.validated = Some(self.log.end());
         self.follower_state.retry_backoff = Duration::ZERO;
         self.advance_hw(hw.min(self.log.end().index));
-        if self.config.has_mutant(RaftMutant::WaiterByIndex) {
-            self.commit_orphan_proposals();
-        }
         self.set_repair_target(leader_last_index, fetch_seq);
         if has_items || self.follower_state.leader_last_index > self.log.end().index {
             self.fetch();
@@ -260,16 +247,10 @@ impl RaftGroup {
         for item in &items {
             match item {
                 Item::EpochMarker { epoch, at } => {
-                    if self.config.has_mutant(RaftMutant::LostEpoch)
-                        && items.iter().any(|i| matches!(i, Item::EpochMarker { epoch: e, .. } if e < epoch))
-                    {
-                        continue;
-                    }
                     self.log.append_marker(*epoch, *at);
                 }
                 Item::Entry(e) => {
                     let epoch = e.epoch;
-                    let epoch = self.config.mutate(RaftMutant::LostEpoch, epoch, self.log.end().epoch);
                     self.log.extend(epoch, 1);
                     self.follower_state.unsynced_bytes += e.size();
                     if let Body::Config(c) = &e.body {
@@ -298,11 +279,6 @@ impl RaftGroup {
             return;
         }
         let new_end = self.log.end_after_truncate(keep);
-        let new_end = self.config.mutate(
-            RaftMutant::SingleRoundRepair,
-            new_end,
-            self.log.end_after_truncate_by_index(new_end, keep),
-        );
         // Committed entries, including those covered by a snapshot, must never be truncated. A truncation that removes
         // nothing is invalid too, because the next fetch would get the same response.
         if new_end.index < self.hw || new_end == self.log.end() {
@@ -320,11 +296,7 @@ impl RaftGroup {
     }
 
     fn truncate(&mut self, keep: Position) {
-        let old_epoch = self.log.end().epoch;
         self.log.truncate(keep);
-        if self.config.has_mutant(RaftMutant::EpochStale) {
-            self.log.keep_stale_epoch(old_epoch);
-        }
         let end = self.log.end();
         self.truncated.clear();
         self.tail.truncate(end.index, &mut self.truncated);
@@ -383,17 +355,6 @@ impl RaftGroup {
             self.follower_state.repair_target = None;
             self.follower_state.repair_fetch_seq = 0;
             self.emit_role();
-        }
-    }
-
-    /// Implements the `WaiterByIndex` mutant (M13): reports a proposal as committed when any entry at its index
-    /// commits.
-    fn commit_orphan_proposals(&mut self) {
-        let hw = self.hw;
-        while let Some(i) = self.follower_state.orphan_proposals.iter().position(|p| p.last <= hw) {
-            let p = self.follower_state.orphan_proposals.remove(i);
-            let outcome = super::group::Outcome::Committed { first: p.first, last: p.last, epoch: p.epoch };
-            self.out.push_back(super::group::Output::Outcome { ctx: p.ctx, outcome });
         }
     }
 }

@@ -4,7 +4,7 @@
 //! elections, replication and snapshots.
 //!
 //! The *application* is the slot or channel that owns the replica and performs its I/O. An *epoch* is Raft's term. The
-//! *hard state* is the current epoch and the vote in that epoch. A *mutant* is a deliberate bug that only tests enable.
+//! *hard state* is the current epoch and the vote in that epoch.
 
 pub use super::io::{Alarm, Batch, Input, Items, Op, Ops, Outcome, Output, Report};
 pub use super::setup::{Bounds, GroupConfig, StoredState, Timing};
@@ -23,7 +23,6 @@ use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use wukong_base::ids::{Epoch, Incarnation, Position};
-use wukong_base::mutants::RaftMutant;
 use wukong_base::time::Instant;
 
 /// How a group's leader is chosen.
@@ -107,7 +106,6 @@ pub struct RaftGroup {
     pub(super) votes: Vec<(Replica, bool)>,
     /// Unused: always `None`. The leadership transfer in progress is in `leader_state`.
     pub(super) transfer: Option<super::message::TransferToken>,
-    pub(super) started_at: Instant,
     /// State of the random number generator.
     pub(super) rng: u64,
     /// The highest incarnation (number of process starts) seen from each peer.
@@ -154,7 +152,6 @@ impl RaftGroup {
             self_vote_write: None,
             transfer: None,
             election_at: Instant::NEVER,
-            started_at: now,
             now,
             rng,
             incarnations: Vec::new(),
@@ -183,12 +180,6 @@ impl RaftGroup {
                 // The only voter can campaign immediately.
                 self.election_at = self.now;
             }
-            if self.config.has_mutant(RaftMutant::SameEpochRestart)
-                && self.voted_for == Some(self.config.me)
-                && self.epoch.0 > 0
-            {
-                self.become_leader();
-            }
         }
     }
 
@@ -207,13 +198,12 @@ impl RaftGroup {
             Input::Message(m) => self.on_message(m),
             Input::Tick => self.on_tick(),
             Input::Persisted(token) => self.on_persisted(token),
-            Input::PersistFailed(token) => self.on_persist_failed(token),
+            Input::PersistFailed(_) => self.on_persist_failed(),
             Input::LogRead { request, entries } => self.on_log_read(request, entries),
             Input::Propose { ctx, batch } => self.on_propose(ctx, batch),
             Input::ProposeConfig { ctx, change } => self.on_propose_config(ctx, &change),
             Input::Transfer { ctx, target } => self.on_transfer(ctx, target),
             Input::Read { ctx } => self.on_read(ctx),
-            Input::LeaseRead { ctx } => self.on_lease_read(ctx),
             Input::SnapshotTaken { snapshot, keep } => self.on_snapshot_taken(snapshot, keep),
             Input::Compact { upto, keep } => self.on_compact(upto, keep),
             Input::SnapshotRead { to, id, offset, chunk } => self.on_snapshot_read(to, id, offset, chunk),
@@ -236,7 +226,7 @@ impl RaftGroup {
             Input::Propose { ctx, .. } | Input::ProposeConfig { ctx, .. } | Input::Transfer { ctx, .. } => {
                 self.refuse_proposal(ctx, RefuseKind::NotLeader);
             }
-            Input::Read { ctx } | Input::LeaseRead { ctx } => self.refuse_local_read(ctx, RefuseKind::NotLeader),
+            Input::Read { ctx } => self.refuse_local_read(ctx, RefuseKind::NotLeader),
             _ => {}
         }
     }
@@ -293,10 +283,6 @@ impl RaftGroup {
                 return self.on_pre_vote_resp(m.from, next_epoch, granted);
             }
             _ => {}
-        }
-        if self.config.has_mutant(RaftMutant::PreVoteRefusalIgnored) && matches!(m.message, Message::PreVoteResp { .. })
-        {
-            return;
         }
         if m.epoch > self.epoch {
             // Leader stickiness: while the leader is alive, reject other candidates and keep the current epoch. The
@@ -395,10 +381,7 @@ impl RaftGroup {
 
     /// Enters the `Failed` role permanently. After a failed write, the contents of the disk are unknown, so the replica
     /// must not acknowledge anything.
-    fn on_persist_failed(&mut self, token: WriteToken) {
-        if self.config.has_mutant(RaftMutant::SyncErrorIgnored) {
-            return self.on_persisted(token);
-        }
+    fn on_persist_failed(&mut self) {
         self.abandon_pending_requests();
         self.abandon_forwarded_reads();
         self.role = Role::Failed;
@@ -454,15 +437,6 @@ impl RaftGroup {
             epoch: self.epoch,
             message,
         };
-        if self.config.has_mutant(RaftMutant::VoteSentBeforeDurable)
-            && matches!(envelope.message, Message::VoteResp { .. })
-        {
-            return self.out.push_back(Output::Send(self.with_fence_state(envelope)));
-        }
-        if self.config.has_mutant(RaftMutant::PromiseVolatile) && matches!(envelope.message, Message::FenceResp { .. })
-        {
-            return self.out.push_back(Output::Send(self.with_fence_state(envelope)));
-        }
         if self.journal.is_hard_state_durable() && self.journal.held_count() == 0 {
             self.out.push_back(Output::Send(self.with_fence_state(envelope)));
         } else {
@@ -490,12 +464,6 @@ impl RaftGroup {
 
     /// Returns the position that this replica reports as durable (cluster-and-raft 4.4, P4).
     pub(super) fn reported_durable(&self) -> Position {
-        if self.config.has_mutant(RaftMutant::LogEndTreatedAsDurable) {
-            return self.log.end();
-        }
-        if self.config.has_mutant(RaftMutant::LateCompletion) {
-            return self.journal.last_completed_end().min(self.log.end());
-        }
         self.journal.durable()
     }
 

@@ -64,12 +64,6 @@ pub enum Input {
         /// A request ID chosen by the application and returned with the result.
         ctx: u64,
     },
-    /// Requests a read that relies on the leader's lease instead of a heartbeat round. Only an elected leader with
-    /// leases enabled accepts it. The result is an [`Output::ReadReady`].
-    LeaseRead {
-        /// A request ID chosen by the application and returned with the result.
-        ctx: u64,
-    },
     /// The application has taken a snapshot. The replica compacts the log and offers the snapshot to followers that
     /// need it.
     SnapshotTaken {
@@ -125,8 +119,7 @@ pub enum Input {
     /// The link to a peer went down.
     ///
     /// In elected mode, a follower campaigns without waiting for the election timeout if the peer was its leader. If no
-    /// leader is known, the follower does so unless it has voted for a different replica. Early campaigns are disabled
-    /// if read leases are enabled.
+    /// leader is known, the follower does so unless it has voted for a different replica.
     ///
     /// In assigned mode, a handover to the peer is aborted.
     PeerDown {
@@ -302,7 +295,7 @@ pub enum Output {
         /// Whether the request was committed, was rejected or has an unknown result.
         outcome: Outcome,
     },
-    /// The result of [`Input::Read`] or [`Input::LeaseRead`].
+    /// The result of [`Input::Read`].
     ReadReady {
         /// The ID from the request.
         ctx: u64,

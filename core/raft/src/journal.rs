@@ -65,13 +65,6 @@ impl Journal {
         self.in_flight.iter().fold(self.durable_end, |min, (_, end)| min.min(*end))
     }
 
-    /// Returns the position at which the log ends after the last completed write, ignoring in-flight truncations. Used
-    /// only by the `LateCompletion` mutant (a deliberate bug for tests).
-    #[must_use]
-    pub const fn last_completed_end(&self) -> Position {
-        self.durable_end
-    }
-
     /// Returns `true` if the write `token` is durable.
     #[must_use]
     pub fn is_done(&self, token: WriteToken) -> bool {
@@ -82,12 +75,6 @@ impl Journal {
     #[must_use]
     pub fn is_hard_state_durable(&self) -> bool {
         self.hard_state_write <= self.last_done
-    }
-
-    /// Returns the token of the latest hard state write, or token 0 if there has been none.
-    #[must_use]
-    pub const fn hard_state_write(&self) -> WriteToken {
-        self.hard_state_write
     }
 
     /// Returns `true` if no write is in flight.

@@ -19,7 +19,6 @@ use alloc::vec::Vec;
 use core::time::Duration;
 use smallvec::smallvec;
 use wukong_base::ids::{Epoch, Incarnation, NodeId, Position};
-use wukong_base::mutants::RaftMutant;
 use wukong_base::replica::Assignment;
 use wukong_base::time::Instant;
 
@@ -81,9 +80,6 @@ pub struct Progress {
     /// Whether the peer has fetched a snapshot and has not caught up since. Compaction retains more entries for such a
     /// peer.
     pub catching_up: bool,
-    /// Whether `Diverged` was sent to the peer. Used only by the `SingleRoundRepair` mutant (M7), a deliberate bug for
-    /// tests that compares the logs only once.
-    pub diverged_sent: bool,
 }
 
 /// The state that a replica has only while it is the leader.
@@ -123,15 +119,12 @@ pub struct LeaderState {
     /// Sequence number of the last heartbeat sent.
     pub heartbeat_seq: u64,
     /// Sequence number and send time of each heartbeat that a quorum has not acknowledged yet. An assigned group
-    /// records them only if read leases are enabled.
+    /// does not record them.
     pub unacked_heartbeats: VecDeque<(u64, Instant)>,
     /// Send time of the latest heartbeat that a quorum has acknowledged. Initially the time when this replica became
     /// leader.
     pub confirmed_at: Instant,
-    /// When the read lease expires.
-    pub lease_until: Instant,
-    /// Whether a leadership transfer was started in this epoch. The target may be elected at any time, so lease reads
-    /// are disabled for the rest of the epoch.
+    /// Whether a leadership transfer was started in this epoch. The target may be elected at any time.
     pub transfer_requested: bool,
     /// When to run the next quorum check. An elected leader steps down if no quorum has been in contact within the
     /// election timeout.
@@ -165,7 +158,6 @@ impl Progress {
             begin_epoch_backoff: retry,
             quiesce_acked: false,
             catching_up: false,
-            diverged_sent: false,
         }
     }
 }
@@ -222,7 +214,6 @@ impl RaftGroup {
             heartbeat_pending: false,
             unacked_heartbeats: VecDeque::new(),
             confirmed_at: self.now,
-            lease_until: Instant(0),
             transfer_requested: false,
             check_quorum_at: self.now + timing.election_timeout,
             waiting_since: self.now,
@@ -294,9 +285,6 @@ impl RaftGroup {
     /// Fails all pending requests. Proposals and a transfer end with `Outcome::Unknown`, and reads are rejected.
     pub(super) fn abandon_pending_requests(&mut self) {
         let Some(lead) = self.leader_state.as_mut() else { return };
-        if self.config.has_mutant(RaftMutant::WaiterByIndex) {
-            self.follower_state.orphan_proposals.extend(lead.proposals.drain(..));
-        }
         for p in lead.proposals.drain(..) {
             self.out.push_back(super::group::Output::Outcome { ctx: p.ctx, outcome: Outcome::Unknown });
         }
@@ -358,7 +346,6 @@ impl RaftGroup {
         if is_elected_mode && !lead.peers.is_empty() && now >= lead.check_quorum_at {
             lead.check_quorum_at = now + self.config.timing.election_timeout;
             let quorum_active = self.is_quorum_active();
-            let quorum_active = self.config.mutate(RaftMutant::NoCheckQuorum, quorum_active, true);
             if !quorum_active {
                 return self.resign();
             }
@@ -472,7 +459,7 @@ impl RaftGroup {
         let interval_nanos = interval.as_nanos().max(1) as u64;
         lead.heartbeat_at = Instant((now.0 / interval_nanos + 1) * interval_nanos);
         let seq = lead.heartbeat_seq;
-        if self.config.lease || (self.config.mode == Mode::Elected && !lead.peers.is_empty()) {
+        if self.config.mode == Mode::Elected && !lead.peers.is_empty() {
             lead.unacked_heartbeats.push_back((seq, now));
         }
         let peers: Vec<Replica> = lead.peers.iter().map(|p| p.peer).collect();

@@ -19,7 +19,6 @@
 //! - An *item* is a log entry or an epoch marker.
 //! - A *position* is a pair of epoch and index. Positions are ordered by epoch first.
 //! - The *base* of a log is the position of the last entry that compaction removed.
-//! - A *mutant* is a deliberate bug that a test enables to check that the bug is detected.
 //!
 //! # Modes
 //!
@@ -30,8 +29,7 @@
 //! # References
 //!
 //! docs/internals/consensus.md lists the differences from the Raft paper. Citations such as "cluster-and-raft 4.4"
-//! refer to sections of docs/spec/cluster-and-raft.md. P1 to P9 are the durability rules in section 4.4. Labels such as
-//! M7 refer to the table of mutants in that document.
+//! refer to sections of docs/spec/cluster-and-raft.md. P1 to P9 are the durability rules in section 4.4.
 #![no_std]
 #![forbid(unsafe_code)]
 #![deny(clippy::alloc_instead_of_core, clippy::std_instead_of_alloc, clippy::std_instead_of_core)]
@@ -49,6 +47,7 @@ pub mod group;
 mod io;
 pub mod journal;
 pub mod leader;
+pub mod limits;
 pub mod log;
 mod membership;
 pub mod message;

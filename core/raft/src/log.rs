@@ -123,17 +123,6 @@ impl Log {
         self.markers.retain(|(e, at)| *e <= keep.epoch && *at <= keep.index);
     }
 
-    /// Computes the log end for the `SingleRoundRepair` mutant (M7). This deliberate bug for tests retains entries by
-    /// index and ignores their epochs.
-    pub(super) fn end_after_truncate_by_index(&self, new_end: Position, keep: Position) -> Position {
-        Position { index: new_end.index.max(self.end.index.min(keep.index)), ..new_end }
-    }
-
-    /// Implements the `EpochStale` mutant (M8): after a truncation, the log end wrongly keeps its previous epoch.
-    pub(super) fn keep_stale_epoch(&mut self, epoch: Epoch) {
-        self.end.epoch = self.end.epoch.max(epoch);
-    }
-
     /// Discards the prefix up to and including `base`, which must be a position in this log.
     pub fn rebase(&mut self, base: Position) {
         self.markers.retain(|(e, _)| *e > base.epoch);

@@ -6,8 +6,6 @@ use super::config::{ConfChange, Config, Replica};
 use super::group::{Mode, RaftGroup};
 use super::message::{Body, RefuseKind};
 use alloc::sync::Arc;
-use alloc::vec::Vec;
-use wukong_base::mutants::RaftMutant;
 
 impl RaftGroup {
     pub(super) fn on_propose_config(&mut self, ctx: u64, change: &ConfChange) {
@@ -37,7 +35,6 @@ impl RaftGroup {
     /// Returns `Some(Busy)` if the leader cannot start `change` yet, and `None` if it can.
     fn config_refusal(&self, change: &ConfChange) -> Option<RefuseKind> {
         let committed = self.is_epoch_committed();
-        let committed = self.config.mutate(RaftMutant::ConfigBeforeEpochCommitted, committed, true);
         // Allow one change at a time, and none before the leader has committed its epoch marker (Raft's no-op entry).
         if !committed || self.config_history.index() > self.hw {
             return Some(RefuseKind::Busy);
@@ -49,7 +46,6 @@ impl RaftGroup {
             }
             _ => true,
         };
-        let new_voters_ready = self.config.mutate(RaftMutant::EagerPromote, new_voters_ready, true);
         (!new_voters_ready).then_some(RefuseKind::Busy)
     }
 
@@ -57,9 +53,6 @@ impl RaftGroup {
     /// `None` if the change is invalid.
     fn append_config(&mut self, change: &ConfChange) -> Option<u64> {
         let next = self.membership().apply_change(change)?;
-        if self.config.has_mutant(RaftMutant::JointConsensusSkipped) {
-            return Some(self.enter_config(Config { voters_out: Vec::new(), ..next }));
-        }
         Some(self.enter_config(next))
     }
 

@@ -1,17 +1,15 @@
 //! Linearizable reads (cluster-and-raft 4.14).
 //!
-//! Before it serves a read, the leader must confirm that it is still the leader. It either sends a heartbeat and waits
-//! for a quorum to acknowledge it (Raft's `ReadIndex`), or relies on a *lease*: a period after an acknowledged
-//! heartbeat in which no other leader can be elected.
+//! Before it serves a read, the leader must confirm that it is still the leader. It sends a heartbeat and waits for
+//! a quorum to acknowledge it (Raft's `ReadIndex`).
 //!
 //! To *serve* a read here means to return a commit index. The requester applies the log up to that index and then reads
 //! its own state. An *epoch* is Raft's term, and `hw` (high watermark) is the commit index.
 
 use super::config::Replica;
-use super::group::{Mode, Output, RaftGroup, Role};
+use super::group::{Output, RaftGroup, Role};
 use super::message::{Message, RefuseKind};
 use alloc::vec::Vec;
-use wukong_base::mutants::RaftMutant;
 use wukong_base::time::Instant;
 
 /// A read that waits for a quorum to acknowledge a heartbeat.
@@ -82,7 +80,6 @@ impl RaftGroup {
         let (index, deadline) = (self.hw, self.now + self.config.timing.election_timeout);
         let limit = self.config.bounds.pending_reads;
         let sole_voter = self.membership().has_quorum(|r| r == self.config.me);
-        let sole_voter = self.config.mutate(RaftMutant::ReadUnconfirmed, sole_voter, true);
         let lead = self.leader_state_mut();
         let heartbeat_seq = lead.heartbeat_seq + 1;
         let read = PendingRead { ctx, index, heartbeat_seq, from, deadline };
@@ -145,7 +142,7 @@ impl RaftGroup {
         }
     }
 
-    /// Serves the reads whose heartbeat a quorum has acknowledged, and extends the lease.
+    /// Serves the reads whose heartbeat a quorum has acknowledged, and advances [`Self::confirmed_at`].
     pub(super) fn advance_reads(&mut self) {
         let me = self.config.me;
         let Some(lead) = self.leader_state.as_ref().filter(|l| !l.reads.is_empty() || !l.unacked_heartbeats.is_empty())
@@ -155,26 +152,13 @@ impl RaftGroup {
         let latest_seq = lead.heartbeat_seq;
         let acked_seq_of = |r| if r == me { Some(latest_seq) } else { lead.progress(r).map(|p| p.heartbeat_seq) };
         let Some(acked_seq) = self.membership().quorum_value(acked_seq_of) else { return };
-        self.extend_lease(acked_seq);
+        let lead = self.leader_state_mut();
+        while let Some((_, sent_at)) = lead.unacked_heartbeats.pop_front_if(|(seq, _)| *seq <= acked_seq) {
+            lead.confirmed_at = sent_at;
+        }
         while let Some(read) = self.leader_state_mut().reads.front().copied().filter(|r| r.heartbeat_seq <= acked_seq) {
             self.leader_state_mut().reads.pop_front();
             self.serve_read(&read);
-        }
-    }
-
-    /// Extends the lease after a quorum has acknowledged the heartbeats up to `acked_seq`.
-    ///
-    /// A voter rejects other candidates for `election_timeout` after it receives a heartbeat. The lease lasts slightly
-    /// less than that, and it starts earlier, at the time when the heartbeat was sent. The lease therefore ends before
-    /// another leader can be elected. A leadership transfer is the exception, so `on_lease_read` checks for one.
-    fn extend_lease(&mut self, acked_seq: u64) {
-        let election_timeout = self.config.timing.election_timeout;
-        let Some(lead) = self.leader_state.as_mut() else { return };
-        while let Some((_, sent_at)) = lead.unacked_heartbeats.pop_front_if(|(seq, _)| *seq <= acked_seq) {
-            lead.confirmed_at = sent_at;
-            let sent_at = self.config.mutate(RaftMutant::LeaseFromArrival, sent_at, self.now);
-            // Shorten the lease by 2% to allow for clock drift.
-            lead.lease_until = lead.lease_until.max(sent_at + election_timeout * 49 / 50);
         }
     }
 
@@ -185,21 +169,5 @@ impl RaftGroup {
     #[must_use]
     pub fn confirmed_at(&self) -> Option<Instant> {
         self.leader_state.as_ref().filter(|lead| lead.epoch_committed).map(|lead| lead.confirmed_at)
-    }
-
-    pub(super) fn on_lease_read(&mut self, ctx: u64) {
-        let lease_enabled = self.config.lease && self.config.mode == Mode::Elected;
-        // A group with a single voter needs no lease, because no other replica can be elected.
-        let sole_voter = self.membership().has_quorum(|r| r == self.config.me);
-        let Some(lead) = self.leader_state.as_ref().filter(|_| lease_enabled) else {
-            return self.refuse_local_read(ctx, RefuseKind::NotLeader);
-        };
-        let lease_held = sole_voter || self.now < lead.lease_until;
-        // The target of a leadership transfer can be elected before the lease ends.
-        let lease_revoked = lead.transfer_requested;
-        let lease_revoked = self.config.mutate(RaftMutant::LeaseAfterTransfer, lease_revoked, false);
-        let valid = lead.epoch_committed && lease_held && !lease_revoked;
-        let index = if valid { Ok(self.hw) } else { Err(RefuseKind::Busy) };
-        self.out.push_back(Output::ReadReady { ctx, index });
     }
 }

@@ -9,10 +9,9 @@ use super::config::Replica;
 use super::group::{Alarm, Mode, Output, RaftGroup, Role};
 use super::leader::Progress;
 use super::message::{Entry, Fetch, Item, Message, RefuseKind};
+use crate::limits::PROBE_BYTES;
 use alloc::vec::Vec;
 use wukong_base::ids::{Incarnation, Position};
-use wukong_base::limits::PROBE_BYTES;
-use wukong_base::mutants::RaftMutant;
 use wukong_base::time::Instant;
 
 impl RaftGroup {
@@ -26,10 +25,6 @@ impl RaftGroup {
         if !self.update_progress(from, incarnation, f) {
             return;
         }
-        if self.config.has_mutant(RaftMutant::AckBeforeLogMatch) {
-            self.leader_state_mut().progress_mut(from).expect("the sender of a fetch has a progress entry").durable =
-                Position { epoch: self.epoch, index: f.durable.index };
-        }
         self.try_commit();
         // The commit may have completed this leader's own removal, which makes it resign.
         if self.role != Role::Leader {
@@ -39,18 +34,10 @@ impl RaftGroup {
             return self.offer_snapshot(from);
         }
         let diverged = !self.log.contains(f.pos);
-        let diverged =
-            self.config.mutate(RaftMutant::SingleRoundRepair, diverged, diverged && !self.was_diverged_sent(from));
         if diverged {
             let keep = self.log.epoch_end(f.pos.epoch);
             let p = self.leader_state_mut().progress_mut(from).expect("the sender of a fetch has a progress entry");
             p.pos = None;
-            if self.config.has_mutant(RaftMutant::SingleRoundRepair) {
-                self.leader_state_mut()
-                    .progress_mut(from)
-                    .expect("the sender of a fetch has a progress entry")
-                    .diverged_sent = true;
-            }
             return self.send(from, Message::Diverged { req_pos: f.pos, keep });
         }
         let end = self.log.end();
@@ -78,19 +65,12 @@ impl RaftGroup {
         self.maybe_finish_handover();
     }
 
-    /// Returns `true` if `Diverged` was already sent to `peer`. Used only by the `SingleRoundRepair` mutant (M7), a
-    /// deliberate bug that the tests must detect.
-    fn was_diverged_sent(&self, peer: Replica) -> bool {
-        self.leader_state.as_ref().and_then(|l| l.progress(peer)).is_some_and(|p| p.diverged_sent)
-    }
-
     /// Handles a fetch from a non-member. Returns `true` if the fetch was rejected.
     ///
     /// In an elected group (a slot), the leader keeps replicating to a removed member until that member knows that its
     /// removal is committed. The leader of an assigned group (a channel) never rejects the fetch.
     fn refuse_non_member(&mut self, from: Replica, f: &Fetch) -> bool {
         let knows_removal = f.hw >= self.config_history.index() && self.config.mode == Mode::Elected;
-        let knows_removal = self.config.mutate(RaftMutant::RemovedNotServed, knows_removal, true);
         if knows_removal {
             if let Some(lead) = self.leader_state.as_mut() {
                 lead.peers.retain(|p| p.peer != from);
@@ -210,9 +190,6 @@ impl RaftGroup {
         let Some(i) = lead.peers.iter().position(|p| p.pending_log_read == Some(request)) else { return };
         let (now, retry) = (self.now, self.config.timing.retry);
         let p = &mut lead.peers[i];
-        if self.config.has_mutant(RaftMutant::CreditLeak) && entries.is_none() {
-            return;
-        }
         p.pending_log_read = None;
         match (entries, p.pos) {
             // The log was compacted during the read, so the epoch markers that must be sent with these entries are

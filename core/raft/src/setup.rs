@@ -12,7 +12,6 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 use wukong_base::ids::{Epoch, Incarnation};
-use wukong_base::mutants::RaftMutant;
 
 /// The timeouts and intervals of a group (cluster-and-raft 4.27).
 #[derive(Clone, Copy, Debug)]
@@ -103,30 +102,11 @@ pub struct GroupConfig {
     pub timing: Timing,
     /// The limits on memory use and queue lengths.
     pub bounds: Bounds,
-    /// Whether lease reads are enabled. If so, followers wait for the election timeout even if the link to the leader
-    /// goes down, because an earlier election could violate the leader's lease.
-    pub lease: bool,
     /// Whether this replica is the preferred leader. The random part of its election timeout is halved, so it tends to
     /// campaign first.
     pub preferred: bool,
     /// Random seed for election jitter and for the tokens that authorize leadership transfers.
     pub seed: u64,
-    /// The deliberate bug to enable for a test, if any. Ignored unless the `mutants` feature is enabled.
-    pub mutant: Option<RaftMutant>,
-}
-
-impl GroupConfig {
-    /// Returns `true` if mutant `m` is enabled. See [`wukong_base::mutants`].
-    #[inline]
-    pub(super) fn has_mutant(&self, m: RaftMutant) -> bool {
-        cfg!(feature = "mutants") && self.mutant == Some(m)
-    }
-
-    /// Returns `mutated` if mutant `m` is enabled, and `correct` otherwise. See [`wukong_base::mutants`].
-    #[inline]
-    pub(super) fn mutate<T>(&self, m: RaftMutant, correct: T, mutated: T) -> T {
-        if self.has_mutant(m) { mutated } else { correct }
-    }
 }
 
 /// The state that the application loads from disk to create a replica.

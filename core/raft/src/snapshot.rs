@@ -13,11 +13,10 @@ use super::journal::WriteToken;
 use super::log::Log;
 use super::message::{Message, RefuseKind, Snapshot};
 use super::tail::Tail;
+use crate::limits::SNAPSHOT_CATCH_UP_FACTOR;
 use alloc::sync::Arc;
 use bytes::Bytes;
 use wukong_base::ids::{Epoch, Position};
-use wukong_base::limits::SNAPSHOT_CATCH_UP_FACTOR;
-use wukong_base::mutants::RaftMutant;
 
 /// The progress of a snapshot installation on a follower.
 #[derive(Clone, Debug)]
@@ -128,7 +127,6 @@ impl RaftGroup {
             return;
         }
         let stale = snapshot.base.index <= self.hw;
-        let stale = self.config.mutate(RaftMutant::SnapshotBelowHw, stale, false);
         // Ignore the offer if this replica has already committed everything in the snapshot, or if it is applying a
         // downloaded snapshot.
         if stale || self.install.as_ref().is_some_and(|i| i.phase != InstallPhase::Fetching) {
@@ -238,7 +236,6 @@ impl RaftGroup {
         let Some(install) = self.install.as_ref() else { return };
         let snapshot = Arc::clone(&install.snapshot);
         let stale = snapshot.base.index <= self.hw;
-        let stale = self.config.mutate(RaftMutant::SnapshotBelowHw, stale, false);
         if stale {
             // The commit index reached the snapshot's base during the download, so the snapshot is no longer needed.
             self.install = None;
@@ -279,9 +276,6 @@ impl RaftGroup {
         let install = self.install.take().expect("the installation was checked above");
         let base = install.snapshot.base.index;
         self.snapshot = Some(install.snapshot);
-        if self.config.has_mutant(RaftMutant::SnapshotBelowHw) {
-            self.hw = base;
-        }
         self.advance_hw(base);
         self.fetch();
     }

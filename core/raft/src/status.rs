@@ -163,12 +163,6 @@ impl RaftGroup {
         self.leader_state.as_ref().and_then(|l| l.progress(peer)).is_some_and(|p| p.quiesce_acked)
     }
 
-    /// Returns the total size in bytes of the entries in memory.
-    #[must_use]
-    pub const fn tail_bytes(&self) -> usize {
-        self.tail.bytes()
-    }
-
     /// Returns the number of proposals and reads that have no result yet.
     #[must_use]
     pub fn pending_requests(&self) -> usize {

@@ -32,12 +32,6 @@ impl Tail {
         self.entries.front().map(|e| e.index)
     }
 
-    /// Returns the total size of the entries in bytes, as measured by [`Entry::size`].
-    #[must_use]
-    pub const fn bytes(&self) -> usize {
-        self.bytes
-    }
-
     /// Appends an entry.
     ///
     /// # Panics

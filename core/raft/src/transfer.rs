@@ -7,7 +7,6 @@ use super::config::Replica;
 use super::group::{Mode, Outcome, Output, RaftGroup, Role};
 use super::message::{Message, RefuseKind, TransferToken};
 use wukong_base::ids::Epoch;
-use wukong_base::mutants::RaftMutant;
 use wukong_base::time::Instant;
 
 /// A leadership transfer in progress. The leader rejects proposals until the transfer ends.
@@ -63,10 +62,6 @@ impl RaftGroup {
         if let Some(t) = lead.transfer
             && now >= t.deadline
         {
-            if self.config.has_mutant(RaftMutant::TransferStuck) {
-                lead.transfer = Some(Transfer { deadline: Instant::NEVER, ..t });
-                return;
-            }
             // The transfer timed out, so accept proposals again. A delayed `TimeoutNow` may still cause an election,
             // which is safe.
             lead.transfer = None;

@@ -7,11 +7,10 @@
 //! rows. The leader compares the sums first, and then only the rows in the buckets that differ.
 
 use super::head_scan::{HeadScanner, ScanProgress, ScannedChannel};
+use super::limits;
 use super::{AntiEntropy, AntiEntropyEnv, BucketSums, add_to_sums, bucket_of, empty_sums, with_jitter};
 use crate::ids::{ChannelKey, SlotId};
-use crate::limits;
 use crate::link::anti_entropy::{AntiEntropyMsg, Buckets, ReplicaState, ReplicaSummary};
-use crate::mutants::Mutant;
 use crate::raft::config::Replica;
 use crate::store::{QueryResult, keys};
 use crate::time::Instant;
@@ -94,7 +93,7 @@ impl AntiEntropy {
                 .filter(is_reachable_peer)
                 .map(|r| (*r, empty_sums()))
                 .collect();
-            ctx.counters.anti_entropy_scans += 1;
+            ctx.counters.anti_entropy.anti_entropy_scans += 1;
             self.comparison = Some(Comparison {
                 slot,
                 scan_id: self.next_id(),
@@ -124,7 +123,8 @@ impl AntiEntropy {
             ScanProgress::Page { scanned, more } => self.on_page(env, &scanned, more),
             ScanProgress::Unreadable => {
                 // A local read failed. Abandon this comparison and try again soon.
-                let delay = with_jitter(env.ctx, env.ctx.config.anti_entropy_delay);
+                let base_delay = env.ctx.config.anti_entropy_delay;
+                let delay = with_jitter(env.ctx, base_delay);
                 self.finish_comparison(env, delay);
             }
         }
@@ -205,7 +205,7 @@ impl AntiEntropy {
         if c.differing_buckets.is_empty() {
             return self.next_member(env);
         }
-        env.ctx.counters.anti_entropy_mismatches += 1;
+        env.ctx.counters.anti_entropy.anti_entropy_mismatches += 1;
         self.request_rows(env, None);
     }
 
@@ -274,9 +274,8 @@ impl Comparison {
             let is_compared =
                 self.differing_buckets.contains(bucket_of(&entry.channel)) && entry.is_shared(local, *member);
             let differs = is_compared && !is_active && local_row.as_ref() != remote_row;
-            let differs = ctx.mutate(Mutant::AntiEntropySkipped, differs, false);
             if differs {
-                ctx.counters.anti_entropy_channels_woken += 1;
+                ctx.counters.anti_entropy.anti_entropy_channels_woken += 1;
                 woken += 1;
                 channels.wake_for_repair(ctx, slots, &entry.channel, *member);
             }

@@ -4,12 +4,14 @@
 //! Each non-empty page takes two loads (storage reads). The first is a range read of the head rows. The second reads
 //! each channel's dirty flag and its *assignment*, the row that lists the channel's replicas.
 
+use super::AntiEntropyLoad;
+use super::limits;
 use crate::channel::Channels;
-use crate::ctx::{Ctx, LoadWaiter};
+use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, SlotId};
-use crate::limits;
 use crate::link::anti_entropy::{ReplicaState, ReplicaSummary};
 use crate::raft::config::Replica;
+use crate::router::Router;
 use crate::slot::Slots;
 use crate::store::rows::{Assignment, ChannelHead, RowFormat};
 use crate::store::{Family, Query, QueryResult, keys};
@@ -75,7 +77,7 @@ impl HeadScanner {
         let (from, to) = (self.from.clone(), self.to.clone());
         let (rows_max, bytes_max) = (ctx.config.page_sizes.anti_entropy, limits::APPEND_BYTES_MAX as u32);
         let query = Query::Range { family: Family::Raft, from, to, rows_max, bytes_max, reverse: false };
-        ctx.load(LoadWaiter::AntiEntropy(load_id), [query]);
+        ctx.load(AntiEntropyLoad::Heads { load_id }, [query]);
     }
 
     /// Handles a completed load. `results` is `None` if the load failed.
@@ -124,7 +126,7 @@ impl HeadScanner {
                 (keys::dirty(self.slot, &entry.channel), keys::assignment(self.slot, &entry.channel));
             [get(Family::Raft, dirty_key), get(Family::Meta, assignment_key)]
         });
-        ctx.load(LoadWaiter::AntiEntropy(self.load_id), queries.collect::<Vec<_>>());
+        ctx.load(AntiEntropyLoad::Heads { load_id: self.load_id }, queries.collect::<Vec<_>>());
         self.pending_page = Some((scanned, more));
         ScanProgress::Loading
     }
@@ -147,7 +149,7 @@ impl ScannedChannel {
     ///
     /// The replica may be left over from a deleted channel with the same ID (an older generation). In that case, this
     /// function starts to remove the replica and returns `None`.
-    pub fn summarize(&self, ctx: &mut Ctx, slots: &mut Slots, channels: &mut Channels) -> Option<ReplicaSummary> {
+    pub fn summarize(&self, ctx: &mut Router, slots: &mut Slots, channels: &mut Channels) -> Option<ReplicaSummary> {
         let (head, assignment) = (self.head.as_ref()?, self.assignment.as_ref()?);
         if head.generation <= assignment.last_stale_generation() {
             channels.on_delete_applied(ctx, slots, &self.channel, assignment.last_stale_generation());

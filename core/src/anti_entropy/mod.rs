@@ -26,17 +26,21 @@
 //! member until the next comparison.
 
 mod compare;
+mod counters;
 mod head_scan;
+mod limits;
 mod serve;
 
+pub(crate) use counters::AntiEntropyCounters;
+
 use crate::channel::Channels;
-use crate::ctx::{Ctx, Timer};
+use crate::ctx::{Ctx, TimerState};
 use crate::ids::{ChannelKey, SlotId};
-use crate::limits;
 use crate::link::Item;
 use crate::link::anti_entropy::{AntiEntropyMsg, ReplicaState, ReplicaSummary};
 use crate::map::BTreeMap;
 use crate::raft::config::Replica;
+use crate::router::Router;
 use crate::slot::Slots;
 use crate::store::QueryResult;
 use crate::store::record::payload_hash;
@@ -77,9 +81,26 @@ fn add_to_sums(sums: &mut BucketSums, row: &ReplicaSummary) {
     *sum = sum.wrapping_add(h);
 }
 
+/// A timer of anti-entropy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AntiEntropyTimer {
+    /// The next step of the comparison or of the responder.
+    Step,
+}
+
+/// A load of anti-entropy.
+#[derive(Clone, Debug)]
+pub enum AntiEntropyLoad {
+    /// Head rows for a scan.
+    Heads {
+        /// Identifies the load.
+        load_id: u64,
+    },
+}
+
 /// The anti-entropy state machine of a shard. It compares the slots that the shard leads and serves requests from other
 /// slot leaders.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct AntiEntropy {
     /// When to compare each slot next, by slot number. `Instant::NEVER` if no comparison is scheduled. Slots that this
     /// shard no longer leads are skipped.
@@ -89,26 +110,13 @@ pub struct AntiEntropy {
     responder: serve::Responder,
     /// The last ID assigned to a comparison or a load (storage read).
     last_id: u64,
-    /// The deadline of the armed timer, or `Instant::NEVER` if none is armed.
-    timer_at: Instant,
-}
-
-impl Default for AntiEntropy {
-    fn default() -> Self {
-        Self {
-            next_scan_at: BTreeMap::new(),
-            comparison: None,
-            responder: serve::Responder::default(),
-            last_id: 1,
-            timer_at: Instant::NEVER,
-        }
-    }
+    timer: TimerState,
 }
 
 /// The parts of the shard that anti-entropy uses.
 pub struct AntiEntropyEnv<'a> {
     /// The shard's shared context: clock, configuration, links and storage access.
-    pub ctx: &'a mut Ctx,
+    pub ctx: &'a mut Router,
     /// The shard's slots, used to check which of them it hosts and leads.
     pub slots: &'a mut Slots,
     /// The shard's channels, used to check for activity and to wake those that differ.
@@ -118,7 +126,7 @@ pub struct AntiEntropyEnv<'a> {
 impl AntiEntropyEnv<'_> {
     fn send(&mut self, to: Replica, slot: SlotId, scan_id: u64, msg: AntiEntropyMsg) {
         let from = self.ctx.replica();
-        self.ctx.links.send(to.node, slot, Item::AntiEntropy { slot, from, scan: scan_id, msg });
+        self.ctx.send_item(to.node, slot, Item::AntiEntropy { slot, from, scan: scan_id, msg });
     }
 }
 
@@ -173,7 +181,8 @@ impl AntiEntropy {
 
     /// Handles a completed storage read, which belongs either to this shard's comparison or to a request from another
     /// slot leader. `results` is `None` if the read failed.
-    pub fn on_loaded(&mut self, env: &mut AntiEntropyEnv, load_id: u64, results: Option<Vec<QueryResult>>) {
+    pub fn on_loaded(&mut self, env: &mut AntiEntropyEnv, load: AntiEntropyLoad, results: Option<Vec<QueryResult>>) {
+        let AntiEntropyLoad::Heads { load_id } = load;
         if self.comparison.as_ref().is_some_and(|c| c.scanner.load_id == load_id) {
             self.on_comparison_loaded(env, results);
         } else {
@@ -184,8 +193,9 @@ impl AntiEntropy {
 
     /// Handles the anti-entropy timer: starts the comparisons that are due, loads the next pages, and skips a member
     /// whose response has timed out.
-    pub fn on_timer(&mut self, env: &mut AntiEntropyEnv) {
-        self.timer_at = Instant::NEVER;
+    pub fn on_timer(&mut self, env: &mut AntiEntropyEnv, timer: AntiEntropyTimer) {
+        let AntiEntropyTimer::Step = timer;
+        self.timer.mark_fired();
         self.tick_comparison(env);
         self.tick_responder(env);
         self.arm_timer(env.ctx);
@@ -199,7 +209,7 @@ impl AntiEntropy {
     fn arm_timer(&mut self, ctx: &mut Ctx) {
         let scan_at = self.next_scan_at.values().copied().min().unwrap_or(Instant::NEVER);
         let at = self.comparison.as_ref().map_or(scan_at, |c| c.next_step_at).min(self.responder.next_page_at());
-        ctx.arm(Timer::AntiEntropy, &mut self.timer_at, at);
+        ctx.arm(AntiEntropyTimer::Step, &mut self.timer, at);
     }
 }
 

@@ -6,9 +6,9 @@
 //! rows. The leader requests the sums first, and then the rows in the buckets that differ.
 
 use super::head_scan::{HeadScanner, ScanProgress};
+use super::limits;
 use super::{AntiEntropy, AntiEntropyEnv, BucketSums, add_to_sums, bucket_of, empty_sums};
 use crate::ids::{ChannelKey, SlotId};
-use crate::limits;
 use crate::link::anti_entropy::{AntiEntropyMsg, Buckets, ReplicaState, ReplicaSummary};
 use crate::raft::config::Replica;
 use crate::store::QueryResult;

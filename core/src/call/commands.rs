@@ -8,15 +8,17 @@
 //! row.
 
 use super::conversations::grants_access;
+use super::limits;
 use super::user_scan::{ParallelReads, next_page_key, user_page_query};
-use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, into_pages, into_rows};
-use crate::api::{ApiResponse, Events};
+use super::{
+    AwaitOutcome, CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, check_outcome, into_pages, into_rows,
+    respond, wait,
+};
+use crate::api::{CommandAck, CommandPage, CommandSync, Events};
 use crate::error::{Refusal, StoreFault};
 use crate::ids::access::Access;
 use crate::ids::{ChannelKey, channel, channel_type, kind};
-use crate::limits;
 use crate::map::BTreeMap;
-use crate::mutants::Mutant;
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
 use crate::store::events::MessageEvents;
 use crate::store::keys::{self, table};
@@ -24,6 +26,7 @@ use crate::store::lists::{CommandCursor, UnackedCommands};
 use crate::store::rows::{Membership, RowFormat};
 use crate::store::{Family, Query, QueryResult, Record};
 use crate::tables::Command;
+use crate::tables::Outcome;
 use crate::tables::user::UserCommand;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -33,7 +36,7 @@ use wukong_proto::Text;
 /// The state of a command sync, which scans the user's channels page by page and returns the oldest unacknowledged
 /// commands.
 #[derive(Clone, Debug)]
-pub(super) struct CommandSyncCall {
+struct CommandSyncCall {
     uid: Text,
     /// The channels of the current page that may have commands, each with the user's last acknowledged seq.
     channels: Vec<(ChannelKey, u64)>,
@@ -57,7 +60,7 @@ pub(super) struct CommandSyncCall {
 /// overwrite the [`UnackedCommands`] row, and an older acknowledgment must not use the row. Otherwise the cursors would
 /// skip commands that the client never received.
 #[derive(Clone, Debug, Default)]
-pub(super) struct NewestSyncs(BTreeMap<Text, u64>);
+pub struct NewestSyncs(BTreeMap<Text, u64>);
 
 impl NewestSyncs {
     /// Forgets each sync once no older call is pending. `oldest_pending` is the number of the oldest pending call, or
@@ -71,21 +74,22 @@ impl NewestSyncs {
     }
 }
 
-/// Starts a command sync that returns at most `limit` commands. A `limit` of 0 selects the default.
-pub(super) fn start_sync(env: &mut CallEnv<'_>, call: u64, uid: Text, limit: u32) -> StepResult {
-    channel::check_uid(&uid).map_err(Refusal::invalid)?;
-    let limit = if limit == 0 { limits::COMMANDS_DEFAULT } else { limit.min(limits::COMMANDS_MAX) } as usize;
-    let sync = CommandSyncCall {
-        uid,
-        channels: Vec::new(),
-        after_key: None,
-        reads: ParallelReads::default(),
-        oldest: OldestCommands { limit, ..OldestCommands::default() },
-        has_unacked: false,
-        selected: Vec::new(),
-        events: Events::new(),
-    };
-    Box::new(sync).load_page(env, call)
+impl Execute for CommandSync {
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let Self { uid, limit } = self;
+        let limit = if limit == 0 { limits::COMMANDS_DEFAULT } else { limit.min(limits::COMMANDS_MAX) } as usize;
+        let sync = CommandSyncCall {
+            uid,
+            channels: Vec::new(),
+            after_key: None,
+            reads: ParallelReads::default(),
+            oldest: OldestCommands { limit, ..OldestCommands::default() },
+            has_unacked: false,
+            selected: Vec::new(),
+            events: Events::new(),
+        };
+        Box::new(sync).load_page(env, call)
+    }
 }
 
 impl CommandSyncCall {
@@ -101,17 +105,58 @@ impl CommandSyncCall {
             });
         }
         env.load(call, queries);
-        Ok(NextAction::Wait(CallState::CommandSync(self)))
+        self.wait()
     }
 
+    /// Reads the remaining channels of the current page, then loads the next page. After the last page, selects the
+    /// commands to return and writes the [`UnackedCommands`] row.
+    fn resume(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        while let Some(index) = self.reads.start_next(&env.ctx.config.page_sizes, self.channels.len()) {
+            let (channel, acked_seq) = &self.channels[index];
+            let command_channel = ChannelKey { id: channel::command_id(&channel.id), kind: channel.kind };
+            let (limit, bytes) = (self.oldest.limit as u64, limits::COMMAND_READ_BYTES);
+            let kind = ReadKind::Window { start: acked_seq + 1, end: 0, limit, pull_up: true, bytes };
+            let job = env.read_job(call, index as u32, command_channel, &self.uid, kind);
+            // `channels` contains only channels to which the user's rows grant access.
+            env.send_read(ReadJob { access: Access::Granted, events: true, ..job });
+        }
+        if !self.reads.is_done(self.channels.len()) {
+            return self.wait();
+        }
+        if self.after_key.is_some() {
+            return self.load_page(env, call);
+        }
+        let up_to = core::mem::take(&mut self.oldest).finish(&mut self.selected, &mut self.events);
+        if env.newest_syncs.has_newer_sync(&self.uid, call) {
+            // Respond without writing the `UnackedCommands` row. The result is the same as if this sync had finished
+            // first and the newer sync had then overwritten the row.
+            return self.finish();
+        }
+        let uid = self.uid.detached();
+        let next = self.record_unacked(env, call, UnackedCommands { up_to })?;
+        env.newest_syncs.0.insert(uid, call);
+        Ok(next)
+    }
+
+    /// Proposes the [`UnackedCommands`] row. The response is sent only after the row is committed, so that the client
+    /// can still acknowledge the commands after a server crash.
+    fn record_unacked(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, unacked: UnackedCommands) -> StepResult {
+        if unacked.up_to.is_empty() && !self.has_unacked {
+            return self.finish();
+        }
+        let uid = self.uid.clone();
+        env.propose(call, env.slot_of(&uid), Command::User(UserCommand::SetUnackedCommands { uid, unacked }))?;
+        self.wait()
+    }
+
+    fn finish(self) -> StepResult {
+        respond(CommandPage { commands: self.selected, events: self.events })
+    }
+}
+
+impl CallState for CommandSyncCall {
     /// Collects the channels of a loaded page that may have commands, and starts to read them.
-    pub fn on_rows(
-        mut self: Box<Self>,
-        env: &mut CallEnv<'_>,
-        newest_syncs: &mut NewestSyncs,
-        call: u64,
-        results: Option<Vec<QueryResult>>,
-    ) -> StepResult {
+    fn on_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
         let mut results = results.ok_or(Refusal::Store(StoreFault::Io))?;
         if self.after_key.is_none() {
             self.has_unacked = into_rows(Some(results.pop().into_iter().collect()))?.pop().flatten().is_some();
@@ -123,7 +168,7 @@ impl CommandSyncCall {
         // After the 3-byte prefix (slot and table), the keys of both tables have the same format and order. The two
         // pages may end at different channels, so use only the rows up to the lower end key. The rows after that key
         // are loaded again with the next page.
-        let page_ends = [next_page_key(env, &memberships, more)?, next_page_key(env, &cursors, more_cursors)?];
+        let page_ends = [next_page_key(&memberships, more)?, next_page_key(&cursors, more_cursors)?];
         self.after_key = page_ends.into_iter().flatten().min_by(|a, b| a[3..].cmp(&b[3..]));
         let after_key = self.after_key.clone();
         let is_in_page = |(key, _): &(Bytes, Bytes)| after_key.as_ref().is_none_or(|end| key[3..] <= end[3..]);
@@ -146,70 +191,29 @@ impl CommandSyncCall {
         candidates.extend(acked_seqs.into_iter().filter(|(c, _)| is_participant(c)));
         self.channels = candidates.into_iter().collect();
         self.reads = ParallelReads::default();
-        self.resume(env, newest_syncs, call)
-    }
-
-    /// Reads the remaining channels of the current page, then loads the next page. After the last page, selects the
-    /// commands to return and writes the [`UnackedCommands`] row.
-    fn resume(mut self: Box<Self>, env: &mut CallEnv<'_>, newest_syncs: &mut NewestSyncs, call: u64) -> StepResult {
-        while let Some(index) = self.reads.start_next(&env.ctx.config.page_sizes, self.channels.len()) {
-            let (channel, acked_seq) = &self.channels[index];
-            let command_channel = ChannelKey { id: channel::command_id(&channel.id), kind: channel.kind };
-            let (limit, bytes) = (self.oldest.limit as u64, limits::COMMAND_READ_BYTES);
-            let kind = ReadKind::Window { start: acked_seq + 1, end: 0, limit, pull_up: true, bytes };
-            let job = env.read_job(call, index as u32, command_channel, &self.uid, kind);
-            // `channels` contains only channels to which the user's rows grant access.
-            env.send_read(ReadJob { access: Access::Granted, events: true, ..job });
-        }
-        if !self.reads.is_done(self.channels.len()) {
-            return Ok(NextAction::Wait(CallState::CommandSync(self)));
-        }
-        if self.after_key.is_some() {
-            return self.load_page(env, call);
-        }
-        let up_to = core::mem::take(&mut self.oldest).finish(&mut self.selected, &mut self.events);
-        if newest_syncs.has_newer_sync(&self.uid, call) {
-            // Respond without writing the `UnackedCommands` row. The result is the same as if this sync had finished
-            // first and the newer sync had then overwritten the row.
-            return Ok(self.respond());
-        }
-        let uid = self.uid.detached();
-        let next = self.record_unacked(env, call, UnackedCommands { up_to })?;
-        newest_syncs.0.insert(uid, call);
-        Ok(next)
+        self.resume(env, call)
     }
 
     /// Handles the commands that were read from `channels[part]`.
-    pub fn on_read(
+    fn on_read(
         mut self: Box<Self>,
         env: &mut CallEnv<'_>,
-        newest_syncs: &mut NewestSyncs,
         call: u64,
         part: u32,
-        response: ReadResponse,
+        response: Box<ReadResponse>,
     ) -> StepResult {
         // Fail the whole call, because a skipped channel would look like a channel without commands.
         response.result.clone()?;
         self.reads.on_response(response.bytes());
         if let Some((channel, _)) = self.channels.get(part as usize) {
-            self.oldest.add(channel, response);
+            self.oldest.add(channel, *response);
         }
-        self.resume(env, newest_syncs, call)
+        self.resume(env, call)
     }
 
-    /// Proposes the [`UnackedCommands`] row. The response is sent only after the row is committed, so that the client
-    /// can still acknowledge the commands after a server crash.
-    fn record_unacked(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, unacked: UnackedCommands) -> StepResult {
-        if unacked.up_to.is_empty() && !self.has_unacked {
-            return Ok(self.respond());
-        }
-        let uid = self.uid.clone();
-        env.propose(call, env.slot_of(&uid), Command::User(UserCommand::SetUnackedCommands { uid, unacked }))?;
-        Ok(NextAction::Wait(CallState::CommandSync(self)))
-    }
-
-    pub fn respond(self) -> NextAction {
-        NextAction::Respond(ApiResponse::Commands(self.selected, self.events))
+    fn on_applied(self: Box<Self>, _: &mut CallEnv<'_>, _: u64, outcome: &Outcome) -> StepResult {
+        check_outcome(outcome)?;
+        self.finish()
     }
 }
 
@@ -315,38 +319,32 @@ impl OldestCommands {
     }
 }
 
-/// Starts the acknowledgment of the commands that the user's last sync returned.
-pub(super) fn start_ack(env: &mut CallEnv<'_>, call: u64, uid: Text) -> StepResult {
-    channel::check_uid(&uid).map_err(Refusal::invalid)?;
-    let slot = env.slot_of(&uid);
-    if !env.slots.leads(slot) {
-        return Err(Refusal::Busy);
+impl Execute for CommandAck {
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let slot = env.led_slot(env.slot_of(&self.uid))?;
+        env.load(call, [Query::Get { family: Family::Meta, key: keys::unacked_commands(slot, &self.uid) }]);
+        wait(self)
     }
-    env.load(call, [Query::Get { family: Family::Meta, key: keys::unacked_commands(slot, &uid) }]);
-    Ok(NextAction::Wait(CallState::CommandAck(uid)))
 }
 
-/// Advances the user's command cursors to the positions in the loaded [`UnackedCommands`] row.
-pub(super) fn on_unacked_loaded(
-    env: &mut CallEnv<'_>,
-    newest_syncs: &NewestSyncs,
-    call: u64,
-    uid: Text,
-    results: Option<Vec<QueryResult>>,
-) -> StepResult {
-    if newest_syncs.has_newer_sync(&uid, call) {
-        // A newer sync may have replaced the row with commands that the client has not received.
-        return Err(Refusal::Busy);
+impl CallState for CommandAck {
+    /// Advances the user's command cursors to the positions in the loaded [`UnackedCommands`] row.
+    fn on_rows(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
+        let Self { uid } = *self;
+        if env.newest_syncs.has_newer_sync(&uid, call) {
+            // A newer sync may have replaced the row with commands that the client has not received.
+            return Err(Refusal::Busy);
+        }
+        let row = into_rows(results)?.pop().flatten();
+        let Some(unacked) = row.map(|r| UnackedCommands::decode(&r)).transpose().map_err(|_| CORRUPT)? else {
+            return respond(());
+        };
+        let up_to = unacked.up_to;
+        env.propose(
+            call,
+            env.slot_of(&uid),
+            Command::User(UserCommand::AckCommands { uid, up_to, clear_unacked: true }),
+        )?;
+        wait(AwaitOutcome(()))
     }
-    let row = into_rows(results)?.pop().flatten();
-    let Some(unacked) = row.map(|r| UnackedCommands::decode(&r)).transpose().map_err(|_| CORRUPT)? else {
-        return Ok(NextAction::Respond(ApiResponse::Done));
-    };
-    let mut up_to = unacked.up_to;
-    if env.ctx.has_mutant(Mutant::CommandAckUsesGlobalMaxSeq) {
-        let max_seq = up_to.iter().map(|(_, seq)| *seq).max().unwrap_or(0);
-        up_to.iter_mut().for_each(|(_, seq)| *seq = max_seq);
-    }
-    env.propose(call, env.slot_of(&uid), Command::User(UserCommand::AckCommands { uid, up_to, clear_unacked: true }))?;
-    Ok(NextAction::Wait(CallState::AwaitResult))
 }

@@ -10,15 +10,15 @@
 //! The size of a response is bounded. When a channel is read, it gets an equal share of the remaining byte budget. The
 //! read returns the channel's newest message even if that message exceeds the share.
 
+use super::limits;
 use super::user_scan::{ParallelReads, next_page_key, user_page_query};
-use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, into_pages, into_rows, resolve_channel};
-use crate::api::{ApiResponse, Conversation, ConversationSync};
-use crate::ctx::Ctx;
+use super::{
+    CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, into_pages, into_rows, resolve_channel, respond, wait,
+};
+use crate::api::{ApiResponse, Conversation, ConversationChannels, ConversationSync, SyncByChannels, UserChannels};
 use crate::error::Refusal;
 use crate::ids::access::{self, Access};
 use crate::ids::{ChannelKey, channel, channel_type, kind};
-use crate::limits;
-use crate::mutants::Mutant;
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
 use crate::store::keys::{self, table};
 use crate::store::rows::{Membership, RowFormat};
@@ -91,7 +91,7 @@ enum Phase {
 
 /// The state of a call that lists a user's conversations or channels.
 #[derive(Clone, Debug)]
-pub(super) struct ConversationSyncCall {
+struct ConversationSyncCall {
     query: ConversationSync,
     query_kind: QueryKind,
     rows: Vec<ConversationRow>,
@@ -110,84 +110,66 @@ pub(super) struct ConversationSyncCall {
     cutoff: Option<(u64, i64)>,
 }
 
-/// Starts a sync of the user's most recent conversations.
-pub(super) fn start_sync(env: &mut CallEnv<'_>, call: u64, mut query: ConversationSync) -> StepResult {
-    query.msg_count = query.msg_count.min(limits::CONVERSATION_MESSAGES_MAX);
-    query.last_seqs.sort_unstable();
-    channel::check_uid(&query.uid).map_err(Refusal::invalid)?;
-    if query.msg_count < 1 {
-        return Ok(NextAction::Respond(ApiResponse::Conversations(Vec::new())));
+impl Execute for ConversationSync {
+    fn start(mut self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        self.msg_count = self.msg_count.min(limits::CONVERSATION_MESSAGES_MAX);
+        self.last_seqs.sort_unstable();
+        if self.msg_count < 1 {
+            return respond(ApiResponse::Conversations(Vec::new()));
+        }
+        let sync = ConversationSyncCall::new(self, QueryKind::Newest, Vec::new());
+        if sync.skip_and_take(env).0 > limits::CONVERSATIONS_PAGED_MAX {
+            return respond(ApiResponse::Conversations(Vec::new()));
+        }
+        sync.load_page(env, call)
     }
-    let sync = ConversationSyncCall::new(query, QueryKind::Newest, Vec::new());
-    if sync.skip_and_take(env).0 > limits::CONVERSATIONS_PAGED_MAX {
-        return Ok(NextAction::Respond(ApiResponse::Conversations(Vec::new())));
-    }
-    sync.load_page(env, call)
 }
 
-/// Starts a call that returns the keys of all channels in the user's conversation list.
-pub(super) fn list_channels(env: &mut CallEnv<'_>, call: u64, uid: Text) -> StepResult {
-    channel::check_uid(&uid).map_err(Refusal::invalid)?;
-    let query = ConversationSync { uid, msg_count: 1, ..ConversationSync::default() };
-    ConversationSyncCall::new(query, QueryKind::AllChannels, Vec::new()).load_page(env, call)
+impl Execute for ConversationChannels {
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let Self { uid } = self;
+        let query = ConversationSync { uid, msg_count: 1, ..ConversationSync::default() };
+        ConversationSyncCall::new(query, QueryKind::AllChannels, Vec::new()).load_page(env, call)
+    }
 }
 
-/// Starts a call that returns one page of the user's channel keys, beginning after the channel `after`.
-pub(super) fn list_channels_after(
-    env: &mut CallEnv<'_>,
-    call: u64,
-    uid: Text,
-    after: Option<&ChannelKey>,
-    limit: u32,
-) -> StepResult {
-    channel::check_uid(&uid).map_err(Refusal::invalid)?;
-    let after_key = after.map(|channel| keys::membership(env.slot_of(&uid), &uid, channel));
-    // The HTTP layer requests one extra channel to detect whether another page follows.
-    let count_max = limit.clamp(1, limits::LIST_PAGE_MAX + 1) as usize;
-    let query = ConversationSync { uid, ..ConversationSync::default() };
-    ConversationSyncCall {
-        after_key,
-        ..ConversationSyncCall::new(query, QueryKind::ChannelPage(count_max), Vec::new())
+impl Execute for UserChannels {
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let Self { uid, after, limit } = self;
+        let after_key = after.map(|channel| keys::membership(env.slot_of(&uid), &uid, &channel));
+        // The HTTP layer requests one extra channel to detect whether another page follows.
+        let count_max = limit.clamp(1, limits::LIST_PAGE_MAX + 1) as usize;
+        let query = ConversationSync { uid, ..ConversationSync::default() };
+        ConversationSyncCall {
+            after_key,
+            ..ConversationSyncCall::new(query, QueryKind::ChannelPage(count_max), Vec::new())
+        }
+        .load_page(env, call)
     }
-    .load_page(env, call)
 }
 
-/// Starts a sync of the given conversations. Each entry of `channels` is a channel id, in the form that the client
-/// uses, and a channel type.
-pub(super) fn sync_by_channels(
-    env: &mut CallEnv<'_>,
-    call: u64,
-    uid: Text,
-    channels: &[(Text, u8)],
-    msg_count: i64,
-) -> StepResult {
-    channel::check_uid(&uid).map_err(Refusal::invalid)?;
-    if channels.len() > limits::FIND_MESSAGES_MAX {
-        return Err(Refusal::invalid("too many channels: request at most 1000 per call"));
+impl Execute for SyncByChannels {
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let Self { uid, channels, msg_count } = self;
+        let slot = env.led_slot(env.slot_of(&uid))?;
+        let msg_count = if msg_count <= 0 { limits::SYNC_BY_CHANNELS_MESSAGES_DEFAULT } else { msg_count };
+        let msg_count = msg_count.min(limits::CONVERSATION_MESSAGES_MAX);
+        let mut rows = Vec::new();
+        for (client_channel_id, kind) in &channels {
+            let channel = resolve_channel(&uid, client_channel_id, *kind)?;
+            rows.push(ConversationRow::new(channel, client_channel_id.clone(), Membership::default()));
+        }
+        if rows.is_empty() {
+            return respond(ApiResponse::Conversations(Vec::new()));
+        }
+        let get = |row: &ConversationRow| Query::Get {
+            family: Family::Meta,
+            key: keys::membership(slot, &uid, &row.channel),
+        };
+        env.load(call, rows.iter().map(get).collect::<Vec<_>>());
+        let query = ConversationSync { uid, msg_count, ..ConversationSync::default() };
+        wait(ConversationSyncCall::new(query, QueryKind::ByChannels, rows))
     }
-    let slot = env.slot_of(&uid);
-    if !env.slots.leads(slot) {
-        return Err(Refusal::Busy);
-    }
-    let msg_count = if msg_count <= 0 { limits::SYNC_BY_CHANNELS_MESSAGES_DEFAULT } else { msg_count };
-    let msg_count = msg_count.min(limits::CONVERSATION_MESSAGES_MAX);
-    let mut rows = Vec::new();
-    for (client_channel_id, kind) in channels {
-        let channel = resolve_channel(&uid, client_channel_id, *kind)?;
-        rows.push(ConversationRow::new(channel, client_channel_id.clone(), Membership::default()));
-    }
-    if rows.is_empty() {
-        return Ok(NextAction::Respond(ApiResponse::Conversations(Vec::new())));
-    }
-    let get =
-        |row: &ConversationRow| Query::Get { family: Family::Meta, key: keys::membership(slot, &uid, &row.channel) };
-    env.load(call, rows.iter().map(get).collect::<Vec<_>>());
-    let query = ConversationSync { uid, msg_count, ..ConversationSync::default() };
-    Ok(NextAction::Wait(CallState::ConversationSync(Box::new(ConversationSyncCall::new(
-        query,
-        QueryKind::ByChannels,
-        rows,
-    )))))
 }
 
 impl ConversationSyncCall {
@@ -200,45 +182,7 @@ impl ConversationSyncCall {
     fn load_page(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         let query = user_page_query(env, table::MEMBERSHIP, &self.query.uid, self.after_key.as_ref())?;
         env.load(call, [query]);
-        Ok(NextAction::Wait(CallState::ConversationSync(Box::new(self))))
-    }
-
-    /// Handles the loaded membership rows.
-    pub fn on_rows(
-        mut self: Box<Self>,
-        env: &mut CallEnv<'_>,
-        call: u64,
-        results: Option<Vec<QueryResult>>,
-    ) -> StepResult {
-        if self.query_kind == QueryKind::ByChannels {
-            for (row, stored) in self.rows.iter_mut().zip(into_rows(results)?) {
-                let decoded = stored.map(|r| Membership::decode(&r)).transpose().map_err(|_| CORRUPT)?;
-                row.membership = decoded.filter(|membership| membership.live).unwrap_or_default();
-            }
-            return self.read_messages(env, call);
-        }
-        let (entries, more) = into_pages(results)?.pop().ok_or(CORRUPT)?;
-        self.after_key = next_page_key(env, &entries, more)?;
-        for (key, row) in entries {
-            let channel = keys::parse_membership(&key, &self.query.uid).ok_or(CORRUPT)?;
-            let membership = Membership::decode(&row).map_err(|_| CORRUPT)?;
-            if !grants_access(&self.query.uid, &channel, &membership) || !kind::rules(channel.kind).in_conversations {
-                continue;
-            }
-            let row = match self.query_kind {
-                QueryKind::AllChannels | QueryKind::ChannelPage(_) => {
-                    Some(ConversationRow::new(channel, Text::default(), membership))
-                }
-                _ => filter_row(&self.query, channel, membership),
-            };
-            self.rows.extend(row);
-        }
-        let QueryKind::ChannelPage(count_max) = self.query_kind else { return self.select_rows(env, call) };
-        if self.rows.len() < count_max && self.after_key.is_some() {
-            return self.load_page(env, call);
-        }
-        let channels = self.rows.into_iter().take(count_max).map(|row| row.channel).collect();
-        Ok(NextAction::Respond(ApiResponse::Channels(channels)))
+        wait(self)
     }
 
     /// Returns the number of conversations to skip in newest-first order, and the maximum number to return.
@@ -257,13 +201,12 @@ impl ConversationSyncCall {
     /// last page, reads the messages.
     fn select_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         let (skip, take) = self.skip_and_take(env);
-        let skip = env.ctx.mutate(Mutant::ConversationsPageSkipsFirst, skip, skip + usize::from(skip > 0));
         if self.rows.len() > take && self.rows.iter().any(|row| row.newest_key.is_none()) {
             // The ranked rows of earlier pages come before the unranked rows of this page.
             let ranked = self.rows.iter().take_while(|row| row.newest_key.is_some()).count();
             (self.phase, self.reads) = (Phase::Ranking(ranked), ParallelReads::default());
             self.start_reads(env, call);
-            return Ok(NextAction::Wait(CallState::ConversationSync(self)));
+            return self.wait();
         }
         if self.after_key.is_some() {
             return self.load_page(env, call);
@@ -295,14 +238,14 @@ impl ConversationSyncCall {
         if self.query_kind == QueryKind::AllChannels {
             let mut channels: Vec<ChannelKey> = self.rows.into_iter().map(|row| row.channel).collect();
             channels.sort_unstable();
-            return Ok(NextAction::Respond(ApiResponse::Channels(channels)));
+            return respond(ApiResponse::Channels(channels));
         }
         if self.rows.is_empty() {
-            return Ok(NextAction::Respond(ApiResponse::Conversations(Vec::new())));
+            return respond(ApiResponse::Conversations(Vec::new()));
         }
         (self.phase, self.reads) = (Phase::Reading, ParallelReads::default());
         self.start_reads(env, call);
-        Ok(NextAction::Wait(CallState::ConversationSync(self)))
+        self.wait()
     }
 
     /// Starts as many channel reads as the concurrency limit allows.
@@ -318,7 +261,6 @@ impl ConversationSyncCall {
         let row = &self.rows[index];
         let is_by_channels = self.query_kind == QueryKind::ByChannels;
         let from = if is_by_channels { visibility_floor(&row.membership) + 1 } else { lower_bound(&self.query, row) };
-        let from = env.ctx.mutate(Mutant::DeletedConversationShowsHistory, from, 0);
         let count = self.query.msg_count as u64;
         let (part, channel) = (index as u32, row.channel.clone());
         if self.phase != Phase::Reading {
@@ -385,11 +327,46 @@ impl ConversationSyncCall {
         self.bytes -= row.response.take().map_or(0, |response| response.bytes());
         true
     }
+}
+
+impl CallState for ConversationSyncCall {
+    /// Handles the loaded membership rows.
+    fn on_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
+        if self.query_kind == QueryKind::ByChannels {
+            for (row, stored) in self.rows.iter_mut().zip(into_rows(results)?) {
+                let decoded = stored.map(|r| Membership::decode(&r)).transpose().map_err(|_| CORRUPT)?;
+                row.membership = decoded.filter(|membership| membership.live).unwrap_or_default();
+            }
+            return self.read_messages(env, call);
+        }
+        let (entries, more) = into_pages(results)?.pop().ok_or(CORRUPT)?;
+        self.after_key = next_page_key(&entries, more)?;
+        for (key, row) in entries {
+            let channel = keys::parse_membership(&key, &self.query.uid).ok_or(CORRUPT)?;
+            let membership = Membership::decode(&row).map_err(|_| CORRUPT)?;
+            if !grants_access(&self.query.uid, &channel, &membership) || !kind::rules(channel.kind).in_conversations {
+                continue;
+            }
+            let row = match self.query_kind {
+                QueryKind::AllChannels | QueryKind::ChannelPage(_) => {
+                    Some(ConversationRow::new(channel, Text::default(), membership))
+                }
+                _ => filter_row(&self.query, channel, membership),
+            };
+            self.rows.extend(row);
+        }
+        let QueryKind::ChannelPage(count_max) = self.query_kind else { return self.select_rows(env, call) };
+        if self.rows.len() < count_max && self.after_key.is_some() {
+            return self.load_page(env, call);
+        }
+        let channels = self.rows.into_iter().take(count_max).map(|row| row.channel).collect();
+        respond(ApiResponse::Channels(channels))
+    }
 
     /// Handles the result of reading the channel of `rows[part]`.
     ///
     /// A failed read fails the whole call, because a partial list would look complete to the caller.
-    pub fn on_read(
+    fn on_read(
         mut self: Box<Self>,
         env: &mut CallEnv<'_>,
         call: u64,
@@ -404,7 +381,7 @@ impl ConversationSyncCall {
             row.client_seq = None;
             self.reserved_bytes -= core::mem::take(&mut row.byte_budget);
             self.start_read(env, call, part as usize);
-            return Ok(NextAction::Wait(CallState::ConversationSync(self)));
+            return self.wait();
         }
         self.reads.on_response(response.bytes());
         if self.phase == Phase::Reading {
@@ -415,19 +392,18 @@ impl ConversationSyncCall {
         self.start_reads(env, call);
         let first_index = if let Phase::Ranking(first_index) = self.phase { first_index } else { 0 };
         if !self.reads.is_done(self.rows.len() - first_index) {
-            return Ok(NextAction::Wait(CallState::ConversationSync(self)));
+            return self.wait();
         }
         if self.phase != Phase::Reading {
             return self.on_ranked(env, call);
         }
         let Self { query, rows, query_kind, .. } = *self;
-        let mut list: Vec<Conversation> =
-            rows.into_iter().filter_map(|row| build_conversation(env.ctx, &query, row)).collect();
+        let mut list: Vec<Conversation> = rows.into_iter().filter_map(|row| build_conversation(&query, row)).collect();
         if query_kind == QueryKind::Newest {
             list.retain(|c| !c.recents.is_empty());
             list.sort_unstable_by_key(|c| Reverse(c.recents.first().map(Record::order_key)));
         }
-        Ok(NextAction::Respond(ApiResponse::Conversations(list)))
+        respond(list)
     }
 }
 
@@ -489,13 +465,12 @@ pub(super) fn visibility_floor(membership: &Membership) -> u64 {
 
 /// Builds the response entry for a row and computes its unread count. Returns `None` if the row's messages were
 /// dropped.
-fn build_conversation(ctx: &Ctx, query: &ConversationSync, row: ConversationRow) -> Option<Conversation> {
+fn build_conversation(query: &ConversationSync, row: ConversationRow) -> Option<Conversation> {
     let response = row.response?;
     let last_seq = response.last;
     let is_newest_own =
         response.records.last().is_some_and(|record| record.from_uid == query.uid && record.seq == last_seq);
     let own_last_seq = if is_newest_own { last_seq } else { response.own_last };
-    let own_last_seq = ctx.mutate(Mutant::UnreadCountsOwn, own_last_seq, 0);
     let read_to = row.membership.read_seq.max(own_last_seq).max(visibility_floor(&row.membership)).min(last_seq);
     let mut recents = response.records;
     recents.reverse();

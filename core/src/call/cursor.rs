@@ -4,60 +4,50 @@
 //! Each call moves a *cursor*, which is a seq (message sequence number) stored per user and channel. The first two
 //! calls move the read cursor. Deleting a conversation moves the seq up to which messages are hidden from the user.
 
-use super::{CallEnv, CallState, NextAction, StepResult, invalid_channel, resolve_channel};
-use crate::api::{ApiResponse, CursorMove};
-use crate::error::Refusal;
+use super::{AwaitOutcome, CallEnv, CallState, Execute, StepResult, invalid_channel, resolve_channel, respond, wait};
+use crate::api::{CursorMove, MoveCursor};
 use crate::ids::access::Access;
 use crate::ids::{ChannelKey, channel};
-use crate::mutants::Mutant;
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
 use crate::tables::Command;
 use crate::tables::user::UserCommand;
+use alloc::boxed::Box;
 use wukong_proto::Text;
 
 /// The state of a cursor move while the channel's last seq is being read.
 #[derive(Clone, Debug)]
-pub(super) struct MoveCursorCall {
+struct MoveCursorCall {
     uid: Text,
     channel: ChannelKey,
     to: CursorMove,
 }
 
-/// Starts a cursor move by reading the channel's last seq, from which the new position is computed.
-pub(super) fn move_cursor(
-    env: &mut CallEnv<'_>,
-    call: u64,
-    uid: Text,
-    channel_id: &Text,
-    channel_type: u8,
-    to: CursorMove,
-) -> StepResult {
-    channel::check_uid(&uid).map_err(Refusal::invalid)?;
-    let channel = resolve_channel(&uid, channel_id, channel_type)?;
-    // A command channel holds a channel's `sync_once` messages, and is not a conversation.
-    if channel.id.ends_with(channel::CMD_SUFFIX) {
-        return Err(invalid_channel());
+impl Execute for MoveCursor {
+    /// Starts a cursor move by reading the channel's last seq, from which the new position is computed.
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let Self { uid, channel_id, channel_type, to } = self;
+        let channel = resolve_channel(&uid, &channel_id, channel_type)?;
+        // A command channel holds a channel's `sync_once` messages, and is not a conversation.
+        if channel.id.ends_with(channel::CMD_SUFFIX) {
+            return Err(invalid_channel());
+        }
+        let kind = if let CursorMove::Unread(count) = to { ReadKind::Unread { count } } else { ReadKind::END };
+        let access = Access::of(&uid, &channel).for_conversation();
+        env.send_read(ReadJob { access, ..env.read_job(call, 0, channel.clone(), &uid, kind) });
+        wait(MoveCursorCall { uid, channel, to })
     }
-    let kind = if let CursorMove::Unread(count) = to { ReadKind::Unread { count } } else { ReadKind::END };
-    let kind = env.ctx.mutate(Mutant::SetUnreadCountsHidden, kind, ReadKind::END);
-    let access = Access::of(&uid, &channel).for_conversation();
-    env.send_read(ReadJob { access, ..env.read_job(call, 0, channel.clone(), &uid, kind) });
-    Ok(NextAction::Wait(CallState::MoveCursor(MoveCursorCall { uid, channel, to })))
 }
 
-impl MoveCursorCall {
+impl CallState for MoveCursorCall {
     /// Computes the new cursor position from the channel's last seq, and proposes the change to the user's slot.
-    pub fn on_read(self, env: &mut CallEnv<'_>, call: u64, response: &ReadResponse) -> StepResult {
-        if env.ctx.has_mutant(Mutant::ClearUnreadRewindsCursor) && self.to == CursorMove::Clear {
-            return Self { to: CursorMove::Unread(1), ..self }.on_read(env, call, response);
-        }
+    fn on_read(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, _: u32, response: Box<ReadResponse>) -> StepResult {
         response.result.clone()?;
         // Applications mark any open chat as read, even one that the user has just left, so this is not an error.
         if response.is_outsider {
-            return Ok(NextAction::Respond(ApiResponse::Done));
+            return respond(());
         }
         let (last_seq, now_ms) = (response.last, env.ctx.now.wall.0);
-        let Self { uid, channel, to } = self;
+        let Self { uid, channel, to } = *self;
         let slot = env.slot_of(&uid);
         let command = match to {
             CursorMove::Clear => UserCommand::SetReadSeq { uid, channel, to: last_seq, allow_rewind: false, now_ms },
@@ -76,6 +66,6 @@ impl MoveCursorCall {
             CursorMove::DeleteTo(seq) => UserCommand::Hide { uid, channel, to: seq.min(last_seq), now_ms },
         };
         env.propose(call, slot, Command::User(command))?;
-        Ok(NextAction::Wait(CallState::AwaitResult))
+        wait(AwaitOutcome(()))
     }
 }

@@ -12,15 +12,13 @@
 //! receive explicit seqs.
 
 use super::hook_rows::{self, HookRows};
-use super::retention::respond;
-use super::{CORRUPT, CallEnv, CallState, NOT_A_MEMBER, NextAction, StepResult, check_outcome};
-use crate::api::retention::{Deletion, DeletionStage, HookRowPosition, RetentionResponse, Selection};
+use super::limits;
+use super::{CORRUPT, CallEnv, CallState, Execute, NOT_A_MEMBER, StateBox, StepResult, check_outcome, respond};
+use crate::api::retention::{Deletion, DeletionStage, HookRowPosition, Selection};
 use crate::ctx::Ctx;
 use crate::error::Refusal;
 use crate::ids::{SlotId, access, channel};
-use crate::limits;
 use crate::map::BTreeSet;
-use crate::mutants::Mutant;
 use crate::shard_msg::{Invalidation, ReadKind, ReadResponse};
 use crate::slot::SlotWaiter;
 use crate::store::keys;
@@ -40,7 +38,7 @@ const TOO_MANY_DELETED_RANGES: Refusal = Refusal::invalid(
 
 /// The state of one deletion step.
 #[derive(Clone, Debug)]
-pub(super) struct DeleteMessagesCall {
+struct DeleteMessagesCall {
     deletion: Deletion,
     slot: SlotId,
     /// The head row, which summarizes the channel's log on this replica, or `None` if it is not loaded yet. The row may
@@ -60,37 +58,40 @@ pub(super) struct DeleteMessagesCall {
     selected: Option<(Deletions, Vec<Text>)>,
 }
 
-/// Starts the step that `deletion.progress.stage` specifies.
-pub(super) fn start(env: &mut CallEnv<'_>, call: u64, slot: SlotId, deletion: Deletion) -> StepResult {
-    let (channel, stage) = (deletion.channel.clone(), deletion.progress.stage.clone());
-    let state = Box::new(DeleteMessagesCall {
-        deletion,
-        slot,
-        head: None,
-        existing: Deletions::empty(&channel),
-        queued_ids: Vec::new(),
-        next_stage: if stage == DeletionStage::Fence { DeletionStage::Done } else { DeletionStage::Scan },
-        has_legacy_events: false,
-        selected: None,
-    });
-    if stage == DeletionStage::Fence
-        && env.grants.start_invalidation(env.ctx, env.slots, call, slot, &Invalidation::FormerLeader)
-    {
-        return state.wait();
+impl Execute for Deletion {
+    /// Starts the step that `progress.stage` specifies.
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let slot = env.led_slot(env.slot_of(&self.channel.id))?;
+        let (channel, stage) = (self.channel.clone(), self.progress.stage.clone());
+        let state = Box::new(DeleteMessagesCall {
+            deletion: self,
+            slot,
+            head: None,
+            existing: Deletions::empty(&channel),
+            queued_ids: Vec::new(),
+            next_stage: if stage == DeletionStage::Fence { DeletionStage::Done } else { DeletionStage::Scan },
+            has_legacy_events: false,
+            selected: None,
+        });
+        if stage == DeletionStage::Fence
+            && env.grants.start_invalidation(env.ctx, env.slots, call, slot, &Invalidation::FormerLeader)
+        {
+            return state.wait();
+        }
+        if matches!(stage, DeletionStage::Fence | DeletionStage::Done) {
+            return state.finish_step(DeletionStage::Done);
+        }
+        let base_channel = channel::base_key(&channel);
+        let (from, to) = keys::legacy_events_range(slot, &base_channel);
+        let queries = [
+            Query::Get { family: Family::Meta, key: keys::assignment(slot, &channel) },
+            Query::Get { family: Family::Raft, key: keys::head(slot, &channel) },
+            Query::Get { family: Family::Meta, key: keys::retention_rule(slot, &base_channel) },
+            Query::Range { family: Family::Meta, from, to, rows_max: 1, bytes_max: 0, reverse: false },
+        ];
+        env.load(call, queries);
+        state.wait()
     }
-    if matches!(stage, DeletionStage::Fence | DeletionStage::Done) {
-        return state.finish_step(DeletionStage::Done);
-    }
-    let base_channel = channel::base_key(&channel);
-    let (from, to) = keys::legacy_events_range(slot, &base_channel);
-    let queries = [
-        Query::Get { family: Family::Meta, key: keys::assignment(slot, &channel) },
-        Query::Get { family: Family::Raft, key: keys::head(slot, &channel) },
-        Query::Get { family: Family::Meta, key: keys::retention_rule(slot, &base_channel) },
-        Query::Range { family: Family::Meta, from, to, rows_max: 1, bytes_max: 0, reverse: false },
-    ];
-    env.load(call, queries);
-    state.wait()
 }
 
 fn decode_row<T: RowFormat>(result: Option<QueryResult>) -> Result<Option<T>, Refusal> {
@@ -104,21 +105,14 @@ fn into_page(result: Option<QueryResult>) -> Result<Page, Refusal> {
 /// Returns `true` if the message may be deleted for being older than `age_ms`. Returns `false` if `age_ms` is 0, which
 /// means no age limit.
 fn is_older_than(ctx: &Ctx, record: &Record, age_ms: u64) -> bool {
-    if ctx.has_mutant(Mutant::AgeUsesWallClockOnly) {
-        return age_ms > 0 && record.timestamp_ms.saturating_add(age_ms) < ctx.now.wall.0;
-    }
     age_ms > 0 && ctx.age_clock().is_older_than(record, age_ms)
 }
 
 impl DeleteMessagesCall {
-    fn wait(self: Box<Self>) -> StepResult {
-        Ok(NextAction::Wait(CallState::DeleteMessages(self)))
-    }
-
     /// Ends this step and responds with the updated [`Deletion`]. The next step will run `stage`.
     fn finish_step(mut self, stage: DeletionStage) -> StepResult {
         self.deletion.progress.stage = stage;
-        respond(RetentionResponse::Delete(self.deletion))
+        respond(self.deletion)
     }
 
     const fn is_by_rule(&self) -> bool {
@@ -137,66 +131,6 @@ impl DeleteMessagesCall {
         // A scan must see all messages in order to advance. `should_delete` skips those that are hidden from the user.
         let viewer = if matches!(kind, ReadKind::Log { .. }) { Text::EMPTY } else { self.deletion.login_uid.clone() };
         env.read(call, 0, self.deletion.channel.clone(), &viewer, kind);
-        self.wait()
-    }
-
-    /// Handles the results of a load. A step performs up to three loads, in this order:
-    ///
-    /// 1. The channel's metadata.
-    /// 2. The existing deletions, and the query from [`Self::stage_query`].
-    /// 3. The dedup rows of the selected messages.
-    pub fn on_rows(
-        mut self: Box<Self>,
-        env: &mut CallEnv<'_>,
-        call: u64,
-        results: Option<Vec<QueryResult>>,
-    ) -> StepResult {
-        let fault = Refusal::Store(QueryResult::fault(results.as_deref()));
-        let mut results =
-            results.filter(|results| results.iter().all(QueryResult::is_readable)).ok_or(fault)?.into_iter();
-        if !env.slots.leads(self.slot) {
-            return Err(Refusal::Busy);
-        }
-        if let Some((deletions, client_msg_nos)) = self.selected.take() {
-            let mut events_to_delete = Vec::new();
-            for client_msg_no in client_msg_nos {
-                events_to_delete.extend(
-                    self.should_delete_events(&deletions, &into_page(results.next())?)?.then_some(client_msg_no),
-                );
-            }
-            return self.propose(env, call, deletions, events_to_delete);
-        }
-        if let Some(head) = self.head.clone() {
-            self.existing = decode_row(results.next())?.unwrap_or(self.existing);
-            return self.run_stage(env, call, &head, results.next());
-        }
-        let generation = decode_row::<Assignment>(results.next())?
-            .filter(|assignment| !assignment.deleted)
-            .map_or(0, |assignment| assignment.generation);
-        let head =
-            decode_row::<ChannelHead>(results.next())?.filter(|h| h.generation == generation).unwrap_or_default();
-        let channel_rule = decode_row::<RetentionRule>(results.next())?;
-        let channel_rule = env.ctx.mutate(Mutant::ChannelRetentionRuleIgnored, channel_rule, None);
-        let rule = if let Selection::Rule(default_rule) = self.deletion.selection {
-            channel_rule.unwrap_or(default_rule)
-        } else {
-            RetentionRule::default()
-        };
-        self.has_legacy_events = !into_page(results.next())?.0.is_empty();
-        let keeps_all = self.is_by_rule() && rule == RetentionRule::default() && head.expiring_to == 0;
-        let progress = &mut self.deletion.progress;
-        if progress.stage == DeletionStage::Start {
-            (progress.generation, progress.rule) = (generation, rule);
-        }
-        // Stop if the channel does not exist or is deleted (generation 0), or if there is nothing to delete. Also stop
-        // if the channel was recreated or its rule has changed since the first step.
-        if generation == 0 || keeps_all || (progress.generation, progress.rule) != (generation, rule) {
-            return self.finish_step(DeletionStage::Done);
-        }
-        let deletions_query = Query::Get { family: Family::Meta, key: keys::deletions(self.slot, generation) };
-        let stage_query = self.stage_query(env, &head);
-        env.load(call, [deletions_query].into_iter().chain(stage_query));
-        self.head = Some(head);
         self.wait()
     }
 
@@ -232,9 +166,6 @@ impl DeleteMessagesCall {
                 } else {
                     0
                 };
-                if env.ctx.has_mutant(Mutant::DeletedCountAsRetained) && progress.rule.count > 0 {
-                    progress.cutoff_seq = head.hw.saturating_sub(progress.rule.count);
-                }
                 let needs_measure = (needs_count || progress.rule.bytes > 0) && head.hw > 0;
                 progress.retained = progress.rule.age_ms == 0
                     && !needs_measure
@@ -312,39 +243,6 @@ impl DeleteMessagesCall {
     fn mark_erased(&self, seqs: SeqSet) -> Command {
         let (channel, generation) = (self.deletion.channel.clone(), self.deletion.progress.generation);
         Command::Retention(RetentionCommand::MarkErased { channel, generation, seqs })
-    }
-
-    /// Handles the result of the current stage's channel read.
-    pub fn on_read(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, response: &ReadResponse) -> StepResult {
-        response.result.clone()?;
-        if response.is_outsider {
-            return Err(NOT_A_MEMBER);
-        }
-        let progress = &mut self.deletion.progress;
-        match progress.stage {
-            DeletionStage::Start => {
-                progress.to = progress.to.min(response.last);
-                let stage = if progress.from > progress.to { DeletionStage::Done } else { DeletionStage::Scan };
-                self.finish_step(stage)
-            }
-            DeletionStage::Measure { mut count, mut bytes, .. } => {
-                let first_over_limit = response.records.iter().rfind(|record| {
-                    bytes = bytes.saturating_add(record.payload.len() as u64);
-                    count = count.saturating_add(1);
-                    // `true` if a limit is set (not 0) and the running total exceeds it.
-                    (1..count).contains(&progress.rule.count) || (1..bytes).contains(&progress.rule.bytes)
-                });
-                progress.cutoff_seq = progress.cutoff_seq.max(first_over_limit.map_or(0, |record| record.seq));
-                let seq = response.scanned.0.saturating_sub(1);
-                let stage = if seq > progress.cutoff_seq {
-                    DeletionStage::Measure { seq, count, bytes }
-                } else {
-                    DeletionStage::Scan
-                };
-                self.finish_step(stage)
-            }
-            _ => self.on_messages(env, call, response),
-        }
     }
 
     /// Selects the messages to delete from one page of the log.
@@ -467,7 +365,6 @@ impl DeleteMessagesCall {
                 let is_selected = is_expired || (exceeds_rule && !is_pending);
                 self.deletion.blocked_by_hooks |= exceeds_rule && !is_selected;
                 let will_expire = !is_selected && record.expire > 0;
-                let will_expire = ctx.mutate(Mutant::ExpiryNotRechecked, will_expire, false);
                 // A message that a wrong clock has dated in the future must not keep the messages after it.
                 let (clock, has_age_limit) = (ctx.age_clock(), progress.rule.age_ms > 0);
                 let keeps_later = !(is_selected || (has_age_limit && clock.is_in_future(record)));
@@ -481,9 +378,102 @@ impl DeleteMessagesCall {
             }
         }
     }
+}
+
+impl CallState for DeleteMessagesCall {
+    /// Handles the results of a load. A step performs up to three loads, in this order:
+    ///
+    /// 1. The channel's metadata.
+    /// 2. The existing deletions, and the query from [`Self::stage_query`].
+    /// 3. The dedup rows of the selected messages.
+    fn on_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
+        let fault = Refusal::Store(QueryResult::fault(results.as_deref()));
+        let mut results =
+            results.filter(|results| results.iter().all(QueryResult::is_readable)).ok_or(fault)?.into_iter();
+        env.led_slot(self.slot)?;
+        if let Some((deletions, client_msg_nos)) = self.selected.take() {
+            let mut events_to_delete = Vec::new();
+            for client_msg_no in client_msg_nos {
+                events_to_delete.extend(
+                    self.should_delete_events(&deletions, &into_page(results.next())?)?.then_some(client_msg_no),
+                );
+            }
+            return self.propose(env, call, deletions, events_to_delete);
+        }
+        if let Some(head) = self.head.clone() {
+            self.existing = decode_row(results.next())?.unwrap_or(self.existing);
+            return self.run_stage(env, call, &head, results.next());
+        }
+        let generation = decode_row::<Assignment>(results.next())?
+            .filter(|assignment| !assignment.deleted)
+            .map_or(0, |assignment| assignment.generation);
+        let head =
+            decode_row::<ChannelHead>(results.next())?.filter(|h| h.generation == generation).unwrap_or_default();
+        let channel_rule = decode_row::<RetentionRule>(results.next())?;
+        let rule = if let Selection::Rule(default_rule) = self.deletion.selection {
+            channel_rule.unwrap_or(default_rule)
+        } else {
+            RetentionRule::default()
+        };
+        self.has_legacy_events = !into_page(results.next())?.0.is_empty();
+        let keeps_all = self.is_by_rule() && rule == RetentionRule::default() && head.expiring_to == 0;
+        let progress = &mut self.deletion.progress;
+        if progress.stage == DeletionStage::Start {
+            (progress.generation, progress.rule) = (generation, rule);
+        }
+        // Stop if the channel does not exist or is deleted (generation 0), or if there is nothing to delete. Also stop
+        // if the channel was recreated or its rule has changed since the first step.
+        if generation == 0 || keeps_all || (progress.generation, progress.rule) != (generation, rule) {
+            return self.finish_step(DeletionStage::Done);
+        }
+        let deletions_query = Query::Get { family: Family::Meta, key: keys::deletions(self.slot, generation) };
+        let stage_query = self.stage_query(env, &head);
+        env.load(call, [deletions_query].into_iter().chain(stage_query));
+        self.head = Some(head);
+        self.wait()
+    }
+
+    /// Handles the result of the current stage's channel read.
+    fn on_read(
+        mut self: Box<Self>,
+        env: &mut CallEnv<'_>,
+        call: u64,
+        _: u32,
+        response: Box<ReadResponse>,
+    ) -> StepResult {
+        response.result.clone()?;
+        if response.is_outsider {
+            return Err(NOT_A_MEMBER);
+        }
+        let progress = &mut self.deletion.progress;
+        match progress.stage {
+            DeletionStage::Start => {
+                progress.to = progress.to.min(response.last);
+                let stage = if progress.from > progress.to { DeletionStage::Done } else { DeletionStage::Scan };
+                self.finish_step(stage)
+            }
+            DeletionStage::Measure { mut count, mut bytes, .. } => {
+                let first_over_limit = response.records.iter().rfind(|record| {
+                    bytes = bytes.saturating_add(record.payload.len() as u64);
+                    count = count.saturating_add(1);
+                    // `true` if a limit is set (not 0) and the running total exceeds it.
+                    (1..count).contains(&progress.rule.count) || (1..bytes).contains(&progress.rule.bytes)
+                });
+                progress.cutoff_seq = progress.cutoff_seq.max(first_over_limit.map_or(0, |record| record.seq));
+                let seq = response.scanned.0.saturating_sub(1);
+                let stage = if seq > progress.cutoff_seq {
+                    DeletionStage::Measure { seq, count, bytes }
+                } else {
+                    DeletionStage::Scan
+                };
+                self.finish_step(stage)
+            }
+            _ => self.on_messages(env, call, &response),
+        }
+    }
 
     /// Handles the outcome of this step's command, and tells all shards to stop pushing the deleted messages.
-    pub fn on_applied(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
+    fn on_applied(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
         if matches!(outcome, Outcome::Refused(_)) {
             return Err(TOO_MANY_DELETED_RANGES);
         }
@@ -496,11 +486,11 @@ impl DeleteMessagesCall {
                 return self.wait();
             }
         }
-        self.on_invalidated()
+        self.on_invalidated(env, call)
     }
 
     /// Ends this step after all shards have acknowledged its invalidation, if it sent one.
-    pub fn on_invalidated(self) -> StepResult {
+    fn on_invalidated(self: Box<Self>, _: &mut CallEnv<'_>, _: u64) -> StepResult {
         let stage = self.next_stage.clone();
         self.finish_step(stage)
     }

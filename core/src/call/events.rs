@@ -6,16 +6,20 @@
 //! that uid, the append first takes it from the message's *session* ([`StreamSession`]). The session is stored in the
 //! slot that the request's `channel_id` hashes to, so every append starts on the leader of that slot.
 
-use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, into_rows, invalid_channel, resolve_channel};
-use crate::api::{ApiResponse, EventRequest, EventSync, SendResult};
+use super::limits;
+use super::{
+    CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, check_outcome, into_rows, invalid_channel,
+    resolve_channel, respond, wait,
+};
+use crate::api::{EventRequest, EventResponse, EventSync, LanePage, SendResult};
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, access, channel};
-use crate::limits;
 use crate::shard_msg::{EventJob, MessageQuery, ReadKind, ReadResponse, ShardRequest};
 use crate::store::events::{Lane, StreamSession};
 use crate::store::rows::RowFormat;
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::tables::Command;
+use crate::tables::Outcome;
 use crate::tables::events::EventCommand;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -24,44 +28,38 @@ use wukong_proto::Text;
 const AMBIGUOUS_SENDER: Refusal =
     Refusal::invalid("several users sent a message with this client_msg_no to this channel_id: specify from_uid");
 
-/// Starts to append an event.
-pub(super) fn append(env: &mut CallEnv<'_>, call: u64, event: Box<EventRequest>) -> StepResult {
-    event.check()?;
-    if !event.needs_session() {
-        let sender = event.from_uid.clone();
-        return route(env, call, *event, &sender);
+impl Execute for EventRequest {
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        if !self.needs_session() {
+            let sender = self.from_uid.clone();
+            return route(env, call, self, &sender);
+        }
+        let slot = env.led_slot(env.slot_of(&self.channel_id))?;
+        let client_channel = ChannelKey { id: self.channel_id.clone(), kind: self.channel_type };
+        env.load(
+            call,
+            [Query::Get { family: Family::Meta, key: keys::stream(slot, &client_channel, &self.client_msg_no) }],
+        );
+        wait(self)
     }
-    let slot = env.slot_of(&event.channel_id);
-    if !env.slots.leads(slot) {
-        return Err(Refusal::Busy);
-    }
-    let client_channel = ChannelKey { id: event.channel_id.clone(), kind: event.channel_type };
-    env.load(
-        call,
-        [Query::Get { family: Family::Meta, key: keys::stream(slot, &client_channel, &event.client_msg_no) }],
-    );
-    Ok(NextAction::Wait(CallState::AppendEvent(event)))
 }
 
-/// Forwards the event to the channel of the sender that the loaded session names. Without a session, the sender is the
-/// system uid.
-pub(super) fn on_session(
-    env: &mut CallEnv<'_>,
-    call: u64,
-    mut event: EventRequest,
-    results: Option<Vec<QueryResult>>,
-) -> StepResult {
-    let row = into_rows(results)?.pop().flatten();
-    let sender = match row.map(|row| StreamSession::decode(&row)).transpose().map_err(|_| CORRUPT)? {
-        Some(session) if session.identifies_sender(event.message_id) => session.from_uid,
-        Some(_) => return Err(AMBIGUOUS_SENDER),
-        None => Text::from_static(channel::SYSTEM_UID),
-    };
-    // Leave `from_uid` empty if the request has a message id, because the lookup would then ignore that id.
-    if event.message_id == 0 {
-        event.from_uid = sender.clone();
+impl CallState for EventRequest {
+    /// Forwards the event to the channel of the sender that the loaded session names. Without a session, the sender is
+    /// the system uid.
+    fn on_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
+        let row = into_rows(results)?.pop().flatten();
+        let sender = match row.map(|row| StreamSession::decode(&row)).transpose().map_err(|_| CORRUPT)? {
+            Some(session) if session.identifies_sender(self.message_id) => session.from_uid,
+            Some(_) => return Err(AMBIGUOUS_SENDER),
+            None => Text::from_static(channel::SYSTEM_UID),
+        };
+        // Leave `from_uid` empty if the request has a message id, because the lookup would then ignore that id.
+        if self.message_id == 0 {
+            self.from_uid = sender.clone();
+        }
+        route(env, call, *self, &sender)
     }
-    route(env, call, event, &sender)
 }
 
 /// Applies the default timestamp, and sends the event to the authority of the channel that `sender` addresses.
@@ -72,31 +70,41 @@ fn route(env: &mut CallEnv<'_>, call: u64, mut event: EventRequest, sender: &str
     let channel = channel::stored_key(sender, &event.channel_id, event.channel_type).map_err(|_| invalid_channel())?;
     let (leader, reply_to) = (env.ctx.leader_for_key(&channel.id), env.ctx.local_address(call));
     env.ctx.send_to_leader(leader, ShardRequest::Event(Box::new(EventJob { reply_to, channel, event })));
-    Ok(NextAction::Wait(CallState::AwaitResult))
+    wait(AwaitEvent)
+}
+
+/// The state of an append while the channel authority processes the event.
+#[derive(Clone, Debug)]
+struct AwaitEvent;
+
+impl CallState for AwaitEvent {
+    fn on_event(self: Box<Self>, _: &mut CallEnv<'_>, _: u64, response: EventResponse) -> StepResult {
+        respond(response)
+    }
 }
 
 /// The state of a call that returns the event lanes of one message.
 #[derive(Clone, Debug)]
-pub(super) struct EventSyncCall {
-    query: Box<EventSync>,
+struct EventSyncCall {
+    query: EventSync,
     /// The channel whose log is being read. If the message is not in a base channel, its command channel is read next.
     log: ChannelKey,
 }
 
-/// Starts a call that returns the event lanes of one message.
-pub(super) fn start_sync(env: &mut CallEnv<'_>, call: u64, query: Box<EventSync>) -> StepResult {
-    query.check()?;
-    let log = if query.login_uid.is_empty() {
-        channel::stored_key_for_read(query.reader(), &query.channel_id, query.channel_type)
-            .map_err(|_| invalid_channel())?
-    } else {
-        resolve_channel(&query.login_uid, &query.channel_id, query.channel_type)?
-    };
-    Ok(EventSyncCall { query, log }.read(env, call))
+impl Execute for EventSync {
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let log = if self.login_uid.is_empty() {
+            channel::stored_key_for_read(self.reader(), &self.channel_id, self.channel_type)
+                .map_err(|_| invalid_channel())?
+        } else {
+            resolve_channel(&self.login_uid, &self.channel_id, self.channel_type)?
+        };
+        Box::new(EventSyncCall { query: self, log }).read(env, call)
+    }
 }
 
 impl EventSyncCall {
-    fn read(self, env: &mut CallEnv<'_>, call: u64) -> NextAction {
+    fn read(self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         let query = MessageQuery {
             client_msg_no: self.query.client_msg_no.clone(),
             from_uid: self.query.from_uid.clone(),
@@ -104,17 +112,25 @@ impl EventSyncCall {
             is_exact: false,
         };
         env.read_with_events(call, 0, self.log.clone(), &self.query.login_uid, ReadKind::Message(Box::new(query)));
-        NextAction::Wait(CallState::EventSync(self))
+        self.wait()
     }
+}
 
+impl CallState for EventSyncCall {
     /// Responds with the lanes that match the query. A missing, deleted or expired message has no lanes. Private lanes
     /// are removed before the limit is applied, unless the backend asks for them (semantics 7.5.1).
-    pub fn on_read(mut self, env: &mut CallEnv<'_>, call: u64, response: ReadResponse) -> StepResult {
+    fn on_read(
+        mut self: Box<Self>,
+        env: &mut CallEnv<'_>,
+        call: u64,
+        _: u32,
+        response: Box<ReadResponse>,
+    ) -> StepResult {
         let command_id = channel::command_id(&self.log.id);
         match response.result {
             Ok(()) if response.records.is_empty() && self.log.id != command_id => {
                 self.log.id = command_id;
-                return Ok(self.read(env, call));
+                return self.read(env, call);
             }
             Ok(()) | Err(Refusal::MessageGone) => {}
             Err(refusal) => return Err(refusal),
@@ -135,7 +151,7 @@ impl EventSyncCall {
             if query.limit == 0 { limits::EVENTS_DEFAULT } else { query.limit.min(limits::EVENTS_MAX) } as usize;
         let more = lanes.len() > limit;
         lanes.truncate(limit);
-        Ok(NextAction::Respond(ApiResponse::Events(lanes, more)))
+        respond(LanePage { lanes, more })
     }
 }
 
@@ -147,12 +163,28 @@ pub(super) fn register_stream(
     channel: ChannelKey,
     session: StreamSession,
     sent: SendResult,
-) -> NextAction {
+) -> StepResult {
     let slot = env.slot_of(&channel.id);
     let session = StreamSession { message_id: sent.message_id, ..session };
     let command = EventCommand::Register { channel, client_msg_no: sent.client_msg_no.clone(), session };
     let (leader, reply_to) = (env.ctx.slot_leader(slot), env.ctx.local_address(call));
     env.ctx
         .send_to_leader(leader, ShardRequest::Propose { reply_to, slot, command: Box::new(Command::Events(command)) });
-    NextAction::Wait(CallState::RegisterStream(sent))
+    wait(RegisterStream(sent))
+}
+
+/// The state of a call that commits the session of a stored message. The value is the response.
+#[derive(Clone, Debug)]
+struct RegisterStream(SendResult);
+
+impl CallState for RegisterStream {
+    fn on_applied(self: Box<Self>, _: &mut CallEnv<'_>, _: u64, outcome: &Outcome) -> StepResult {
+        // For a stale command, `check_outcome` would return `Busy`, which tells the client that nothing changed. But
+        // the message is already stored, so return `Timeout`, which means that the outcome is unknown.
+        if *outcome == Outcome::Stale {
+            return Err(Refusal::Timeout);
+        }
+        check_outcome(outcome)?;
+        respond(self.0)
+    }
 }

@@ -3,13 +3,13 @@
 //! A *hook task* is a row that lists events that a hook receiver, such as a webhook, still has to get. A *dead letter*
 //! is a task that the server has stopped retrying.
 
+use super::limits;
 use super::retention::page_query;
 use super::{CORRUPT, CallEnv};
 use crate::api::retention::{DeletionProgress, HookRowPosition};
 use crate::ctx::Ctx;
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, SlotId};
-use crate::limits;
 use crate::store::hooks::{DeadLetter, HookTask, TaskSubject};
 use crate::store::keys::{self, table};
 use crate::store::retention::SeqSet;

@@ -4,13 +4,13 @@
 //! channel's slot. The SEND specifies the seq, and the channel appends the message at exactly that seq or not at all. A
 //! retried or delayed call therefore never stores a duplicate.
 
+use super::limits;
 use super::send::{Ack, build_event};
-use super::{CallEnv, CallState, NextAction, StepResult, invalid_channel};
-use crate::api::{ApiResponse, SendRequest};
+use super::{CallEnv, CallState, Execute, StateBox, StepResult, invalid_channel, respond, wait};
+use crate::api::{Import, SendRequest};
 use crate::ctx::Ctx;
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, ID_EPOCH_MS, channel, kind};
-use crate::limits;
 use crate::shard_msg::SendEvent;
 use crate::store::Record;
 use crate::store::record::{Extras, ImportSource};
@@ -19,35 +19,37 @@ use alloc::format;
 use alloc::vec::Vec;
 use wukong_proto::{ReasonCode, Text};
 
-/// Validates `messages`, which must have consecutive seqs, and forwards them to the channel authority.
-pub(super) fn start(
-    env: &mut CallEnv<'_>,
-    call: u64,
-    client_channel: &ChannelKey,
-    messages: Vec<Record>,
-) -> StepResult {
-    let channel =
-        channel::stored_key_for_read("", &client_channel.id, client_channel.kind).map_err(|_| invalid_channel())?;
-    if channel.id.ends_with(channel::CMD_SUFFIX) {
-        return Err(Refusal::invalid(
-            "command messages cannot be imported, because all users would receive them again",
-        ));
+impl Execute for Import {
+    /// Validates `messages`, which must have consecutive seqs, and forwards them to the channel authority.
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let Self { channel: client_channel, messages } = self;
+        let channel =
+            channel::stored_key_for_read("", &client_channel.id, client_channel.kind).map_err(|_| invalid_channel())?;
+        if channel.id.ends_with(channel::CMD_SUFFIX) {
+            return Err(Refusal::invalid(
+                "command messages cannot be imported, because all users would receive them again",
+            ));
+        }
+        let (count, bytes) = (messages.len(), messages.iter().map(|r| r.payload.len()).sum::<usize>());
+        if !(1..=limits::IMPORT_MESSAGES_MAX).contains(&count) || bytes > limits::IMPORT_BYTES_MAX {
+            return Err(Refusal::invalid(
+                "messages must contain 1 to 500 entries, with at most 4 MiB of payload in total",
+            ));
+        }
+        if messages.windows(2).any(|pair| pair[0].seq.checked_add(1) != Some(pair[1].seq)) {
+            return Err(Refusal::invalid("message_seq values must be consecutive and ascending"));
+        }
+        if let Some((seq, reason)) =
+            messages.iter().find_map(|r| Some((r.seq, validation_error(env.ctx, &channel, r)?)))
+        {
+            return Err(Refusal::Invalid(Text::from(format!("message {seq}: {reason}"))));
+        }
+        let events = messages.into_iter().map(|record| to_send_event(env, call, &channel, record));
+        let events = events.collect::<Result<Vec<_>, _>>()?;
+        let leader = env.ctx.leader_for_key(&channel.id);
+        events.into_iter().for_each(|event| env.ctx.forward(leader, Box::new(event)));
+        wait(ImportCall { pending_acks: count })
     }
-    let (count, bytes) = (messages.len(), messages.iter().map(|r| r.payload.len()).sum::<usize>());
-    if !(1..=limits::IMPORT_MESSAGES_MAX).contains(&count) || bytes > limits::IMPORT_BYTES_MAX {
-        return Err(Refusal::invalid("messages must contain 1 to 500 entries, with at most 4 MiB of payload in total"));
-    }
-    if messages.windows(2).any(|pair| pair[0].seq.checked_add(1) != Some(pair[1].seq)) {
-        return Err(Refusal::invalid("message_seq values must be consecutive and ascending"));
-    }
-    if let Some((seq, reason)) = messages.iter().find_map(|r| Some((r.seq, validation_error(env.ctx, &channel, r)?))) {
-        return Err(Refusal::Invalid(Text::from(format!("message {seq}: {reason}"))));
-    }
-    let events = messages.into_iter().map(|record| to_send_event(env, call, &channel, record));
-    let events = events.collect::<Result<Vec<_>, _>>()?;
-    let leader = env.ctx.leader_for_key(&channel.id);
-    events.into_iter().for_each(|event| env.ctx.forward(leader, Box::new(event)));
-    Ok(NextAction::Wait(CallState::Import { pending_acks: count }))
 }
 
 /// Returns the reason why `record` cannot be imported, or `None` if it is valid.
@@ -105,17 +107,26 @@ fn to_send_event(env: &mut CallEnv<'_>, call: u64, channel: &ChannelKey, record:
     })
 }
 
-/// Handles the ack of one imported message. `pending_acks` includes this ack.
-pub(super) fn on_ack(pending_acks: usize, ack: Ack) -> StepResult {
-    match ack.reason {
-        ReasonCode::SUCCESS if pending_acks > 1 => {
-            Ok(NextAction::Wait(CallState::Import { pending_acks: pending_acks - 1 }))
+/// The state of an import while its messages are being stored.
+#[derive(Clone, Debug)]
+struct ImportCall {
+    /// The number of messages that are not acknowledged yet.
+    pending_acks: usize,
+}
+
+impl CallState for ImportCall {
+    fn on_send_ack(mut self: Box<Self>, _: &mut CallEnv<'_>, _: u64, ack: Ack) -> StepResult {
+        match ack.reason {
+            ReasonCode::SUCCESS if self.pending_acks > 1 => {
+                self.pending_acks -= 1;
+                self.wait()
+            }
+            ReasonCode::SUCCESS => respond(()),
+            ReasonCode::IDEMPOTENCY_CONFLICT => Err(Refusal::invalid(
+                "message_seq is not the channel's next seq: query /channel/max_message_seq and continue after that seq",
+            )),
+            // Earlier messages may already be stored. `Timeout` tells the caller that the outcome is unknown.
+            _ => Err(Refusal::Timeout),
         }
-        ReasonCode::SUCCESS => Ok(NextAction::Respond(ApiResponse::Done)),
-        ReasonCode::IDEMPOTENCY_CONFLICT => Err(Refusal::invalid(
-            "message_seq is not the channel's next seq: query /channel/max_message_seq and continue after that seq",
-        )),
-        // Earlier messages may already be stored. `Timeout` tells the caller that the outcome is unknown.
-        _ => Err(Refusal::Timeout),
     }
 }

@@ -10,14 +10,19 @@
 //! These rows may be in other slots, so they are updated through the slot's *outbox*, a stored queue of updates for
 //! other slots.
 
-use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, check_outcome, into_pages, into_rows, send};
-use crate::api::{ApiResponse, ListChange, ListEntry, SendRequest};
+use super::limits;
+use super::{
+    CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, check_outcome, into_pages, into_rows, respond, send,
+    wait,
+};
+use crate::api::{
+    ChangeList, ChangeSystemUids, Disband, ListChange, ListEntry, ListPage, ReadChannel, ReadList, SendRequest,
+    SetChannel, SystemUids,
+};
 use crate::error::{Refusal, StoreFault};
 use crate::ids::{ChannelKey, SlotId, channel, channel_type};
-use crate::limits;
-use crate::mutants::Mutant;
 use crate::shard_msg::{Invalidation, ReadKind, ReadResponse};
-use crate::store::lists::{ChannelFlags, ChannelRecord, ListEntryRow, ListKind, MembershipChange};
+use crate::store::lists::{ChannelRecord, ListEntryRow, ListKind, MembershipChange};
 use crate::store::rows::RowFormat;
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::tables::lists::{ListCommand, ListEdit, ListOp};
@@ -27,60 +32,56 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wukong_proto::Text;
 
-/// Checks that `channel` is a valid key for a channel record. For a person channel, the id may be the combined id of
-/// two users, or a single uid. The record under a single uid holds that user's own flags and lists (http-api 6).
-fn check_channel(channel: &ChannelKey) -> Result<(), Refusal> {
-    let id = &channel.id;
-    if id.trim().is_empty() || id.len() > limits::CHANNEL_ID_MAX {
-        return Err(Refusal::invalid("channel_id must be 1 to 255 bytes"));
+impl Execute for SetChannel {
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let Self { channel, flags } = self;
+        let now_ms = env.ctx.now.wall.0;
+        let slot = env.slot_of(&channel.id);
+        env.propose(call, slot, Command::Lists(ListCommand::SetRecord { channel: channel.clone(), flags, now_ms }))?;
+        if flags.ban && channel.kind == channel_type::PERSON {
+            wait(Ban(channel))
+        } else {
+            await_record_change(channel)
+        }
     }
-    if channel.kind == 0 {
-        return Err(Refusal::invalid("channel_type must be from 1 to 255"));
+}
+
+/// The state of a call that commits a ban. The value is the key of the user's person channel, whose record stores the
+/// ban.
+#[derive(Clone, Debug)]
+struct Ban(ChannelKey);
+
+impl CallState for Ban {
+    /// Kicks (disconnects) the user's connections after the ban is committed. The call responds only after these
+    /// connections have become unusable.
+    fn on_applied(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
+        check_outcome(outcome)?;
+        env.users.kick_for_call(env.ctx, env.slots, call, self.0.id.clone(), Kick::BAN);
+        await_record_change(self.0)
     }
-    if id.ends_with(channel::CMD_SUFFIX) {
-        return Err(Refusal::invalid("a command channel has no record of its own: specify its base channel"));
+}
+
+impl Execute for Disband {
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let Self { channel } = self;
+        let now_ms = env.ctx.now.wall.0;
+        let slot = env.slot_of(&channel.id);
+        env.propose(call, slot, Command::Lists(ListCommand::Disband { channel: channel.clone(), now_ms }))?;
+        await_record_change(channel)
     }
-    Ok(())
 }
 
-pub(super) fn set_record(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey, flags: ChannelFlags) -> StepResult {
-    check_channel(&channel)?;
-    let now_ms = env.ctx.now.wall.0;
-    let slot = env.slot_of(&channel.id);
-    env.propose(call, slot, Command::Lists(ListCommand::SetRecord { channel: channel.clone(), flags, now_ms }))?;
-    Ok(NextAction::Wait(if flags.ban && channel.kind == channel_type::PERSON {
-        CallState::Ban(channel)
-    } else {
-        state_for_record_change(channel)
-    }))
-}
-
-/// Kicks (disconnects) the user's connections after the ban is committed. The call responds only after these
-/// connections have become unusable.
-pub(super) fn on_banned(env: &mut CallEnv<'_>, call: u64, user: ChannelKey) -> NextAction {
-    env.users.kick_for_call(env.ctx, env.slots, call, user.id.clone(), Kick::BAN);
-    NextAction::Wait(state_for_record_change(user))
-}
-
-pub(super) fn disband(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey) -> StepResult {
-    check_channel(&channel)?;
-    let now_ms = env.ctx.now.wall.0;
-    let slot = env.slot_of(&channel.id);
-    env.propose(call, slot, Command::Lists(ListCommand::Disband { channel: channel.clone(), now_ms }))?;
-    Ok(NextAction::Wait(state_for_record_change(channel)))
-}
-
-/// Returns the state of a call that waits for a change of the channel's record to be applied.
+/// Waits for a change of the channel's record to be applied.
 ///
 /// Other shards may cache the record, and these caches must be invalidated after the change. A list change ends with
-/// that step, so this function reuses it: the returned state is an empty list change whose last command has been
+/// that step, so this function reuses it: the new state is an empty list change whose last command has been
 /// proposed.
-fn state_for_record_change(channel: ChannelKey) -> CallState {
+fn await_record_change(channel: ChannelKey) -> StepResult {
     let state = ChangeListCall {
         is_last_command: true,
         ..ChangeListCall::new(channel, ListKind::Allowed, ListChange::Add(Vec::new()))
     };
-    CallState::ChangeList(Box::new(state))
+    wait(state)
 }
 
 /// The state of a list change.
@@ -113,20 +114,10 @@ pub(super) struct ChangeListCall {
     then_send: Option<Box<SendRequest>>,
 }
 
-pub(super) fn change_list(
-    env: &mut CallEnv<'_>,
-    call: u64,
-    channel: ChannelKey,
-    list: ListKind,
-    change: ListChange,
-) -> StepResult {
-    check_channel(&channel)?;
-    if channel.kind == channel_type::PERSON && list == ListKind::Members {
-        return Err(Refusal::invalid(
-            "a person channel has no member list; its allow and deny lists are stored under the uid",
-        ));
+impl Execute for ChangeList {
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        ChangeListCall::new(self.channel, self.list, normalize_change(self.change)?).start(env, call)
     }
-    ChangeListCall::new(channel, list, normalize_change(change)?).start(env, call)
 }
 
 /// Sorts and deduplicates the uids, removes blank ones, and checks the limits.
@@ -192,9 +183,7 @@ impl ChangeListCall {
     /// For a new member, all existing messages count as read (semantics 6.2.2). If the change can start memberships,
     /// the call therefore first reads the last seqs of the channel and of its command channel.
     pub fn start(mut self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        if !env.slots.leads(self.slot(env)) {
-            return Err(Refusal::Busy);
-        }
+        env.led_slot(self.slot(env))?;
         let needs_last_seqs =
             self.list != ListKind::Allowed && self.channel.kind != channel_type::PERSON && self.membership_change.live;
         if !needs_last_seqs {
@@ -205,59 +194,14 @@ impl ChangeListCall {
             env.read(call, part as u32, channel, &Text::EMPTY, ReadKind::END);
         }
         self.pending_reads = 2;
-        Ok(NextAction::Wait(CallState::ChangeList(Box::new(self))))
-    }
-
-    /// Stores the last seq of the channel (`part` 0) or of its command channel (`part` 1).
-    pub fn on_read(
-        mut self: Box<Self>,
-        env: &mut CallEnv<'_>,
-        call: u64,
-        part: u32,
-        response: &ReadResponse,
-    ) -> StepResult {
-        response.result.clone()?;
-        if part == 0 {
-            self.membership_change.last_seq = response.last;
-        } else {
-            self.membership_change.last_command_seq = response.last;
-        }
-        self.pending_reads = self.pending_reads.saturating_sub(1);
-        if self.pending_reads > 0 {
-            Ok(NextAction::Wait(CallState::ChangeList(self)))
-        } else {
-            self.load_record(env, call)
-        }
+        wait(self)
     }
 
     /// Loads the channel record, which holds the current generation of each list.
     fn load_record(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         let key = keys::record(self.slot(env), &self.channel);
         env.load(call, [Query::Get { family: Family::Meta, key }]);
-        Ok(NextAction::Wait(CallState::ChangeList(Box::new(self))))
-    }
-
-    pub fn on_record(
-        mut self: Box<Self>,
-        env: &mut CallEnv<'_>,
-        call: u64,
-        results: Option<Vec<QueryResult>>,
-    ) -> StepResult {
-        let record = into_rows(results)?.pop().flatten().map(|r| ChannelRecord::decode(&r)).transpose();
-        let record = record.map_err(|_| CORRUPT)?.unwrap_or_default();
-        let has_same_members =
-            self.then_send.is_some() && record.list(ListKind::Members).count == self.uids().len() as u64;
-        if has_same_members {
-            // The id of a temporary channel is the hash of its members, so every call for this channel stores the same
-            // list. If the stored list has the expected size, an earlier call has already stored it.
-            self.is_last_command = true;
-            return self.finish_after_outbox(env, call);
-        }
-        self.members_generation = record.list(ListKind::Members).generation;
-        if !matches!(self.change, ListChange::Set(_)) {
-            self.generation = record.list(self.list).generation;
-        }
-        self.propose_next_edit(env, call)
+        wait(self)
     }
 
     /// Proposes the command for the next batch of uids.
@@ -270,7 +214,6 @@ impl ChangeListCall {
             ListChange::Remove(_) => ListOp::Remove,
             ListChange::Set(_) => {
                 let first = from == 0;
-                let last = env.ctx.mutate(Mutant::ListReplaceNotAtomic, last, last || first);
                 ListOp::Set { staged_by: call, first, last }
             }
         };
@@ -290,17 +233,72 @@ impl ChangeListCall {
             uids,
         };
         (self.uid_offset, self.is_last_command) = (to, last);
-        if env.ctx.has_mutant(Mutant::ListEditSkipsOne) && !last {
-            self.uid_offset += 1;
-        }
         let result = env.propose(call, self.slot(env), Command::Lists(ListCommand::Edit(edit)));
         // If earlier batches are already applied, return `Timeout`, which means that the outcome is unknown. Any other
         // refusal would imply that nothing changed.
         result.map_err(|refusal| if from > 0 { Refusal::Timeout } else { refusal })?;
-        Ok(NextAction::Wait(CallState::ChangeList(self)))
+        self.wait()
     }
 
-    pub fn on_applied(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
+    /// Finishes the call after all commands are committed.
+    ///
+    /// Waits until the outbox has updated the membership rows in other slots, or until that wait times out. Then sends
+    /// `then_send` if it is set, and otherwise invalidates the caches of other shards.
+    fn finish_after_outbox(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let slot = self.slot(env);
+        while let Some(index) = self.outbox_indexes.pop() {
+            if env.outbox.add_waiting_call(slot, index, call) {
+                return self.wait();
+            }
+        }
+        if let Some(send) = self.then_send.take() {
+            return send::send_to_temp_channel(env, call, self.channel.clone(), *send);
+        }
+        let is_person = self.channel.kind == channel_type::PERSON;
+        let invalidation =
+            if is_person { Invalidation::User(self.channel.id.clone()) } else { Invalidation::FormerLeader };
+        env.invalidate(call, slot, &invalidation)
+    }
+}
+
+impl CallState for ChangeListCall {
+    /// Stores the last seq of the channel (`part` 0) or of its command channel (`part` 1).
+    fn on_read(
+        mut self: Box<Self>,
+        env: &mut CallEnv<'_>,
+        call: u64,
+        part: u32,
+        response: Box<ReadResponse>,
+    ) -> StepResult {
+        response.result.clone()?;
+        if part == 0 {
+            self.membership_change.last_seq = response.last;
+        } else {
+            self.membership_change.last_command_seq = response.last;
+        }
+        self.pending_reads = self.pending_reads.saturating_sub(1);
+        if self.pending_reads > 0 { self.wait() } else { self.load_record(env, call) }
+    }
+
+    fn on_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
+        let record = into_rows(results)?.pop().flatten().map(|r| ChannelRecord::decode(&r)).transpose();
+        let record = record.map_err(|_| CORRUPT)?.unwrap_or_default();
+        let has_same_members =
+            self.then_send.is_some() && record.list(ListKind::Members).count == self.uids().len() as u64;
+        if has_same_members {
+            // The id of a temporary channel is the hash of its members, so every call for this channel stores the same
+            // list. If the stored list has the expected size, an earlier call has already stored it.
+            self.is_last_command = true;
+            return self.finish_after_outbox(env, call);
+        }
+        self.members_generation = record.list(ListKind::Members).generation;
+        if !matches!(self.change, ListChange::Set(_)) {
+            self.generation = record.list(self.list).generation;
+        }
+        self.propose_next_edit(env, call)
+    }
+
+    fn on_applied(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
         match outcome {
             Outcome::Stale if !matches!(self.change, ListChange::Set(_)) => {
                 // The list was replaced concurrently. Reload the record and retry the last batch.
@@ -322,31 +320,15 @@ impl ChangeListCall {
         self.finish_after_outbox(env, call)
     }
 
-    /// Finishes the call after all commands are committed.
-    ///
-    /// Waits until the outbox has updated the membership rows in other slots, or until that wait times out. Then sends
-    /// `then_send` if it is set, and otherwise invalidates the caches of other shards.
-    pub fn finish_after_outbox(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        let slot = self.slot(env);
-        while let Some(index) = self.outbox_indexes.pop() {
-            if env.outbox.add_waiting_call(slot, index, call) {
-                return Ok(NextAction::Wait(CallState::ChangeList(self)));
-            }
-        }
-        if let Some(send) = self.then_send.take() {
-            return send::send_to_temp_channel(env, call, self.channel.clone(), *send);
-        }
-        let is_person = self.channel.kind == channel_type::PERSON;
-        let invalidation =
-            if is_person { Invalidation::User(self.channel.id.clone()) } else { Invalidation::FormerLeader };
-        Ok(env.invalidate(call, slot, &invalidation))
+    fn on_outbox_completed(self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        self.finish_after_outbox(env, call)
     }
 }
 
 /// The state of a call that reads one page of a list. It loads the channel record to find the current generation, and
 /// then the rows of that generation.
 #[derive(Clone, Debug)]
-pub(super) struct ReadListCall {
+struct ReadListCall {
     channel: ChannelKey,
     list: ListKind,
     /// The uid after which the page starts. Empty for the first page.
@@ -357,16 +339,13 @@ pub(super) struct ReadListCall {
 }
 
 impl ReadListCall {
-    pub fn new(channel: ChannelKey, list: ListKind, after: Text, limit: u32) -> Self {
-        let limit = limit.clamp(1, limits::LIST_PAGE_MAX);
-        Self { channel, list, after, limit, generation: None }
-    }
-
     fn record_query(&self, env: &CallEnv<'_>) -> Query {
         Query::Get { family: Family::Meta, key: keys::record(env.slot_of(&self.channel.id), &self.channel) }
     }
+}
 
-    pub fn on_rows(mut self, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
+impl CallState for ReadListCall {
+    fn on_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
         let mut results = results.ok_or(Refusal::Store(StoreFault::Io))?;
         let range_results = results.split_off(results.len().min(1));
         let record = into_rows(Some(results))?.pop().flatten().map(|r| ChannelRecord::decode(&r)).transpose();
@@ -378,7 +357,7 @@ impl ReadListCall {
                 Some(ListEntry { uid, since_ms: ListEntryRow::decode(&row).ok()?.since_ms })
             };
             let entries = rows.into_iter().map(parse_entry).collect::<Option<Vec<_>>>().ok_or(CORRUPT)?;
-            return Ok(NextAction::Respond(ApiResponse::List { entries, more }));
+            return respond(ListPage { entries, more });
         }
         // Another call may replace the list, and a background task may then remove the old rows before this call loads
         // them. Load the record again in the same storage snapshot as the rows, to verify that the rows belong to the
@@ -389,58 +368,90 @@ impl ReadListCall {
         let (rows_max, bytes_max) = (self.limit, limits::SYNC_BYTES_MAX);
         let range_query = Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false };
         env.load(call, [self.record_query(env), range_query]);
-        Ok(NextAction::Wait(CallState::ReadList(self)))
+        self.wait()
     }
 }
 
-pub(super) fn read_list(env: &mut CallEnv<'_>, call: u64, read: ReadListCall) -> StepResult {
-    check_channel(&read.channel)?;
-    if !env.slots.leads(env.slot_of(&read.channel.id)) {
-        return Err(Refusal::Busy);
+impl Execute for ReadList {
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let Self { channel, list, after, limit } = self;
+        let read =
+            ReadListCall { channel, list, after, limit: limit.clamp(1, limits::LIST_PAGE_MAX), generation: None };
+        env.led_slot(env.slot_of(&read.channel.id))?;
+        env.load(call, [read.record_query(env)]);
+        wait(read)
     }
-    env.load(call, [read.record_query(env)]);
-    Ok(NextAction::Wait(CallState::ReadList(read)))
 }
 
-pub(super) fn read_channel(env: &mut CallEnv<'_>, call: u64, channel: &ChannelKey) -> StepResult {
-    check_channel(channel)?;
-    let slot = env.slot_of(&channel.id);
-    if !env.slots.leads(slot) {
-        return Err(Refusal::Busy);
+impl Execute for ReadChannel {
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let channel = &self.channel;
+        let slot = env.led_slot(env.slot_of(&channel.id))?;
+        env.load(call, [Query::Get { family: Family::Meta, key: keys::record(slot, channel) }]);
+        wait(self)
     }
-    env.load(call, [Query::Get { family: Family::Meta, key: keys::record(slot, channel) }]);
-    Ok(NextAction::Wait(CallState::ReadChannel))
 }
 
-pub(super) fn on_channel(results: Option<Vec<QueryResult>>) -> StepResult {
-    let record = into_rows(results)?.pop().flatten().map(|row| ChannelRecord::decode(&row)).transpose();
-    Ok(NextAction::Respond(ApiResponse::Channel(record.map_err(|_| CORRUPT)?.map(Box::new))))
+impl CallState for ReadChannel {
+    fn on_rows(self: Box<Self>, _: &mut CallEnv<'_>, _: u64, results: Option<Vec<QueryResult>>) -> StepResult {
+        let record = into_rows(results)?.pop().flatten().map(|row| ChannelRecord::decode(&row)).transpose();
+        respond(record.map_err(|_| CORRUPT)?.map(Box::new))
+    }
 }
 
-/// Adds `uids` to the system accounts if `add` is `true`, and removes them otherwise. Slot 0 stores the accounts.
-pub(super) fn change_system_uids(env: &mut CallEnv<'_>, call: u64, mut uids: Vec<Text>, add: bool) -> StepResult {
-    uids.retain(|u| !u.trim().is_empty());
-    uids.sort_unstable();
-    uids.dedup();
-    let existing_count = env.ctx.system_uids.as_ref().map_or(0, |list| list.len());
-    if uids.len() > limits::COMMAND_UIDS_MAX || (add && existing_count + uids.len() > limits::SYSTEM_UIDS_MAX) {
-        return Err(Refusal::invalid("too many uids: the limits are 1000 per call and 10000 system accounts in total"));
+impl Execute for ChangeSystemUids {
+    /// Adds `uids` to the system accounts if `add` is `true`, and removes them otherwise. Slot 0 stores the accounts.
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let Self { mut uids, add } = self;
+        uids.retain(|u| !u.trim().is_empty());
+        uids.sort_unstable();
+        uids.dedup();
+        let existing_count = env.ctx.system_uids().map_or(0, |list| list.len());
+        if uids.len() > limits::COMMAND_UIDS_MAX || (add && existing_count + uids.len() > limits::SYSTEM_UIDS_MAX) {
+            return Err(Refusal::invalid(
+                "too many uids: the limits are 1000 per call and 10000 system accounts in total",
+            ));
+        }
+        if uids.iter().any(|u| u.len() > limits::UID_MAX) {
+            return Err(Refusal::invalid("a uid must be 1 to 120 bytes"));
+        }
+        if uids.is_empty() {
+            return respond(());
+        }
+        env.propose(call, SlotId(0), Command::Lists(ListCommand::System { uids, add }))?;
+        wait(ChangeSystemUidsCall)
     }
-    if uids.iter().any(|u| u.len() > limits::UID_MAX) {
-        return Err(Refusal::invalid("a uid must be 1 to 120 bytes"));
-    }
-    if uids.is_empty() {
-        return Ok(NextAction::Respond(ApiResponse::Done));
-    }
-    env.propose(call, SlotId(0), Command::Lists(ListCommand::System { uids, add }))?;
-    Ok(NextAction::Wait(CallState::ChangeSystemUids))
 }
 
-pub(super) fn read_system_uids(env: &mut CallEnv<'_>, call: u64) -> NextAction {
-    if !env.ctx.has_current_system_uids() {
+/// The state of a call that commits a change of the system accounts, reloads them, and sends them to all shards.
+#[derive(Clone, Debug)]
+struct ChangeSystemUidsCall;
+
+impl CallState for ChangeSystemUidsCall {
+    fn on_applied(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
+        check_outcome(outcome)?;
         env.system_accounts.read_for_call(env.ctx, call);
-        return NextAction::Wait(CallState::ReadSystemUids);
+        self.wait()
     }
-    let uids = env.ctx.system_uids.as_ref().map_or_else(Vec::new, |list| list.to_vec());
-    NextAction::Respond(ApiResponse::Uids(uids))
+
+    fn on_system_uids(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, invalidation: &Invalidation) -> StepResult {
+        env.invalidate(call, SlotId(0), invalidation)
+    }
+}
+
+impl Execute for SystemUids {
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        if !env.ctx.has_current_system_uids() {
+            env.system_accounts.read_for_call(env.ctx, call);
+            return wait(self);
+        }
+        let uids = env.ctx.system_uids().map_or_else(Vec::new, |list| list.to_vec());
+        respond(uids)
+    }
+}
+
+impl CallState for SystemUids {
+    fn on_system_uids(self: Box<Self>, _: &mut CallEnv<'_>, _: u64, invalidation: &Invalidation) -> StepResult {
+        if let Invalidation::SystemUids(_, uids) = invalidation { respond(uids.to_vec()) } else { self.wait() }
+    }
 }

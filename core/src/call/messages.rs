@@ -1,13 +1,12 @@
 //! API calls that read a channel's messages: a range of seqs (sequence numbers), individual messages, or the last
 //! message (http-api 4.5 to 4.10).
 
-use super::{CallEnv, CallState, NOT_A_MEMBER, NextAction, StepResult, placeholders, resolve_channel};
-use crate::api::{ApiResponse, ChannelLocator, MessagePage, MessageSync, Placeholders};
-use crate::error::Refusal;
+use super::limits;
+use super::{CallEnv, CallState, Execute, NOT_A_MEMBER, StepResult, placeholders, resolve_channel, respond, wait};
+use crate::api::{CheckAccess, FindMessages, LastMessage, MessagePage, MessageSync, Placeholders};
 use crate::ids::ChannelKey;
-use crate::limits;
-use crate::mutants::Mutant;
 use crate::shard_msg::{ReadKind, ReadResponse};
+use alloc::boxed::Box;
 use wukong_proto::Text;
 
 /// The kind of read, which determines the `start`, `end` and `more` fields of the response.
@@ -25,18 +24,17 @@ enum ResponseKind {
 
 /// The state of a call that waits for the channel authority (the shard that leads the channel's slot) to read messages.
 #[derive(Clone, Debug)]
-pub(super) struct ReadMessagesCall {
+struct ReadMessagesCall {
     channel: ChannelKey,
     response_kind: ResponseKind,
 }
 
-pub(super) fn start_sync(env: &mut CallEnv<'_>, call: u64, query: MessageSync) -> StepResult {
-    if query.login_uid.is_empty() {
-        return Err(Refusal::invalid("login_uid is required"));
+impl Execute for MessageSync {
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let channel = resolve_channel(&self.login_uid, &self.channel_id, self.channel_type)?;
+        let window = message_limit(&self);
+        read_window(env, call, channel, self, window)
     }
-    let channel = resolve_channel(&query.login_uid, &query.channel_id, query.channel_type)?;
-    let window = message_limit(&query);
-    read_window(env, call, channel, query, window)
 }
 
 fn message_limit(query: &MessageSync) -> u64 {
@@ -49,7 +47,7 @@ fn read_window(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey, query: Mes
     let kind = ReadKind::Window { start, end, limit: window, pull_up, bytes: limits::SYNC_BYTES_MAX };
     env.read_with_events(call, 0, channel.clone(), &query.login_uid, kind);
     let response_kind = ResponseKind::Window(query, window);
-    Ok(NextAction::Wait(CallState::ReadMessages(ReadMessagesCall { channel, response_kind })))
+    wait(ReadMessagesCall { channel, response_kind })
 }
 
 /// Returns the window for another read if expired messages have used up the `window` of a sync with both bounds.
@@ -75,27 +73,31 @@ fn truncate_to_limit(query: &MessageSync, response: &mut ReadResponse) {
     (response.full, response.scanned) = (true, (response.records[0].seq, response.records[limit - 1].seq));
 }
 
-pub(super) fn find(env: &mut CallEnv<'_>, call: u64, locator: &ChannelLocator, kind: ReadKind) -> StepResult {
-    if let ReadKind::Find { seqs, ids, client_msg_nos, .. } = &kind
-        && seqs.len() + ids.len() + client_msg_nos.len() > limits::FIND_MESSAGES_MAX
-    {
-        return Err(Refusal::invalid("too many messages: specify at most 1000 per call"));
+impl Execute for FindMessages {
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let Self { locator, seqs, ids, client_msg_nos, from_uid } = self;
+        let kind = ReadKind::Find { seqs, ids, client_msg_nos, from_uid };
+        let channel = resolve_channel(&locator.login_uid, &locator.channel_id, locator.channel_type)?;
+        let viewer = locator.login_uid.clone();
+        start_read(env, call, channel, &viewer, ResponseKind::Find, kind)
     }
-    let channel = resolve_channel(&locator.login_uid, &locator.channel_id, locator.channel_type)?;
-    let viewer = locator.login_uid.clone();
-    let viewer = env.ctx.mutate(Mutant::FindReturnsHidden, viewer, Text::EMPTY);
-    start_read(env, call, channel, &viewer, ResponseKind::Find, kind)
 }
 
-pub(super) fn read_last(env: &mut CallEnv<'_>, call: u64, locator: &ChannelLocator) -> StepResult {
-    let channel = resolve_channel(&locator.login_uid, &locator.channel_id, locator.channel_type)?;
-    let kind = ReadKind::Newest { from: 0, count: 1, read_to: u64::MAX, bytes: 0 };
-    start_read(env, call, channel, &locator.login_uid, ResponseKind::Last, kind)
+impl Execute for LastMessage {
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let Self { locator } = self;
+        let channel = resolve_channel(&locator.login_uid, &locator.channel_id, locator.channel_type)?;
+        let kind = ReadKind::Newest { from: 0, count: 1, read_to: u64::MAX, bytes: 0 };
+        start_read(env, call, channel, &locator.login_uid, ResponseKind::Last, kind)
+    }
 }
 
-pub(super) fn check_access(env: &mut CallEnv<'_>, call: u64, locator: &ChannelLocator) -> StepResult {
-    let channel = resolve_channel(&locator.login_uid, &locator.channel_id, locator.channel_type)?;
-    start_read(env, call, channel, &locator.login_uid, ResponseKind::Access, ReadKind::END)
+impl Execute for CheckAccess {
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let Self { locator } = self;
+        let channel = resolve_channel(&locator.login_uid, &locator.channel_id, locator.channel_type)?;
+        start_read(env, call, channel, &locator.login_uid, ResponseKind::Access, ReadKind::END)
+    }
 }
 
 fn start_read(
@@ -107,11 +109,17 @@ fn start_read(
     kind: ReadKind,
 ) -> StepResult {
     env.read(call, 0, channel.clone(), viewer, kind);
-    Ok(NextAction::Wait(CallState::ReadMessages(ReadMessagesCall { channel, response_kind })))
+    wait(ReadMessagesCall { channel, response_kind })
 }
 
-impl ReadMessagesCall {
-    pub fn on_read(self, env: &mut CallEnv<'_>, call: u64, mut response: ReadResponse) -> StepResult {
+impl CallState for ReadMessagesCall {
+    fn on_read(
+        self: Box<Self>,
+        env: &mut CallEnv<'_>,
+        call: u64,
+        _: u32,
+        mut response: Box<ReadResponse>,
+    ) -> StepResult {
         response.result.clone()?;
         if let ResponseKind::Window(query, window) = &self.response_kind {
             if let Some(wider) = wider_window(query, *window, &response) {
@@ -125,7 +133,7 @@ impl ReadMessagesCall {
             ResponseKind::Last if response.is_outsider => (0, response.records.last().map_or(0, |r| r.seq), false),
             ResponseKind::Last => (0, response.last, false),
             ResponseKind::Access if response.is_outsider => return Err(NOT_A_MEMBER),
-            ResponseKind::Access => return Ok(NextAction::Respond(ApiResponse::Done)),
+            ResponseKind::Access => return respond(()),
         };
         let placeholders = match &self.response_kind {
             ResponseKind::Window(query, _) => placeholders::select(query, &self.channel, &response),
@@ -143,7 +151,7 @@ impl ReadMessagesCall {
             placeholders,
             events: response.events,
         };
-        Ok(NextAction::Respond(ApiResponse::Messages(page)))
+        respond(page)
     }
 }
 

@@ -7,9 +7,9 @@
 //!
 //! Other reads get no placeholders. No SDK needs them there, and a client without a database would display them.
 
+use super::limits;
 use crate::api::{MessageSync, Placeholders};
 use crate::ids::{ChannelKey, channel, channel_type};
-use crate::limits;
 use crate::shard_msg::ReadResponse;
 use crate::store::retention::SeqSet;
 use core::ops::Range;

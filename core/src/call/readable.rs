@@ -4,22 +4,23 @@
 //! The list is built from the user's [`Membership`] rows. A user has at most one such row per channel.
 
 use super::conversations::{grants_access, visibility_floor};
+use super::limits;
 use super::user_scan::{next_page_key, user_page_query};
-use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, into_pages, into_rows};
-use crate::api::ApiResponse;
+use super::{CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, into_pages, into_rows, respond, wait};
+use crate::api::ReadableChannels;
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, channel, kind};
-use crate::limits;
 use crate::store::keys::{self, table};
 use crate::store::rows::{Membership, RowFormat};
 use crate::store::{Family, Query, QueryResult};
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::Text;
 
 /// The state of the call while the user's membership rows are being loaded.
 #[derive(Clone, Debug)]
-pub(super) struct ReadableChannelsCall {
+struct ReadableChannelsCall {
     uid: Text,
     /// The single channel to check, or `None` to list all channels.
     only_channel: Option<ChannelKey>,
@@ -27,48 +28,22 @@ pub(super) struct ReadableChannelsCall {
     channels: Vec<(ChannelKey, u64)>,
 }
 
-/// Starts the call by loading the user's membership row for `only_channel`, or the first page of all these rows.
-pub(super) fn list_channels(
-    env: &mut CallEnv<'_>,
-    call: u64,
-    uid: Text,
-    only_channel: Option<ChannelKey>,
-) -> StepResult {
-    channel::check_uid(&uid).map_err(Refusal::invalid)?;
-    let slot = env.slot_of(&uid);
-    let query = match &only_channel {
-        None => user_page_query(env, table::MEMBERSHIP, &uid, None)?,
-        Some(channel) if channel.id.len() > limits::CHANNEL_ID_MAX => return Err(super::invalid_channel()),
-        Some(_) if !env.slots.leads(slot) => return Err(Refusal::Busy),
-        Some(channel) => Query::Get { family: Family::Meta, key: keys::membership(slot, &uid, channel) },
-    };
-    env.load(call, [query]);
-    Ok(NextAction::Wait(CallState::ReadableChannels(ReadableChannelsCall { uid, only_channel, channels: Vec::new() })))
+impl Execute for ReadableChannels {
+    /// Starts the call by loading the user's membership row for `only_channel`, or the first page of all these rows.
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let Self { uid, only_channel } = self;
+        let slot = env.slot_of(&uid);
+        let query = match &only_channel {
+            None => user_page_query(env, table::MEMBERSHIP, &uid, None)?,
+            Some(_) if !env.slots.leads(slot) => return Err(Refusal::Busy),
+            Some(channel) => Query::Get { family: Family::Meta, key: keys::membership(slot, &uid, channel) },
+        };
+        env.load(call, [query]);
+        wait(ReadableChannelsCall { uid, only_channel, channels: Vec::new() })
+    }
 }
 
 impl ReadableChannelsCall {
-    pub fn on_rows(mut self, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
-        if let Some(channel) = self.only_channel.take() {
-            if let Some(row) = into_rows(results)?.pop().flatten() {
-                self.add(channel, &row)?;
-            }
-            return Ok(NextAction::Respond(ApiResponse::Readable(self.channels)));
-        }
-        let (rows, more) = into_pages(results)?.pop().ok_or(CORRUPT)?;
-        for (key, row) in &rows {
-            self.add(keys::parse_membership(key, &self.uid).ok_or(CORRUPT)?, row)?;
-        }
-        if self.channels.len() > limits::READABLE_CHANNELS_MAX {
-            return Err(Refusal::invalid("this user has more than 100,000 conversations: specify a channel"));
-        }
-        let Some(after_key) = next_page_key(env, &rows, more)? else {
-            return Ok(NextAction::Respond(ApiResponse::Readable(self.channels)));
-        };
-        let query = user_page_query(env, table::MEMBERSHIP, &self.uid, Some(&after_key))?;
-        env.load(call, [query]);
-        Ok(NextAction::Wait(CallState::ReadableChannels(self)))
-    }
-
     /// Adds the channel to the result if the membership row allows the user to search it.
     fn add(&mut self, key: ChannelKey, row: &Bytes) -> Result<(), Refusal> {
         let membership = Membership::decode(row).map_err(|_| CORRUPT)?;
@@ -77,5 +52,29 @@ impl ReadableChannelsCall {
             self.channels.push((key, visibility_floor(&membership)));
         }
         Ok(())
+    }
+}
+
+impl CallState for ReadableChannelsCall {
+    fn on_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
+        if let Some(channel) = self.only_channel.take() {
+            if let Some(row) = into_rows(results)?.pop().flatten() {
+                self.add(channel, &row)?;
+            }
+            return respond(self.channels);
+        }
+        let (rows, more) = into_pages(results)?.pop().ok_or(CORRUPT)?;
+        for (key, row) in &rows {
+            self.add(keys::parse_membership(key, &self.uid).ok_or(CORRUPT)?, row)?;
+        }
+        if self.channels.len() > limits::READABLE_CHANNELS_MAX {
+            return Err(Refusal::invalid("this user has more than 100,000 conversations: specify a channel"));
+        }
+        let Some(after_key) = next_page_key(&rows, more)? else {
+            return respond(self.channels);
+        };
+        let query = user_page_query(env, table::MEMBERSHIP, &self.uid, Some(&after_key))?;
+        env.load(call, [query]);
+        self.wait()
     }
 }

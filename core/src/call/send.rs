@@ -6,14 +6,13 @@
 //! or agent channel, the call also stores a *session* ([`StreamSession`]), so that its events can omit the sender.
 
 use super::lists::ChangeListCall;
-use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, events, into_rows};
-use crate::api::{ApiResponse, SendRequest, SendResult, check_batch};
-use crate::channel::distribute;
+use super::{CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, events, into_rows, respond, wait};
+use crate::api::{SendBatch, SendRequest, SendResult};
+use crate::channel::push_to_users;
 use crate::conn::chain::{StageResult, run_chain};
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, ConnId, channel, channel_type, kind};
 use crate::map::BTreeMap;
-use crate::mutants::Mutant;
 use crate::shard_msg::SendEvent;
 use crate::store::events::StreamSession;
 use crate::store::lists::ChannelRecord;
@@ -23,8 +22,7 @@ use crate::store::{Family, Query, QueryResult, keys};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
-use bytes::Bytes;
-use wukong_proto::{Flags, ReasonCode, Setting, Text};
+use wukong_proto::{ReasonCode, Setting, Text};
 
 /// The result of a message that a call sent.
 #[derive(Clone, Copy, Debug)]
@@ -39,7 +37,7 @@ pub struct Ack {
 
 /// The state of a call that waits for the ack of one message.
 #[derive(Clone, Debug)]
-pub(super) struct SendCall {
+struct SendCall {
     client_msg_no: Text,
     /// The session to store after the ack, and its channel. The channel id is the one from the request, not the id
     /// under which the channel is stored. `None` if the message needs no session.
@@ -48,36 +46,37 @@ pub(super) struct SendCall {
 
 /// The state of a call that sends the same payload to several person channels.
 #[derive(Clone, Debug)]
-pub(super) struct SendBatchCall {
+struct SendBatchCall {
     /// The recipients of the unacknowledged messages, by [`Ack::ack_id`].
     pending: BTreeMap<i64, Text>,
     /// The recipients whose message was rejected, with the reason.
     failed: Vec<(Text, ReasonCode)>,
 }
 
-/// Sends one message.
-///
-/// If the request has no `channel_id`, the message goes to the users in `subscribers`. In that case, a `no_persist`
-/// message is pushed to these users directly. Any other message is sent to a temporary channel whose members are these
-/// users.
-pub(super) fn send(env: &mut CallEnv<'_>, call: u64, send: SendRequest) -> StepResult {
-    send.check()?;
-    if send.check {
-        return load_sender(env, call, send);
+impl Execute for SendRequest {
+    /// Sends one message.
+    ///
+    /// If the request has no `channel_id`, the message goes to the users in `subscribers`. In that case, a `no_persist`
+    /// message is pushed to these users directly. Any other message is sent to a temporary channel whose members are
+    /// these users.
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        if self.check {
+            return load_sender(env, call, self);
+        }
+        if !self.channel_id.is_empty() {
+            return send_to_channel(env, call, target_channel(&self)?, self);
+        }
+        if self.flags.no_persist() {
+            let mut event = build_event(env, call, None, &self)?;
+            let (message_id, client_msg_no) = (event.message_id, event.client_msg_no.clone());
+            let reason = push_to_users(env.ctx, &self.subscribers, &mut event);
+            env.ctx.record_send_ack(message_id, (message_id, 0), reason, None);
+            return respond(SendResult { message_id, seq: 0, client_msg_no, reason });
+        }
+        let channel = ChannelKey { id: channel::temp_channel_id(&self.subscribers), kind: channel_type::TEMP };
+        let uids = self.subscribers.clone();
+        ChangeListCall::with_send(channel, uids, Self { subscribers: Vec::new(), ..self })?.start(env, call)
     }
-    if !send.channel_id.is_empty() {
-        return send_to_channel(env, call, target_channel(&send)?, send);
-    }
-    if send.flags.no_persist() {
-        let mut event = build_event(env, call, None, &send)?;
-        let (message_id, client_msg_no) = (event.message_id, event.client_msg_no.clone());
-        let reason = distribute::push_to_users(env.ctx, &send.subscribers, &mut event);
-        env.ctx.record_send_ack(message_id, (message_id, 0), reason, None);
-        return Ok(NextAction::Respond(ApiResponse::Sent(SendResult { message_id, seq: 0, client_msg_no, reason })));
-    }
-    let channel = ChannelKey { id: channel::temp_channel_id(&send.subscribers), kind: channel_type::TEMP };
-    let uids = send.subscribers.clone();
-    ChangeListCall::with_send(channel, uids, SendRequest { subscribers: Vec::new(), ..send })?.start(env, call)
 }
 
 /// Returns the channel whose log stores the message. A *command message* (one with the `sync_once` flag) is stored in a
@@ -96,34 +95,27 @@ fn target_channel(send: &SendRequest) -> Result<ChannelKey, Refusal> {
 /// that leader.
 fn load_sender(env: &mut CallEnv<'_>, call: u64, send: SendRequest) -> StepResult {
     let from = sender_uid(&send);
-    let slot = env.slot_of(&from);
-    if !env.slots.leads(slot) {
-        return Err(Refusal::Busy);
-    }
+    let slot = env.led_slot(env.slot_of(&from))?;
     env.load(call, [Query::Get { family: Family::Meta, key: keys::record(slot, &channel::person_key(&from)) }]);
-    Ok(NextAction::Wait(CallState::CheckSender(Box::new(send))))
+    wait(send)
 }
 
-/// Runs the sender's permission checks with the loaded record, and submits the message if they pass.
-pub(super) fn on_sender_loaded(
-    env: &mut CallEnv<'_>,
-    call: u64,
-    send: SendRequest,
-    results: Option<Vec<QueryResult>>,
-) -> StepResult {
-    let record = into_rows(results)?.pop().flatten().map(|row| ChannelRecord::decode(&row));
-    let flags = record.transpose().map_err(|_| CORRUPT)?.unwrap_or_default().flags;
-    let mut event = build_event(env, call, Some(target_channel(&send)?), &send)?;
-    // Check the sender's ban here. `run_chain` checks only the send ban, because it is written for connected clients,
-    // and a banned user cannot connect.
-    let banned = flags.ban;
-    let banned = env.ctx.mutate(Mutant::CheckedSendIgnoresBan, banned, false);
-    let check_result =
-        if banned { StageResult::Reject(ReasonCode::BAN) } else { run_chain(env.ctx, flags.send_ban, &mut event) };
-    let StageResult::Reject(reason) = check_result else { return submit(env, event, &send) };
-    let SendEvent { message_id, client_msg_no, .. } = event;
-    env.ctx.record_send_ack(message_id, (message_id, 0), reason, None);
-    Ok(NextAction::Respond(ApiResponse::Sent(SendResult { message_id, seq: 0, client_msg_no, reason })))
+impl CallState for SendRequest {
+    /// Runs the sender's permission checks with the loaded record, and submits the message if they pass.
+    fn on_rows(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
+        let record = into_rows(results)?.pop().flatten().map(|row| ChannelRecord::decode(&row));
+        let flags = record.transpose().map_err(|_| CORRUPT)?.unwrap_or_default().flags;
+        let mut event = build_event(env, call, Some(target_channel(&self)?), &self)?;
+        // Check the sender's ban here. `run_chain` checks only the send ban, because it is written for connected
+        // clients, and a banned user cannot connect.
+        let banned = flags.ban;
+        let check_result =
+            if banned { StageResult::Reject(ReasonCode::BAN) } else { run_chain(env.ctx, flags.send_ban, &mut event) };
+        let StageResult::Reject(reason) = check_result else { return submit(env, event, &self) };
+        let SendEvent { message_id, client_msg_no, .. } = event;
+        env.ctx.record_send_ack(message_id, (message_id, 0), reason, None);
+        respond(SendResult { message_id, seq: 0, client_msg_no, reason })
+    }
 }
 
 /// Sends a command message to a temporary channel. Called once the channel's member list is stored.
@@ -153,63 +145,48 @@ fn submit(env: &mut CallEnv<'_>, event: SendEvent, send: &SendRequest) -> StepRe
     let needs_session = send.setting.stream() && kind::is_two_party(send.channel_type) && !send.flags.no_persist();
     let stream = needs_session.then(|| (client_channel, session()));
     if send.wait || send.check || send.setting.stream() || !send.subscribers.is_empty() {
-        return Ok(NextAction::Wait(CallState::Send(SendCall { client_msg_no, stream })));
+        return wait(SendCall { client_msg_no, stream });
     }
-    Ok(NextAction::Respond(ApiResponse::Sent(SendResult {
-        message_id,
-        seq: 0,
-        client_msg_no,
-        reason: ReasonCode::SUCCESS,
-    })))
+    respond(SendResult { message_id, seq: 0, client_msg_no, reason: ReasonCode::SUCCESS })
 }
 
-/// Sends `payload` from `from_uid` to each user in `subscribers`, in the person channel of the two users. The response
-/// lists the recipients for which the send failed.
-pub(super) fn send_batch(
-    env: &mut CallEnv<'_>,
-    call: u64,
-    from_uid: &Text,
-    subscribers: &[Text],
-    flags: Flags,
-    payload: &Bytes,
-) -> StepResult {
-    check_batch(from_uid, subscribers, payload)?;
-    let mut batch = SendBatchCall { pending: BTreeMap::new(), failed: Vec::new() };
-    for uid in subscribers {
-        if env.ctx.has_mutant(Mutant::BatchSendSkipsLast)
-            && subscribers[1..].last().is_some_and(|u| core::ptr::eq(u, uid))
-        {
-            break;
-        }
-        let send = SendRequest {
-            from_uid: from_uid.clone(),
-            channel_id: uid.clone(),
-            channel_type: channel_type::PERSON,
-            flags,
-            payload: payload.clone(),
-            ..SendRequest::default()
-        };
-        match channel::stored_key(&sender_uid(&send), uid, channel_type::PERSON) {
-            Err(reason) => batch.failed.push((uid.clone(), reason)),
-            Ok(mut channel) => {
-                if flags.sync_once() {
-                    channel.id = channel::command_id(&channel.id);
-                }
-                let result = build_event(env, call, Some(channel), &send).and_then(|e| {
-                    let id = e.message_id;
-                    route(env, e).map(|()| id)
-                });
-                match result {
-                    Ok(id) => {
-                        batch.pending.insert(id, uid.clone());
+impl Execute for SendBatch {
+    /// Sends `payload` from `from_uid` to each user in `subscribers`, in the person channel of the two users. The
+    /// response lists the recipients for which the send failed.
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let Self { ref from_uid, ref subscribers, flags, ref payload } = self;
+        let mut batch = SendBatchCall { pending: BTreeMap::new(), failed: Vec::new() };
+        for uid in subscribers {
+            let send = SendRequest {
+                from_uid: from_uid.clone(),
+                channel_id: uid.clone(),
+                channel_type: channel_type::PERSON,
+                flags,
+                payload: payload.clone(),
+                ..SendRequest::default()
+            };
+            match channel::stored_key(&sender_uid(&send), uid, channel_type::PERSON) {
+                Err(reason) => batch.failed.push((uid.clone(), reason)),
+                Ok(mut channel) => {
+                    if flags.sync_once() {
+                        channel.id = channel::command_id(&channel.id);
                     }
-                    // No message id was available, or the message could not be forwarded now.
-                    Err(_) => batch.failed.push((uid.clone(), ReasonCode::RATE_LIMIT)),
+                    let result = build_event(env, call, Some(channel), &send).and_then(|e| {
+                        let id = e.message_id;
+                        route(env, e).map(|()| id)
+                    });
+                    match result {
+                        Ok(id) => {
+                            batch.pending.insert(id, uid.clone());
+                        }
+                        // No message id was available, or the message could not be forwarded now.
+                        Err(_) => batch.failed.push((uid.clone(), ReasonCode::RATE_LIMIT)),
+                    }
                 }
             }
         }
+        Box::new(batch).next_action()
     }
-    Ok(batch.next_action())
 }
 
 fn sender_uid(send: &SendRequest) -> Text {
@@ -275,31 +252,33 @@ fn route(env: &mut CallEnv<'_>, event: SendEvent) -> Result<(), Refusal> {
     Ok(())
 }
 
-impl SendCall {
-    pub fn on_ack(self, env: &mut CallEnv<'_>, call: u64, ack: Ack) -> NextAction {
+impl CallState for SendCall {
+    fn on_send_ack(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, ack: Ack) -> StepResult {
         let Ack { message_id, seq, reason, .. } = ack;
         let sent = SendResult { message_id, seq, client_msg_no: self.client_msg_no, reason };
         match self.stream.filter(|_| reason == ReasonCode::SUCCESS) {
             Some((channel, session)) => events::register_stream(env, call, channel, session, sent),
-            None => NextAction::Respond(ApiResponse::Sent(sent)),
+            None => respond(sent),
         }
     }
 }
 
 impl SendBatchCall {
-    pub fn on_ack(mut self, ack: Ack) -> NextAction {
+    fn next_action(self: Box<Self>) -> StepResult {
+        if self.pending.is_empty() {
+            return respond(self.failed);
+        }
+        self.wait()
+    }
+}
+
+impl CallState for SendBatchCall {
+    fn on_send_ack(mut self: Box<Self>, _: &mut CallEnv<'_>, _: u64, ack: Ack) -> StepResult {
         if let Some(uid) = self.pending.remove(&ack.ack_id)
             && ack.reason != ReasonCode::SUCCESS
         {
             self.failed.push((uid, ack.reason));
         }
         self.next_action()
-    }
-
-    fn next_action(self) -> NextAction {
-        if self.pending.is_empty() {
-            return NextAction::Respond(ApiResponse::SentBatch(self.failed));
-        }
-        NextAction::Wait(CallState::SendBatch(self))
     }
 }

@@ -1,10 +1,9 @@
 //! Helpers for calls that scan all channels of a user: paging through the user's rows, and limiting the number of
 //! concurrent channel reads.
 
+use super::limits;
 use super::{CORRUPT, CallEnv};
 use crate::error::Refusal;
-use crate::limits;
-use crate::mutants::Mutant;
 use crate::page_sizes::PageSizes;
 use crate::store::{Family, Query, keys};
 use bytes::Bytes;
@@ -56,10 +55,7 @@ pub(super) fn user_page_query(
     uid: &Text,
     after_key: Option<&Bytes>,
 ) -> Result<Query, Refusal> {
-    let slot = env.slot_of(uid);
-    if !env.slots.leads(slot) {
-        return Err(Refusal::Busy);
-    }
+    let slot = env.led_slot(env.slot_of(uid))?;
     let (range_start, to) = keys::user_rows_range(slot, table, uid);
     let from = after_key.map_or(range_start, |key| keys::after_user_row(key, table));
     let (rows_max, bytes_max) = (env.ctx.config.page_sizes.rows, limits::SYNC_BYTES_MAX);
@@ -68,8 +64,7 @@ pub(super) fn user_page_query(
 
 /// Returns the key after which the next page starts, or `None` if `rows` is the last page. `more` is `true` if the
 /// store reported that further rows follow.
-pub(super) fn next_page_key(env: &CallEnv<'_>, rows: &[(Bytes, Bytes)], more: bool) -> Result<Option<Bytes>, Refusal> {
-    let more = env.ctx.mutate(Mutant::UserRowsFirstPageOnly, more, false);
+pub(super) fn next_page_key(rows: &[(Bytes, Bytes)], more: bool) -> Result<Option<Bytes>, Refusal> {
     if !more {
         return Ok(None);
     }

@@ -4,21 +4,21 @@
 //! time to use (`trust.rs`). It sends the resulting [`NodeClock`] to all shards of the node, and stores the time at
 //! long intervals. Each of these writes also extends the [`IdLease`] of the process.
 
+pub mod limits;
 mod peers;
 mod trust;
 
 use crate::clock::{ClockMsg, ClockReading, ClockState, ClockStatus, IdLease, NodeClock};
-use crate::ctx::{Ctx, LoadWaiter, PersistWaiter, Timer};
+use crate::ctx::{Ctx, TimerState};
 use crate::error::StoreFault;
 use crate::ids::{ShardAddr, ShardId};
-use crate::limits;
-use crate::mutants::Mutant;
 use crate::observation::Observation;
 use crate::output::PersistClass;
+use crate::router::Router;
 use crate::store::keys::{self, NODE_SLOT, table};
 use crate::store::rows::{ClockRow, Counter, RowFormat};
 use crate::store::{Family, Query, QueryResult};
-use crate::time::{Instant, Now, SteadyClock, WallTime};
+use crate::time::{Now, SteadyClock, WallTime};
 use alloc::vec::Vec;
 use peers::PeerClocks;
 use trust::{ClockTrust, Origin};
@@ -30,6 +30,27 @@ struct PendingSave {
     id_lease: Option<IdLease>,
     /// Whether the write records an operator's confirmation.
     confirms_jump: bool,
+}
+
+/// A timer of the clock monitor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ClockTimer {
+    /// The next check of the node's clock.
+    Check,
+}
+
+/// A load of the clock monitor.
+#[derive(Clone, Debug)]
+pub enum ClockLoad {
+    /// The node's stored time.
+    StoredTime,
+}
+
+/// A write of the clock monitor.
+#[derive(Clone, Debug)]
+pub enum ClockPersist {
+    /// The node's stored time.
+    StoredTime,
 }
 
 /// Decides on the [`NodeClock`] and stores the node's time.
@@ -49,7 +70,7 @@ pub struct ClockMonitor {
     id_lease: Option<IdLease>,
     /// The value that the shards received last.
     published: NodeClock,
-    timer_at: Instant,
+    timer: TimerState,
 }
 
 impl ClockMonitor {
@@ -67,7 +88,7 @@ impl ClockMonitor {
             bytes_max: limits::APPEND_BYTES_MAX as u32,
             reverse: false,
         };
-        ctx.load(LoadWaiter::Clock, [row, id_blocks]);
+        ctx.load(ClockLoad::StoredTime, [row, id_blocks]);
         Some(Self {
             trust: None,
             peers: PeerClocks::default(),
@@ -77,7 +98,7 @@ impl ClockMonitor {
             is_confirm_requested: false,
             id_lease: None,
             published: NodeClock::default(),
-            timer_at: Instant::NEVER,
+            timer: TimerState::default(),
         })
     }
 
@@ -85,13 +106,18 @@ impl ClockMonitor {
     ///
     /// # Errors
     /// Returns the fault if the load failed for a reason other than corruption.
-    pub fn on_loaded(&mut self, ctx: &mut Ctx, results: Option<Vec<QueryResult>>) -> Result<(), StoreFault> {
+    pub fn on_loaded(
+        &mut self,
+        ctx: &mut Router,
+        load: ClockLoad,
+        results: Option<Vec<QueryResult>>,
+    ) -> Result<(), StoreFault> {
+        let ClockLoad::StoredTime = load;
         // `QueryResult::fault` also returns `Corrupt` if every query succeeded.
         let fault = QueryResult::fault(results.as_deref());
         if fault != StoreFault::Corrupt {
             return Err(fault);
         }
-        let results = ctx.mutate(Mutant::IdBlockNotReserved, results, None);
         let mut results = results.unwrap_or_default().into_iter();
         let row = QueryResult::decode_row::<ClockRow>(results.next());
         let reserved_ms = results.next().and_then(|page| page.into_page().ok()).map(|(rows, _)| {
@@ -114,19 +140,20 @@ impl ClockMonitor {
         let status = ClockStatus { jump_ms: self.row.jump_ms, ..ClockStatus::default() };
         let steady = SteadyClock::new(ctx.now.mono, stored_ms);
         self.trust = Some(ClockTrust { steady, origin, wall_base_ms: None, status });
-        self.on_timer(ctx);
+        self.on_timer(ctx, ClockTimer::Check);
         Ok(())
     }
 
     /// Asks the node of `process` for its time.
-    pub fn probe(ctx: &mut Ctx, process: ShardAddr) {
+    pub fn probe(ctx: &mut Router, process: ShardAddr) {
         ctx.send_clock_msg(process.with_shard(ShardId(0)), ClockMsg::Probe { sent_at_ms: ctx.now.mono.millis() });
     }
 
     /// Runs the periodic check.
-    pub fn on_timer(&mut self, ctx: &mut Ctx) {
+    pub fn on_timer(&mut self, ctx: &mut Router, timer: ClockTimer) {
+        let ClockTimer::Check = timer;
         let next_check_at = ctx.now.mono + limits::CLOCK_CHECK_INTERVAL;
-        ctx.arm(Timer::Clock, &mut self.timer_at, next_check_at);
+        ctx.arm(ClockTimer::Check, &mut self.timer, next_check_at);
         for shard in ctx.all_shards() {
             if shard.id() == ShardId(0) && !ctx.is_local(shard) {
                 Self::probe(ctx, shard);
@@ -139,7 +166,7 @@ impl ClockMonitor {
     }
 
     /// Handles a message from another node, or an operator's confirmation.
-    pub fn on_msg(&mut self, ctx: &mut Ctx, from: ShardAddr, msg: ClockMsg) {
+    pub fn on_msg(&mut self, ctx: &mut Router, from: ShardAddr, msg: ClockMsg) {
         match msg {
             ClockMsg::Probe { sent_at_ms } => {
                 let (system, clock) = (ctx.system_now(), self.published);
@@ -163,7 +190,8 @@ impl ClockMonitor {
     }
 
     /// Applies the lease and the confirmation of a write that has become durable.
-    pub fn on_saved(&mut self, ctx: &mut Ctx) {
+    pub fn on_saved(&mut self, ctx: &mut Router, write: ClockPersist) {
+        let ClockPersist::StoredTime = write;
         let (Some(save), Some(trust)) = (self.saving.take(), &mut self.trust) else { return };
         self.id_lease = save.id_lease;
         if save.confirms_jump {
@@ -174,15 +202,10 @@ impl ClockMonitor {
     }
 
     /// Decides on the time, stores it if necessary, and sends any change to the shards.
-    fn check(&mut self, ctx: &mut Ctx) {
+    fn check(&mut self, ctx: &mut Router) {
         let Some(trust) = &mut self.trust else { return };
         let system = ctx.system_now();
         let (peers, nodes) = (self.peers.readings(system), ctx.config.replicas.len());
-        let peers = ctx.mutate(Mutant::OwnClockTrusted, peers, Vec::new());
-        let nodes = ctx.mutate(Mutant::OwnClockTrusted, nodes, 1);
-        if ctx.has_mutant(Mutant::OwnClockTrusted) && trust.origin != Origin::Confirmed {
-            trust.accept(system.mono, system.wall.0);
-        }
         trust.decide(system, &peers, nodes);
         let trust = *trust;
         let clock = NodeClock {
@@ -230,7 +253,7 @@ impl ClockMonitor {
         (self.row.steady_ms, self.row.jump_ms) = (if is_checked { steady_ms.max(1) } else { 0 }, jump_ms);
         (self.saved_at_ms, self.saving) = (Some(steady_ms), Some(PendingSave { id_lease, confirms_jump }));
         ctx.batch().put_with(Family::Raft, &keys::singleton(NODE_SLOT, table::CLOCK), |out| self.row.encode(out));
-        ctx.persist(PersistWaiter::Clock, PersistClass::Sync);
+        ctx.persist(ClockPersist::StoredTime, PersistClass::Sync);
     }
 
     /// Returns an empty lease that starts at `steady_ms`, or `None` if earlier processes still hold all leases.

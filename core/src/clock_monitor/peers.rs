@@ -3,9 +3,9 @@
 //! All times in this module are Unix milliseconds. A measurement is stored with the local monotonic time, so it stays
 //! valid when the local system clock jumps.
 
+use super::limits;
 use crate::clock::ClockReading;
 use crate::ids::NodeId;
-use crate::limits;
 use crate::map::BTreeMap;
 use crate::time::Now;
 use alloc::vec::Vec;

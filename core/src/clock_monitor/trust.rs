@@ -9,9 +9,9 @@
 //!
 //! All times in this module are Unix milliseconds.
 
+use super::limits::{CLOCK_DOWNTIME_MAX_MS, CLOCK_JUMP_MAX_MS, CLOCK_OFFSET_MAX_MS, CLOCK_ROUNDING_MS, CLOCK_SLEW_MS};
 use super::peers::{majority_time, system_times};
 use crate::clock::{ClockReading, ClockState, ClockStatus};
-use crate::limits::{CLOCK_DOWNTIME_MAX_MS, CLOCK_JUMP_MAX_MS, CLOCK_OFFSET_MAX_MS, CLOCK_ROUNDING_MS, CLOCK_SLEW_MS};
 use crate::time::{Instant, Now, SteadyClock};
 
 /// The origin of the steady clock's value.

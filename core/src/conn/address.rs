@@ -4,8 +4,8 @@
 //!
 //! The rates are limited by token buckets. Each bucket is stored as the time at which it will be full again.
 
+use super::limits;
 use crate::config::AddressLimits;
-use crate::limits;
 use crate::map::{Map, hasher};
 use crate::time::Instant;
 use alloc::collections::VecDeque;

@@ -3,10 +3,10 @@
 //!
 //! Each check is a *stage*, and the ordered list of stages is the *chain*.
 
-use crate::ctx::Ctx;
+use super::limits;
+use crate::ctx::Handler;
 use crate::ids::{ChannelKey, ShardAddr, SlotLeader, channel, kind};
-use crate::limits;
-use crate::mutants::Mutant;
+use crate::router::Router;
 use crate::shard_msg::{SendEvent, WorkClass};
 use wukong_proto::ReasonCode;
 
@@ -25,36 +25,36 @@ pub enum StageResult {
 }
 
 /// The context in which a stage checks a SEND.
-pub struct SenderContext<'a> {
+struct SenderContext<'a> {
     /// The shard's shared context, such as its clock, configuration and credits.
-    pub ctx: &'a mut Ctx,
+    ctx: &'a mut Router,
     /// `true` if the sender's user record has the send ban flag.
-    pub send_ban: bool,
+    send_ban: bool,
 }
 
-/// One named step of the SEND chain.
-pub struct Stage {
-    /// A short name that identifies the stage.
-    pub name: &'static str,
-    /// Checks the SEND and may modify it.
-    pub run: fn(&mut SenderContext<'_>, &mut SendEvent) -> StageResult,
-}
+/// Checks a SEND and may modify it.
+type Stage = fn(&mut SenderContext<'_>, &mut SendEvent) -> StageResult;
 
 /// The stages that a client's SEND passes on the owner shard, in order.
-pub const USER_SEND_CHAIN: &[Stage] = &[
-    Stage { name: "validate", run: validate },
-    Stage { name: "visitor", run: check_visitor },
-    Stage { name: "send ban", run: check_send_ban },
-    Stage { name: "route", run: route },
+const USER_SEND_CHAIN: [(Handler, Stage); 4] = [
+    (Handler::SendValidate, validate),
+    (Handler::SendVisitor, check_visitor),
+    (Handler::SendSendBan, check_send_ban),
+    (Handler::SendRoute, route),
 ];
 
 /// Runs [`USER_SEND_CHAIN`] and returns the first result other than `Continue`.
-pub(crate) fn run_chain(ctx: &mut Ctx, send_ban: bool, event: &mut SendEvent) -> StageResult {
+pub(crate) fn run_chain(ctx: &mut Router, send_ban: bool, event: &mut SendEvent) -> StageResult {
     let mut sender = SenderContext { ctx, send_ban };
-    for stage in USER_SEND_CHAIN {
-        match (stage.run)(&mut sender, event) {
-            StageResult::Continue => {}
-            result => return result,
+    for (handler, stage) in USER_SEND_CHAIN {
+        let call = sender.ctx.start_handler(handler);
+        let result = stage(&mut sender, event);
+        sender.ctx.finish_handler(call);
+        if matches!(result, StageResult::Reject(_)) {
+            sender.ctx.count_error(handler);
+        }
+        if result != StageResult::Continue {
+            return result;
         }
     }
     // Not reached, because the last stage never returns `Continue`.
@@ -63,7 +63,7 @@ pub(crate) fn run_chain(ctx: &mut Ctx, send_ban: bool, event: &mut SendEvent) ->
 
 /// Checks the field sizes, the channel ID and the channel type. Sets `event.channel` to the key under which the channel
 /// is stored (semantics 4.4.1).
-fn validate(sender: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResult {
+fn validate(_: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResult {
     if event.payload.len() > limits::PAYLOAD_MAX || event.client_msg_no.len() > limits::CLIENT_MSG_NO_MAX {
         return StageResult::Reject(ReasonCode::NOT_ALLOW_SEND);
     }
@@ -75,7 +75,6 @@ fn validate(sender: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResul
             // Command messages (those with the `sync_once` flag) go to a separate log, so that they do not consume the
             // seqs of chat messages (semantics 4.3).
             let is_command = event.flags.sync_once();
-            let is_command = sender.ctx.mutate(Mutant::CommandInChatLog, is_command, false);
             if is_command {
                 key.id = channel::command_id(&key.id);
             }

@@ -64,51 +64,34 @@ impl fmt::Debug for SessionKeys {
 }
 
 /// The reason why the client key of a CONNECT is rejected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// The key is missing. The CONNACK has reason code 21 (`ClientKeyIsEmpty`).
+    #[error("the client key is empty")]
     Empty,
     /// The key is not the padded base64 of 32 bytes, or it is a low-order point, which yields an all-zero shared
     /// secret. The CONNACK has reason code 2 (`AuthFail`).
+    #[error("the client key is not a valid base64-encoded X25519 public key")]
     Invalid,
 }
 
 /// The reason why an encrypted SEND is rejected. A SENDACK reports all variants as reason code 9
 /// (`PayloadDecodeError`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecryptError {
     /// The `MsgKey` does not match the contents of the frame.
+    #[error("the message key does not match the frame")]
     MsgKey,
     /// The payload is not valid padded base64.
+    #[error("the payload is not valid base64")]
     Encoding,
     /// The ciphertext is empty, or its length is not a multiple of the AES block size.
+    #[error("the length of the encrypted payload is not a positive multiple of 16 bytes")]
     Length,
     /// The PKCS7 padding is invalid.
+    #[error("the decrypted payload has invalid PKCS7 padding")]
     Padding,
 }
-
-impl fmt::Display for KeyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Empty => "the client key is empty",
-            Self::Invalid => "the client key is not a valid base64-encoded X25519 public key",
-        })
-    }
-}
-
-impl fmt::Display for DecryptError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::MsgKey => "the message key does not match the frame",
-            Self::Encoding => "the payload is not valid base64",
-            Self::Length => "the length of the encrypted payload is not a positive multiple of 16 bytes",
-            Self::Padding => "the decrypted payload has invalid PKCS7 padding",
-        })
-    }
-}
-
-impl core::error::Error for KeyError {}
-impl core::error::Error for DecryptError {}
 
 /// Scratch buffers that one shard reuses for all messages. They hold no state between calls.
 ///

@@ -7,11 +7,12 @@
 
 use super::lagging::DeliveryDecision;
 use super::{ConnState, Conns, crypto};
-use crate::ctx::Ctx;
+use crate::ctx::Handler;
 use crate::error::CloseReason;
 use crate::histograms::since_send;
 use crate::ids::channel::{SYSTEM_UID, base_id, peer};
 use crate::ids::{ConnId, ConnRef, channel_type};
+use crate::router::Router;
 use crate::shard_msg::Delivery;
 use crate::timeline::{StepKind, WithholdReason};
 use alloc::sync::Arc;
@@ -20,8 +21,10 @@ use wukong_proto::{Flags, Recv, Text};
 impl Conns {
     /// Delivers a pushed message, or an event that updates a message, to a connection of this shard. If the connection
     /// is lagging, a stored message is delivered later.
-    pub fn deliver(&mut self, ctx: &mut Ctx, conn: ConnRef, delivery: &Arc<Delivery>) {
+    pub fn deliver(&mut self, ctx: &mut Router, conn: ConnRef, delivery: &Arc<Delivery>) {
+        let call = ctx.start_handler(Handler::PushRecv);
         self.deliver_or_withhold(ctx, conn.id, delivery, false);
+        ctx.finish_handler(call);
     }
 
     /// Writes a message or an event to a connection, or withholds it if the connection is lagging. A stored message is
@@ -31,7 +34,7 @@ impl Conns {
     /// message is written even if the connection is still lagging.
     pub(super) fn deliver_or_withhold(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut Router,
         id: ConnId,
         delivery: &Arc<Delivery>,
         is_catch_up: bool,
@@ -40,7 +43,7 @@ impl Conns {
         let Some(conn) = self.map.get_mut(&id) else { return };
         // An imported message was already delivered by the server that it came from. A deleted message must not
         // reach any further client.
-        if delivery.record.is_imported() || ctx.is_deleted(&delivery.record) {
+        if delivery.record.is_imported() || self.deleted_ids.contains(&delivery.record) {
             return;
         }
         // Write nothing to a connection that is not active. Do not write an expired message either (semantics 4.7).
@@ -75,7 +78,10 @@ impl Conns {
             }
             // The connection has missed too many messages. Close it without a DISCONNECT frame, because client SDKs
             // treat any DISCONNECT as a kick and do not reconnect.
-            DeliveryDecision::Close => return self.close(ctx, id, CloseReason::Lagging),
+            DeliveryDecision::Close => {
+                ctx.count_error(Handler::PushRecv);
+                return self.close(ctx, id, CloseReason::Lagging);
+            }
         }
         if let Some(event) = &delivery.event {
             return self.put_event(ctx, id, event);
@@ -88,7 +94,7 @@ impl Conns {
 
     /// Builds, encrypts and queues a RECV. `dup` sets the DUP flag, which tells the client that it may already have the
     /// message. The flag is set on a retry, and on a redelivery after a restart or a change of leader.
-    pub(super) fn write_recv(&mut self, ctx: &mut Ctx, id: ConnId, delivery: &Delivery, dup: bool) {
+    pub(super) fn write_recv(&mut self, ctx: &mut Router, id: ConnId, delivery: &Delivery, dup: bool) {
         let Some(conn) = self.map.get_mut(&id) else { return };
         let mut recv = build_recv(delivery, &conn.uid, conn.version, dup);
         if let Some(keys) = &conn.keys {
@@ -97,10 +103,11 @@ impl Conns {
         conn.traffic.out_msgs += 1;
         conn.traffic.out_msg_bytes += delivery.record.payload.len() as u64;
         let format = conn.wire_format();
-        ctx.counters.recvs += 1;
-        ctx.counters.recv_retries += u64::from(dup);
+        ctx.counters.conn.recvs += 1;
+        ctx.counters.conn.recv_retries += u64::from(dup);
         if let Some(deadline) = delivery.deadline.filter(|_| !dup) {
-            ctx.histograms.recv.record(since_send(ctx.now.mono, deadline, ctx.config.timeouts.send));
+            let latency_us = since_send(ctx.now.mono, deadline, ctx.config.timeouts.send);
+            ctx.histograms.recv.record(latency_us);
         }
         ctx.record_delivery_step(delivery, || {
             conn.timeline_step(id, StepKind::Pushed { seq: delivery.record.seq, is_retry: dup })

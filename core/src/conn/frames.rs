@@ -4,17 +4,17 @@
 //! A connection is *blocked* while none of its frames may be handled, for example during the login or while it has too
 //! many SENDs without a SENDACK (see `Conn::is_blocked`).
 
+use super::limits;
 use super::send::CachedSendBan;
 use super::wire::{ConnDecoder, DecodeResult};
-use super::{ConnState, Conns, PendingAck, crypto};
+use super::{ConnRun, ConnState, Conns, PendingAck, crypto};
 use crate::api::hooks::SendingDevice;
-use crate::ctx::{Ctx, RunKey};
+use crate::ctx::Ctx;
 use crate::error::{CloseReason, LoginError};
 use crate::ids::ConnId;
 use crate::ids::channel::check_uid;
-use crate::limits;
-use crate::mutants::Mutant;
 use crate::observation::Observation;
+use crate::router::Router;
 use crate::shard_msg::{ConnectEvent, SendEvent};
 use crate::time::Instant;
 use alloc::boxed::Box;
@@ -32,7 +32,7 @@ enum FrameFlow {
 
 impl Conns {
     /// Handles bytes read from a connection's socket. If `bytes` is empty, only the idle timeout is reset.
-    pub fn on_received(&mut self, ctx: &mut Ctx, id: ConnId, bytes: Bytes) {
+    pub fn on_received(&mut self, ctx: &mut Router, id: ConnId, bytes: Bytes) {
         let Some(conn) = self.map.get_mut(&id) else {
             return;
         };
@@ -64,7 +64,7 @@ impl Conns {
                         conn: id,
                         description: ForeignProtocol::guess(&bytes).description(),
                     });
-                    ctx.counters.violations += 1;
+                    ctx.counters.conn.violations += 1;
                     return self.close(ctx, id, CloseReason::Violation);
                 }
             }
@@ -100,13 +100,10 @@ impl Conns {
 
     /// Handles buffered frames until no complete frame is left or the connection is blocked. After `page_sizes.drain`
     /// frames, reschedules the connection so that other work can run.
-    pub fn run(&mut self, ctx: &mut Ctx, id: ConnId) {
+    pub fn run(&mut self, ctx: &mut Router, id: ConnId) {
         for frames_handled in 0.. {
-            if ctx.has_mutant(Mutant::BufferedFramesNotDecoded) && frames_handled == ctx.config.page_sizes.drain {
-                return;
-            }
             if frames_handled == ctx.config.page_sizes.drain {
-                return ctx.run_queue.push_back(RunKey::Conn(id));
+                return ctx.run_queue.push_back(ConnRun::Input(id));
             }
             let Some(conn) = self.map.get_mut(&id) else {
                 return;
@@ -132,7 +129,7 @@ impl Conns {
                     return;
                 }
                 DecodeResult::Frame(frame, request_id) => {
-                    ctx.frame_bytes.record_received(&frame, buffered.saturating_sub(conn.decoder.buffered()) as u64);
+                    ctx.counters.conn.record_received(&frame, buffered.saturating_sub(conn.decoder.buffered()) as u64);
                     if matches!(self.on_frame(ctx, id, frame, request_id), FrameFlow::Wait) {
                         return;
                     }
@@ -142,7 +139,7 @@ impl Conns {
                         conn: id,
                         description: "CONNECT exceeds the size limit for unauthenticated connections",
                     });
-                    ctx.counters.logins_too_large += 1;
+                    ctx.counters.conn.logins_too_large += 1;
                     return self.close(ctx, id, CloseReason::Violation);
                 }
                 DecodeResult::Ignored => self.on_ignored(ctx, id),
@@ -151,7 +148,7 @@ impl Conns {
                     if conn.state == ConnState::AwaitConnect {
                         ctx.observe(Observation::InvalidHandshake { conn: id, description: "malformed CONNECT" });
                     }
-                    ctx.counters.violations += 1;
+                    ctx.counters.conn.violations += 1;
                     ctx.observe(Observation::ProtocolViolation { conn: id, violation });
                     return self.close(ctx, id, CloseReason::Violation);
                 }
@@ -159,7 +156,7 @@ impl Conns {
         }
     }
 
-    fn on_frame(&mut self, ctx: &mut Ctx, id: ConnId, frame: Frame, request_id: Text) -> FrameFlow {
+    fn on_frame(&mut self, ctx: &mut Router, id: ConnId, frame: Frame, request_id: Text) -> FrameFlow {
         let Some(conn) = self.map.get_mut(&id) else {
             return FrameFlow::Wait;
         };
@@ -169,7 +166,7 @@ impl Conns {
             (ConnState::AwaitConnect, _) => self.on_unexpected_frame(ctx, id, &request_id),
             (_, Frame::Send(send)) if !send.before_connack => return self.on_send(ctx, id, send, request_id),
             (_, Frame::RecvAck(ack)) => {
-                ctx.counters.recvacks += 1;
+                ctx.counters.conn.recvacks += 1;
                 // The server does not track RECVs with the `no_persist` flag for retry, so their RECVACKs need no
                 // handling (wire-protocol 8.5).
                 if !ack.flags.no_persist() {
@@ -177,7 +174,7 @@ impl Conns {
                 }
             }
             (_, Frame::Ping) => {
-                ctx.counters.pings += 1;
+                ctx.counters.conn.pings += 1;
                 self.put_pong(ctx, id, &request_id);
                 self.on_ping(ctx, id);
             }
@@ -185,14 +182,16 @@ impl Conns {
             // These frames are ignored and do not close the connection. Some clients send an EVENT after each CONNACK.
             // A SEND gets here only if the client wrote it before reading the CONNACK (`Send::before_connack`). The
             // client resends such a SEND afterward.
-            (_, Frame::Pong | Frame::Sub(_) | Frame::Event(_) | Frame::Send(_)) => ctx.counters.frames_ignored += 1,
+            (_, Frame::Pong | Frame::Sub(_) | Frame::Event(_) | Frame::Send(_)) => {
+                ctx.counters.conn.frames_ignored += 1
+            }
             (_, _) => self.on_unexpected_frame(ctx, id, &request_id),
         }
         FrameFlow::Continue
     }
 
     /// Validates a CONNECT and forwards it to the user authority, which is the shard that leads the user's slot.
-    fn on_connect(&mut self, ctx: &mut Ctx, id: ConnId, connect: Connect, request_id: Text) {
+    fn on_connect(&mut self, ctx: &mut Router, id: ConnId, connect: Connect, request_id: Text) {
         let Some(conn) = self.map.get_mut(&id) else {
             return;
         };
@@ -241,7 +240,7 @@ impl Conns {
 
     /// Assigns a message ID to a SEND and processes the SEND. If no ID is available, blocks the connection until one
     /// is. However, if an earlier SEND has timed out during the current shortage of IDs, rejects this SEND immediately.
-    fn on_send(&mut self, ctx: &mut Ctx, id: ConnId, send: Send, request_id: Text) -> FrameFlow {
+    fn on_send(&mut self, ctx: &mut Router, id: ConnId, send: Send, request_id: Text) -> FrameFlow {
         let Some(message_id) = self.ids.next_id(ctx) else {
             // No further frames of this connection are decoded while the SEND waits for an ID.
             if let Some(conn) = self.map.get_mut(&id) {
@@ -270,21 +269,18 @@ impl Conns {
     /// has become durable.
     pub fn on_id_block_reserved(&mut self, ctx: &mut Ctx) {
         self.ids.on_reserved();
-        if ctx.has_mutant(Mutant::OnlyOneIdWaiterWoken) {
-            self.id_waiters.truncate(1);
-        }
         for id in core::mem::take(&mut self.id_waiters) {
             if let Some(conn) = self.map.get_mut(&id) {
                 (conn.waits_for_id, conn.id_wait_timed_out) = (false, false);
-                ctx.run_queue.push_back(RunKey::Conn(id));
+                ctx.run_queue.push_back(ConnRun::Input(id));
             }
         }
     }
 
     /// Records that the SEND awaits a SENDACK, decrypts the payload, and passes the SEND on to the checks in
     /// `chain.rs`.
-    fn process_send(&mut self, ctx: &mut Ctx, id: ConnId, message_id: i64, mut send: Send, request_id: Text) {
-        ctx.counters.sends += 1;
+    fn process_send(&mut self, ctx: &mut Router, id: ConnId, message_id: i64, mut send: Send, request_id: Text) {
+        ctx.counters.conn.sends += 1;
         let Some(conn) = self.map.get_mut(&id) else {
             return;
         };
@@ -331,7 +327,7 @@ impl Conns {
                 conn.pending_ack_bytes -= send.payload.len();
                 conn.pending_ack_count -= 1;
                 conn.pending_acks.pop_back();
-                ctx.counters.frames_ignored += 1;
+                ctx.counters.conn.frames_ignored += 1;
                 return;
             }
             Err(_) => {

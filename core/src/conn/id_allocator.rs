@@ -13,12 +13,12 @@
 //!   the current time: after a pause, or just after a restart. IDs therefore follow the time without waiting for the
 //!   disk.
 
+use super::limits::{ID_BLOCK_MS, ID_LEASES};
+use super::{ConnLoad, ConnPersist};
 use crate::clock::IdLease;
-use crate::ctx::{Ctx, LoadWaiter, PersistWaiter};
+use crate::ctx::{Ctx, PersistWaiter};
 use crate::error::StoreFault;
 use crate::ids::{ID_EPOCH_MS, SlotId};
-use crate::limits::{ID_BLOCK_MS, ID_LEASES};
-use crate::mutants::Mutant;
 use crate::output::PersistClass;
 use crate::store::keys;
 use crate::store::rows::{Counter, RowFormat};
@@ -66,7 +66,7 @@ pub struct MessageIdAllocator {
 impl MessageIdAllocator {
     /// Creates the allocator and starts loading the shard's reservation row.
     pub fn boot(ctx: &mut Ctx) -> Self {
-        ctx.load(LoadWaiter::IdBlock, [Query::Get { family: Family::Raft, key: keys::id_block(ctx.config.shard) }]);
+        ctx.load(ConnLoad::IdBlock, [Query::Get { family: Family::Raft, key: keys::id_block(ctx.config.shard) }]);
         Self::default()
     }
 
@@ -97,10 +97,9 @@ impl MessageIdAllocator {
                 bytes_max: 64,
                 reverse: true,
             };
-            ctx.load(LoadWaiter::NewestMessageIds, (0..ctx.config.slots).map(newest_id_query));
+            ctx.load(ConnLoad::NewestMessageIds, (0..ctx.config.slots).map(newest_id_query));
             return Ok(());
         };
-        let end_ms = ctx.mutate(Mutant::IdBlockNotReserved, end_ms, 0);
         self.block_start_ms = Some(end_ms);
         self.start(ctx);
         Ok(())
@@ -145,7 +144,7 @@ impl MessageIdAllocator {
         self.sync_requested = class == PersistClass::Sync;
         let key = keys::id_block(ctx.config.shard);
         ctx.batch().put_with(Family::Raft, &key, |out| Counter { value: to_ms }.encode(out));
-        ctx.persist(if is_repeat { PersistWaiter::SyncOnly } else { PersistWaiter::IdBlock }, class);
+        ctx.persist(if is_repeat { PersistWaiter::SyncOnly } else { ConnPersist::IdBlock.into() }, class);
     }
 
     /// Extends the block after the reservation has become durable. The caller must resume everything that is waiting

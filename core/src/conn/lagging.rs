@@ -9,14 +9,14 @@
 //! of messages does not disconnect a client that keeps reading, unless it exceeds a limit, such as the number of missed
 //! messages or of lagging connections.
 
+use super::limits;
 use super::{ConnState, Conns};
 use crate::ctx::Ctx;
 use crate::error::CloseReason;
 use crate::ids::access::Access;
 use crate::ids::{ChannelKey, ConnId};
-use crate::limits;
 use crate::map::BTreeMap;
-use crate::mutants::Mutant;
+use crate::router::Router;
 use crate::shard_msg::{Deliveries, Delivery, ReadJob, ReadKind, ReadResponse, Reader, ShardRequest};
 use crate::store::Record;
 use crate::time::Instant;
@@ -83,22 +83,16 @@ impl LagState {
 
     /// Decides how to handle a pushed message, and records it as missed if it must be delivered later.
     pub fn on_delivery(&mut self, ctx: &mut Ctx, delivery: &Delivery) -> DeliveryDecision {
-        if ctx.has_mutant(Mutant::LaggingThresholdIgnored) {
-            return DeliveryDecision::Write;
-        }
         // The page that is being read may consist of one large message. Until that page arrives, withhold large stored
         // messages, because the output buffer may not have space for both the page and such a message.
         let fits = !self.is_awaiting_page() || delivery.size() as usize <= ctx.config.outbound_lagging / 4;
         let record = &delivery.record;
         let lagging = self.lagging_since.is_some();
         if record.flags.no_persist() {
-            ctx.counters.recvs_dropped += u64::from(lagging);
+            ctx.counters.conn.recvs_dropped += u64::from(lagging);
             return if lagging { DeliveryDecision::Withhold } else { DeliveryDecision::Write };
         }
         let has_missed = self.missed.contains_key(&delivery.channel);
-        if ctx.has_mutant(Mutant::PushOvertakesCatchUp) && !lagging && fits {
-            return DeliveryDecision::Write;
-        }
         if !lagging && fits && !has_missed {
             return DeliveryDecision::Write;
         }
@@ -106,16 +100,16 @@ impl LagState {
         let missed_max = ctx.config.missed_max * if client_is_reading { limits::MISSED_READING_FACTOR } else { 1 };
         if !has_missed {
             if self.missed.len() >= missed_max {
-                ctx.counters.lagging_too_many_channels += 1;
+                ctx.counters.conn.lagging_too_many_channels += 1;
                 return DeliveryDecision::Close;
             }
             self.channel_queue.push_back(delivery.channel.clone());
         }
         if self.count >= missed_max {
-            ctx.counters.lagging_too_many_messages += 1;
+            ctx.counters.conn.lagging_too_many_messages += 1;
             return DeliveryDecision::Close;
         }
-        ctx.counters.recvs_missed += 1;
+        ctx.counters.conn.recvs_missed += 1;
         self.count += 1;
         let (seq, message_id, redelivered) = (record.seq, record.message_id, delivery.redelivered);
         let missed = self.missed.entry(delivery.channel.clone()).or_default();
@@ -188,7 +182,7 @@ impl Conns {
     ///
     /// If `lagging` is `true` and too many connections are lagging already, closes the connection instead. If `lagging`
     /// is `false`, starts the catch-up.
-    pub(super) fn set_lagging(&mut self, ctx: &mut Ctx, id: ConnId, lagging: bool) {
+    pub(super) fn set_lagging(&mut self, ctx: &mut Router, id: ConnId, lagging: bool) {
         if lagging && self.lagging_count >= limits::LAGGING_CONNS_MAX {
             return self.close(ctx, id, CloseReason::SlowReader);
         }
@@ -196,12 +190,9 @@ impl Conns {
         conn.lagging = lagging;
         if lagging {
             self.lagging_count += 1;
-            ctx.counters.connections_lagged += 1;
+            ctx.counters.conn.connections_lagged += 1;
         } else {
             self.lagging_count -= 1;
-        }
-        if ctx.has_mutant(Mutant::CatchUpNotStartedOnDrain) && !lagging {
-            return;
         }
         if conn.state == ConnState::Active {
             conn.lag.get_or_insert_default().lagging_since = lagging.then_some(ctx.now.mono);
@@ -211,7 +202,7 @@ impl Conns {
 
     /// Requests the next page of missed messages. Does nothing if the connection is lagging, if a log read is in
     /// flight, or if it is too early to retry a failed read. Ends the catch-up when no missed message is left.
-    pub(super) fn catch_up(&mut self, ctx: &mut Ctx, id: ConnId) {
+    pub(super) fn catch_up(&mut self, ctx: &mut Router, id: ConnId) {
         let Some(conn) = self.map.get_mut(&id) else { return };
         let now = ctx.now.mono;
         let ready = |lag: &LagState| {
@@ -222,7 +213,7 @@ impl Conns {
             lag.next_page(ctx.config.page_sizes.catch_up as usize, ctx.config.outbound_lagging / 4)
         else {
             conn.lag = None;
-            ctx.counters.connections_caught_up += 1;
+            ctx.counters.conn.connections_caught_up += 1;
             return;
         };
         let reply_to = ctx.local_address(Reader::Lagging { conn: id });
@@ -233,12 +224,12 @@ impl Conns {
 
     /// Delivers a page of missed messages and requests the next one. A failed read is retried, and the connection is
     /// closed after too many consecutive failures.
-    pub fn on_catch_up_page(&mut self, ctx: &mut Ctx, id: ConnId, response: ReadResponse) {
+    pub fn on_catch_up_page(&mut self, ctx: &mut Router, id: ConnId, response: ReadResponse) {
         let Some(lag) = self.map.get_mut(&id).and_then(|conn| conn.lag.as_mut()) else { return };
         if response.result.is_err() {
             lag.failed_reads += 1;
             if lag.failed_reads >= limits::CATCH_UP_ATTEMPTS_MAX {
-                ctx.counters.lagging_unreadable += 1;
+                ctx.counters.conn.lagging_unreadable += 1;
                 return self.close(ctx, id, CloseReason::Lagging);
             }
             // The failure is probably temporary: the channel is loading, its leader is changing, or the disk had a
@@ -248,15 +239,9 @@ impl Conns {
             return self.retries.schedule(ctx, id, retry_at);
         }
         (lag.failed_reads, lag.retry_at) = (0, None);
-        let mut deliveries = lag.complete_page(response.records);
-        if ctx.has_mutant(Mutant::CatchUpSkipsFirst) && !deliveries.is_empty() {
-            deliveries.remove(0);
-        }
-        if ctx.has_mutant(Mutant::CatchUpStopsAtExpired) && deliveries.is_empty() {
-            return;
-        }
+        let deliveries = lag.complete_page(response.records);
         for delivery in &deliveries {
-            ctx.counters.recvs_caught_up += 1;
+            ctx.counters.conn.recvs_caught_up += 1;
             self.deliver_or_withhold(ctx, id, delivery, true);
         }
         self.catch_up(ctx, id);

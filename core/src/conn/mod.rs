@@ -10,11 +10,14 @@
 pub mod address;
 mod base64;
 pub mod chain;
+mod counters;
 pub mod crypto;
+mod deleted_ids;
 pub mod deliver;
 pub mod frames;
 pub mod id_allocator;
 mod lagging;
+pub mod limits;
 pub mod output_buffer;
 mod presence;
 mod rate_limit;
@@ -24,19 +27,22 @@ mod send;
 pub mod stats;
 mod timers;
 mod unauthenticated;
+mod waiters;
 mod wire;
 
-use crate::ctx::{Ctx, Timer};
+pub(crate) use counters::ConnCounters;
+pub(crate) use waiters::{ConnLoad, ConnPersist, ConnRun, ConnTimer};
+
+use crate::ctx::{Ctx, TimerState};
 use crate::error::{CloseReason, LoginError};
 use crate::histograms::since_send;
 use crate::ids::{ConnId, ConnRef};
 use crate::input::Transport;
-use crate::limits;
 use crate::map::{BTreeSet, Map, hasher};
-use crate::mutants::Mutant;
 use crate::observation::Observation;
 use crate::output::{Frames, Output};
 use crate::rng::RngStream;
+use crate::router::Router;
 use crate::shard_msg::ConnectVerdict;
 use crate::time::Instant;
 use crate::timeline::StepKind;
@@ -48,6 +54,7 @@ use bytes::{Bytes, BytesMut};
 use core::net::IpAddr;
 use core::time::Duration;
 use crypto::{CryptoBuffers, SessionKeys};
+use deleted_ids::DeletedIds;
 use id_allocator::MessageIdAllocator;
 use lagging::LagState;
 use output_buffer::OutputBufferUsage;
@@ -155,8 +162,7 @@ struct Conn {
     blocked_send_deadline: Instant,
     /// When the current `state` times out. `Instant::NEVER` in the `Active` state.
     deadline: Instant,
-    /// The time for which the connection's timer is armed.
-    timer_at: Instant,
+    timer: TimerState,
     /// Size of the output buffer: the bytes in `frames`, plus those that the runtime has not written to the socket yet.
     output_bytes: usize,
     decoder: ConnDecoder,
@@ -232,6 +238,10 @@ pub struct Conns {
     id_waiters: Vec<ConnId>,
     send_queues: SendQueues,
     origins: MessageOrigins,
+    /// Connections with frames to flush.
+    dirty: Vec<ConnId>,
+    /// The deleted messages that must not be written to clients.
+    pub(crate) deleted_ids: DeletedIds,
     /// `true` once shutdown has started. New connections are closed, and no further frames are decoded.
     pub shutting_down: bool,
 }
@@ -250,11 +260,13 @@ impl Conns {
             refused: RefusedConns::default(),
             pings: PingCounts::default(),
             lagging_count: 0,
-            retries: RetryScheduler::new(),
+            retries: RetryScheduler::default(),
             presence: OwnerPresence::new(ctx),
             address_limiter: AddressLimiter::new(ctx.config.address_limits, ctx.config.shards, hash_seed),
             output_buffers: OutputBufferUsage::new(ctx.config.output_buffer_max),
             id_waiters: Vec::new(),
+            dirty: Vec::new(),
+            deleted_ids: DeletedIds::default(),
             send_queues: SendQueues::default(),
             origins: MessageOrigins::default(),
             shutting_down: false,
@@ -281,8 +293,8 @@ impl Conns {
 
     /// Adds a newly accepted socket. Closes it immediately if it cannot be admitted under the connection limits, or if
     /// the shard is shutting down.
-    pub fn open(&mut self, ctx: &mut Ctx, id: ConnId, transport: Transport, peer: IpAddr) {
-        ctx.counters.connections_opened += 1;
+    pub fn open(&mut self, ctx: &mut Router, id: ConnId, transport: Transport, peer: IpAddr) {
+        ctx.counters.conn.connections_opened += 1;
         let now = ctx.now.mono;
         let mut conn = Conn {
             state: ConnState::AwaitConnect,
@@ -301,7 +313,7 @@ impl Conns {
             output_bytes: 0,
             last_active: now,
             deadline: now + limits::FIRST_FRAME_TIMEOUT,
-            timer_at: Instant::NEVER,
+            timer: TimerState::default(),
             waits_for_id: false,
             id_wait_timed_out: false,
             blocked_send: None,
@@ -328,7 +340,7 @@ impl Conns {
             Err(reason) => Some(reason),
         };
         let deadline = conn.deadline;
-        ctx.arm(Timer::Conn(id), &mut conn.timer_at, deadline);
+        ctx.arm(ConnTimer::Deadline(id), &mut conn.timer, deadline);
         self.map.insert(id, Box::new(conn));
         self.sorted_ids.insert(id);
         if let Some(reason) = close_reason {
@@ -345,7 +357,7 @@ impl Conns {
     /// evicted, or the address has exceeded its connection rate.
     fn admit_unauthenticated(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut Router,
         id: ConnId,
         peer: IpAddr,
     ) -> Result<Option<Network>, CloseReason> {
@@ -354,7 +366,7 @@ impl Conns {
         }
         let full = self.map.len() >= limits::CONNS_MAX;
         if full || self.unauthenticated.len() >= limits::UNAUTHENTICATED_MAX {
-            ctx.counters.connections_too_many += 1;
+            ctx.counters.conn.connections_too_many += 1;
             let oldest = if full { self.oldest_unauthenticated() } else { self.unauthenticated.oldest() };
             let oldest = oldest.ok_or(CloseReason::TooMany)?;
             self.close(ctx, oldest, CloseReason::TooMany);
@@ -363,11 +375,11 @@ impl Conns {
         if self.address_limiter.is_full(network)
             && let Some(oldest) = self.unauthenticated.oldest_in_network(network)
         {
-            ctx.counters.connections_over_address_unauthenticated += 1;
+            ctx.counters.conn.connections_over_address_unauthenticated += 1;
             self.close(ctx, oldest, CloseReason::TooMany);
         }
         let Ok(network) = self.address_limiter.try_connect(now, network) else {
-            ctx.counters.connections_over_address_rate += 1;
+            ctx.counters.conn.connections_over_address_rate += 1;
             return Err(CloseReason::TooMany);
         };
         self.unauthenticated.insert(now, id, network);
@@ -397,23 +409,18 @@ impl Conns {
     }
 
     /// Removes a connection after the runtime has closed its socket.
-    pub fn on_closed(&mut self, ctx: &mut Ctx, id: ConnId) {
+    pub fn on_closed(&mut self, ctx: &mut Router, id: ConnId) {
         self.record_disconnect(ctx, id, None);
         self.tear_down(ctx, id);
         self.sorted_ids.remove(&id);
         if let Some(mut conn) = self.map.remove(&id) {
-            ctx.arm(Timer::Conn(id), &mut conn.timer_at, Instant::NEVER);
-            ctx.counters.connections_closed += 1;
+            ctx.arm(ConnTimer::Deadline(id), &mut conn.timer, Instant::NEVER);
+            ctx.counters.conn.connections_closed += 1;
         }
     }
 
     /// Ends the handshake, and unregisters the connection from the user authority if it may be registered there.
-    fn end_session(&mut self, ctx: &mut Ctx, id: ConnId) {
-        if ctx.has_mutant(Mutant::UnauthenticatedCountLeak)
-            && let Some(conn) = self.map.get_mut(&id).filter(|c| c.state == ConnState::Authenticating)
-        {
-            conn.handshake.iter_mut().for_each(|h| h.network = None);
-        }
+    fn end_session(&mut self, ctx: &mut Router, id: ConnId) {
         self.finish_handshake(id);
         let Some(conn) = self.map.get(&id) else { return };
         if matches!(conn.state, ConnState::Authenticating | ConnState::Active | ConnState::Draining(_)) {
@@ -422,7 +429,7 @@ impl Conns {
     }
 
     /// Unregisters the connection, releases its resources, and moves it to `Closing`. Idempotent.
-    fn tear_down(&mut self, ctx: &mut Ctx, id: ConnId) {
+    fn tear_down(&mut self, ctx: &mut Router, id: ConnId) {
         self.end_session(ctx, id);
         let Some(conn) = self.map.get_mut(&id) else {
             return;
@@ -446,15 +453,12 @@ impl Conns {
     }
 
     /// Flushes the queued frames and asks the runtime to close the socket after writing them (semantics 3.1).
-    pub fn close(&mut self, ctx: &mut Ctx, id: ConnId, reason: CloseReason) {
+    pub fn close(&mut self, ctx: &mut Router, id: ConnId, reason: CloseReason) {
         let Some(conn) = self.map.get(&id) else {
             return;
         };
         if conn.state == ConnState::Closing {
             return;
-        }
-        if ctx.has_mutant(Mutant::OutputLostOnClose) {
-            self.map.get_mut(&id).into_iter().for_each(|conn| conn.frames.clear());
         }
         self.record_disconnect(ctx, id, Some(reason));
         self.flush_one(ctx, id);
@@ -462,7 +466,7 @@ impl Conns {
         if let Some(conn) = self.map.get_mut(&id) {
             // Nothing further is decoded or written. Replacing the decoder frees the buffered input.
             conn.decoder = ConnDecoder::binary();
-            ctx.arm(Timer::Conn(id), &mut conn.timer_at, Instant::NEVER);
+            ctx.arm(ConnTimer::Deadline(id), &mut conn.timer, Instant::NEVER);
         }
         ctx.observe(Observation::Closed { conn: id, reason });
         ctx.push_output(Output::Close { conn: id, reason });
@@ -470,7 +474,7 @@ impl Conns {
 
     /// Records that the runtime has written `bytes` of the connection's output to the socket. This may end the lagging
     /// state.
-    pub fn on_drained(&mut self, ctx: &mut Ctx, id: ConnId, bytes: u32) {
+    pub fn on_drained(&mut self, ctx: &mut Router, id: ConnId, bytes: u32) {
         if let Some(conn) = self.map.get_mut(&id) {
             let before = conn.output_bytes;
             conn.output_bytes = before.saturating_sub(bytes as usize);
@@ -482,7 +486,7 @@ impl Conns {
     }
 
     /// Queues one encoded frame. If the output buffer grows too large, marks the connection as lagging or closes it.
-    fn write(&mut self, ctx: &mut Ctx, id: ConnId, frame: Bytes) {
+    fn write(&mut self, ctx: &mut Router, id: ConnId, frame: Bytes) {
         let Some(conn) = self.map.get_mut(&id) else {
             return;
         };
@@ -500,7 +504,7 @@ impl Conns {
         conn.traffic.out_packets += 1;
         conn.traffic.out_packet_bytes += frame.len() as u64;
         if conn.frames.is_empty() {
-            ctx.dirty_conns.push(id);
+            self.dirty.push(id);
         }
         conn.frames.push(frame);
         if conn.output_bytes > ctx.config.outbound_max {
@@ -524,13 +528,13 @@ impl Conns {
 
     /// Passes the frames queued in this turn to the runtime, as one output per connection.
     pub fn flush(&mut self, ctx: &mut Ctx) {
-        for id in core::mem::take(&mut ctx.dirty_conns) {
+        for id in core::mem::take(&mut self.dirty) {
             self.flush_one(ctx, id);
         }
     }
 
     /// Handles the user authority's verdict on a CONNECT.
-    pub fn on_connect_verdict(&mut self, ctx: &mut Ctx, conn_ref: ConnRef, verdict: ConnectVerdict) {
+    pub fn on_connect_verdict(&mut self, ctx: &mut Router, conn_ref: ConnRef, verdict: ConnectVerdict) {
         let id = conn_ref.id;
         if !self.apply_verdict(ctx, id, verdict) {
             return;
@@ -543,7 +547,7 @@ impl Conns {
     }
 
     /// Completes a successful login: derives the session keys, sends the CONNACK, and resumes decoding.
-    fn accept(&mut self, ctx: &mut Ctx, id: ConnId, level: u8, send_ban: Option<bool>) {
+    fn accept(&mut self, ctx: &mut Router, id: ConnId, level: u8, send_ban: Option<bool>) {
         let Some(conn) = self.map.get_mut(&id) else {
             return;
         };
@@ -579,7 +583,7 @@ impl Conns {
         conn.deadline = Instant::NEVER;
         self.finish_handshake(id);
         let Some(conn) = self.map.get_mut(&id) else { return };
-        ctx.counters.connects_accepted += 1;
+        ctx.counters.conn.connects_accepted += 1;
         ctx.record_step(|| conn.timeline_step(id, StepKind::Connected { level }));
         ctx.observe(Observation::Connected { conn: id, uid: conn.uid.clone() });
         let version = conn.version;
@@ -590,7 +594,7 @@ impl Conns {
     }
 
     /// Encodes one frame into the shared buffer and queues it. Returns its length in bytes, or 0 if encoding fails.
-    fn encode<E>(&mut self, ctx: &mut Ctx, id: ConnId, write: impl FnOnce(&mut BytesMut) -> Result<(), E>) -> u64 {
+    fn encode<E>(&mut self, ctx: &mut Router, id: ConnId, write: impl FnOnce(&mut BytesMut) -> Result<(), E>) -> u64 {
         debug_assert!(self.encode_buffer.is_empty());
         // Frames are split off large chunks, so most of them need no allocation.
         if self.encode_buffer.capacity() < limits::FRAME_CHUNK_BYTES / 8 {
@@ -605,7 +609,7 @@ impl Conns {
             // Drop a frame that this protocol version cannot represent, such as a seq above `u32::MAX` (wire-protocol
             // 4.5).
             self.encode_buffer.clear();
-            ctx.counters.frames_ignored += 1;
+            ctx.counters.conn.frames_ignored += 1;
             0
         }
     }
@@ -615,7 +619,7 @@ impl Conns {
     /// If `disconnect` is `Some`, a DISCONNECT frame with that text is sent first.
     pub fn on_kick(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut Router,
         conn_ref: ConnRef,
         disconnect: Option<Text>,
         close_delay: Duration,
@@ -629,25 +633,16 @@ impl Conns {
             return;
         }
         conn.state = ConnState::Draining(reason);
-        if ctx.has_mutant(Mutant::UnackedBytesLeakOnKick) {
-            conn.unacked = UnackedRecvs::default();
-        }
         self.retries.release(&mut conn.unacked);
         conn.lag = None;
         let format = conn.wire_format();
         conn.deadline = ctx.now.mono + close_delay;
-        if ctx.has_mutant(Mutant::KickSkipsCloseDelay) {
-            conn.deadline = ctx.now.mono;
-        }
         if let Some(text) = disconnect {
             let frame = Disconnect { flags: Flags::default(), reason: ReasonCode::CONNECT_KICK, text };
             self.put_disconnect(ctx, id, &frame, format);
         }
-        // In a cluster, unregister now. Otherwise the connection would be reported as logged in to the next leader of
-        // the user's slot.
-        if !ctx.config.is_standalone() {
-            self.unregister(ctx, id);
-        }
+        // Unregister now. Otherwise the connection would be reported as logged in to the slot's next leader.
+        self.unregister(ctx, id);
         self.rearm(ctx, id);
     }
 
@@ -658,7 +653,7 @@ impl Conns {
     /// client. The two IDs differ if, for example, the SEND is a duplicate of a stored message.
     pub fn on_send_ack(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut Router,
         conn: ConnId,
         ack_id: i64,
         message_id: i64,
@@ -693,24 +688,18 @@ impl Conns {
         let was_full = c.is_at_pending_ack_limit();
         c.pending_ack_count -= 1;
         c.pending_ack_bytes -= payload_bytes;
-        if ctx.has_mutant(Mutant::RejectedSendBytesLeak) && reason != ReasonCode::SUCCESS {
-            c.pending_ack_bytes += payload_bytes;
-        }
         while c.pending_acks.front().is_some_and(|pending| pending.acked) {
             c.pending_acks.pop_front();
         }
         if reason == ReasonCode::SUCCESS {
-            ctx.counters.sendacks_success += 1;
+            ctx.counters.conn.sendacks_success += 1;
         } else {
-            ctx.counters.sendacks_refused += 1;
+            ctx.counters.conn.sendacks_refused += 1;
         }
         self.put_send_ack(ctx, conn, &ack, format);
-        if ctx.has_mutant(Mutant::FullConnectionNotResumed) && was_full {
-            return;
-        }
         if was_full {
             // The pending ack limit had stopped decoding. Resume it.
-            ctx.run_queue.push_back(crate::ctx::RunKey::Conn(conn));
+            ctx.run_queue.push_back(ConnRun::Input(conn));
         }
         if self.shutting_down && self.map.get(&conn).is_some_and(|c| c.pending_ack_count == 0) {
             self.close(ctx, conn, CloseReason::Stopping);
@@ -719,7 +708,7 @@ impl Conns {
 
     /// Starts a graceful shutdown and closes every connection that has no pending acks. With `force`, closes all
     /// connections.
-    pub fn shut_down(&mut self, ctx: &mut Ctx, force: bool) {
+    pub fn shut_down(&mut self, ctx: &mut Router, force: bool) {
         self.shutting_down = true;
         let can_close = |id: &ConnId| force || self.map.get(id).is_some_and(|c| c.pending_ack_count == 0);
         let ids: Vec<ConnId> = self.sorted_ids.iter().copied().filter(can_close).collect();

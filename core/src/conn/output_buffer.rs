@@ -6,11 +6,10 @@
 
 use super::Conns;
 use crate::config::ShardLimits;
-use crate::ctx::Ctx;
 use crate::error::CloseReason;
 use crate::ids::ConnId;
 use crate::map::BTreeSet;
-use crate::mutants::Mutant;
+use crate::router::Router;
 
 /// Tracks the total size of the output buffers, and which connections have the largest ones.
 #[derive(Clone, Debug)]
@@ -74,7 +73,7 @@ impl Conns {
 
     /// Applies new per-IP and output buffer limits. Closes connections immediately if the total size of the output
     /// buffers exceeds the new limit.
-    pub fn set_limits(&mut self, ctx: &mut Ctx, limits: ShardLimits) {
+    pub fn set_limits(&mut self, ctx: &mut Router, limits: ShardLimits) {
         ctx.config.address_limits = limits.address;
         self.address_limiter.set_limits(ctx.now.mono, limits.address);
         if core::mem::replace(&mut ctx.config.output_buffer_max, limits.output_buffer_max) == limits.output_buffer_max {
@@ -90,12 +89,9 @@ impl Conns {
 
     /// Closes the connections with the largest output buffers until the total is within the limit.
     #[inline]
-    pub(super) fn enforce_output_buffer_limit(&mut self, ctx: &mut Ctx) {
-        if ctx.has_mutant(Mutant::OutputBufferUnbounded) {
-            return;
-        }
+    pub(super) fn enforce_output_buffer_limit(&mut self, ctx: &mut Router) {
         while let Some(id) = self.output_buffers.largest_if_over_limit() {
-            ctx.counters.connections_over_output_buffer += 1;
+            ctx.counters.conn.connections_over_output_buffer += 1;
             self.close(ctx, id, CloseReason::OutputBufferFull);
         }
     }

@@ -1,20 +1,20 @@
-//! The owner's side of *presence* in a cluster: keeping each slot leader informed about the connections of the slot's
-//! users (semantics 3.8). The owner is the shard that holds the socket. The slot leader, also called the *user
-//! authority*, keeps these connections in its in-memory *registry* (`user/slot_presence.rs`).
+//! The owner's side of *presence*: keeping each slot leader informed about the connections of the slot's users
+//! (semantics 3.8). The owner is the shard that holds the socket. The slot leader, also called the *user authority*,
+//! keeps these connections in its in-memory *registry* (`user/slot_presence.rs`).
 //!
 //! When a slot gets a new leader, the owner sends that leader the *sessions* (logged-in connections) of the slot's
 //! users. This is a *presence resync*, and logins of these users wait until it completes. If a slot has no known leader
 //! for too long, its sessions are closed, so that their clients reconnect to another node and fetch the messages that
 //! they missed.
 
-use super::Conns;
-use crate::ctx::{Ctx, Timer};
+use super::limits;
+use super::{ConnTimer, Conns};
+use crate::ctx::{Ctx, TimerState};
 use crate::error::CloseReason;
 use crate::ids::{ConnId, ConnRef, Epoch, ShardAddr, SlotId};
-use crate::limits;
 use crate::map::BTreeMap;
-use crate::mutants::Mutant;
 use crate::route::Route;
+use crate::router::Router;
 use crate::shard_msg::{ConnectEvent, ConnectVerdict, Notification, PresenceResync, ResyncEntry, Work, WorkClass};
 use crate::store::presence::LoginSeq;
 use crate::time::Instant;
@@ -41,29 +41,29 @@ struct SlotConns {
 /// The owner's presence state for all slots.
 #[derive(Clone, Debug)]
 pub(super) struct OwnerPresence {
-    /// Indexed by slot. Empty on a standalone node.
+    /// Indexed by slot.
     by_slot: Vec<SlotConns>,
     /// When this node lost its quorum. This means that the node cannot reach a majority of the nodes, or that no slot
     /// has a known leader. `None` while the node has a quorum.
     no_quorum_since: Option<Instant>,
     /// `true` if the quorum has been lost for at least `PARTITION_TIMEOUT`.
     partitioned: bool,
-    timer_at: Instant,
+    timer: TimerState,
 }
 
 impl OwnerPresence {
     pub fn new(ctx: &Ctx) -> Self {
-        let slots = if ctx.config.is_standalone() { 0 } else { usize::from(ctx.config.slots) };
         Self {
-            by_slot: alloc::vec![SlotConns::default(); slots],
+            by_slot: alloc::vec![SlotConns::default(); usize::from(ctx.config.slots)],
             no_quorum_since: None,
             partitioned: false,
-            timer_at: Instant::NEVER,
+            timer: TimerState::default(),
         }
     }
 
-    fn slot_mut(&mut self, slot: SlotId) -> Option<&mut SlotConns> {
-        self.by_slot.get_mut(usize::from(slot.0))
+    /// Returns the connections of the slot that `uid` belongs to.
+    fn for_user(&mut self, ctx: &Router, uid: &str) -> &mut SlotConns {
+        &mut self.by_slot[usize::from(ctx.leader_for_key(uid).slot.0)]
     }
 
     pub fn pending_login_count(&self) -> usize {
@@ -78,16 +78,13 @@ impl Conns {
         self.presence.partitioned
     }
 
-    /// Forwards a CONNECT to the user authority. In a cluster, the CONNECT waits until the slot's resync has completed.
-    pub(super) fn start_login(&mut self, ctx: &mut Ctx, event: Box<ConnectEvent>) {
-        let (slot_leader, id) = (ctx.leader_for_key(&event.uid), event.conn.id);
+    /// Forwards a CONNECT to the user authority. The CONNECT waits until the slot's resync has completed.
+    pub(super) fn start_login(&mut self, ctx: &mut Router, event: Box<ConnectEvent>) {
+        let id = event.conn.id;
         if self.presence.partitioned {
             return self.close(ctx, id, CloseReason::ConnectUnavailable);
         }
-        let Some(slot_conns) = self.presence.slot_mut(slot_leader.slot) else {
-            // A standalone node needs no resync.
-            return self.forward_login(ctx, slot_leader.shard, event);
-        };
+        let slot_conns = self.presence.for_user(ctx, &event.uid);
         slot_conns.pending_logins.insert(id, (event.clone(), slot_conns.resync_acked));
         if slot_conns.resync_acked {
             let leader = slot_conns.resync_target.leader;
@@ -97,11 +94,11 @@ impl Conns {
 
     /// Sends a CONNECT to the user authority `to`. Closes the connection if flow control (credit) does not allow that
     /// now.
-    fn forward_login(&mut self, ctx: &mut Ctx, to: ShardAddr, event: Box<ConnectEvent>) {
+    fn forward_login(&mut self, ctx: &mut Router, to: ShardAddr, event: Box<ConnectEvent>) {
         if !ctx.has_credit(to, WorkClass::Admit) {
             return self.close(ctx, event.conn.id, CloseReason::ConnectUnavailable);
         }
-        ctx.counters.connects_forwarded += u64::from(!ctx.is_local(to));
+        ctx.counters.conn.connects_forwarded += u64::from(!ctx.is_local(to));
         ctx.send_work(to, Work::Connect(event));
     }
 
@@ -110,9 +107,9 @@ impl Conns {
     ///
     /// An acceptance from a previous leader is ignored. The login was still pending during the resync, so the resync
     /// did not include this connection. The current leader must therefore accept the CONNECT itself.
-    pub(super) fn apply_verdict(&mut self, ctx: &mut Ctx, id: ConnId, verdict: ConnectVerdict) -> bool {
+    pub(super) fn apply_verdict(&mut self, ctx: &mut Router, id: ConnId, verdict: ConnectVerdict) -> bool {
         let Some(conn) = self.map.get(&id) else { return false };
-        let Some(slot_conns) = self.presence.slot_mut(ctx.leader_for_key(&conn.uid).slot) else { return true };
+        let slot_conns = self.presence.for_user(ctx, &conn.uid);
         if !slot_conns.pending_logins.contains_key(&id) {
             return false;
         }
@@ -134,7 +131,7 @@ impl Conns {
     /// sender `from` is a previous leader, and the current leader has since accepted the connection's login. A kick
     /// from this shard itself is never ignored.
     #[must_use]
-    pub fn is_stale_kick(&self, ctx: &Ctx, from: ShardAddr, conn: ConnRef) -> bool {
+    pub fn is_stale_kick(&self, ctx: &Router, from: ShardAddr, conn: ConnRef) -> bool {
         let slot_conns = self
             .map
             .get(&conn.id)
@@ -150,33 +147,24 @@ impl Conns {
     }
 
     /// Tells the user authority to remove the connection, and excludes it from future resyncs.
-    pub(super) fn unregister(&mut self, ctx: &mut Ctx, id: ConnId) {
+    pub(super) fn unregister(&mut self, ctx: &mut Router, id: ConnId) {
         let Some(uid) = self.map.get(&id).map(|conn| conn.uid.clone()) else { return };
-        let slot_leader = ctx.leader_for_key(&uid);
-        let mut to = slot_leader.shard;
-        if let Some(slot_conns) = self.presence.slot_mut(slot_leader.slot) {
-            if slot_conns.sessions.remove(&id).is_none() && slot_conns.pending_logins.remove(&id).is_none() {
-                return;
-            }
-            to = slot_conns.resync_target.leader;
+        let slot_conns = self.presence.for_user(ctx, &uid);
+        if slot_conns.sessions.remove(&id).is_some() || slot_conns.pending_logins.remove(&id).is_some() {
+            ctx.notify(slot_conns.resync_target.leader, Notification::ConnClosed { conn: ctx.local_address(id), uid });
         }
-        ctx.notify(to, Notification::ConnClosed { conn: ctx.local_address(id), uid });
     }
 
     /// Sends a resync to each new slot leader. Called after the routing table or the links to other nodes have changed.
     ///
     /// Starts the partition timeout for each slot that has no leader, and for the whole node if it has lost its quorum.
-    pub fn resync_presence(&mut self, ctx: &mut Ctx) {
-        if ctx.config.is_standalone() {
-            return;
-        }
+    pub fn resync_presence(&mut self, ctx: &mut Router) {
         let now = ctx.now.mono;
         for slot in (0..ctx.config.slots).map(SlotId) {
-            let route = ctx.routes.get(slot);
-            let Some(slot_conns) = self.presence.slot_mut(slot).filter(|slot_conns| slot_conns.resync_target != route)
-            else {
+            let (route, slot_conns) = (ctx.routes().get(slot), &mut self.presence.by_slot[usize::from(slot.0)]);
+            if slot_conns.resync_target == route {
                 continue;
-            };
+            }
             (slot_conns.resync_target, slot_conns.resync_acked) = (route, false);
             if route.leader == ShardAddr::NONE {
                 slot_conns.close_at.get_or_insert(now + limits::PARTITION_TIMEOUT);
@@ -199,7 +187,7 @@ impl Conns {
     }
 
     /// Sends the slot's sessions to its leader in pages. Sends one empty page if there are no sessions.
-    fn send_resync(&self, ctx: &mut Ctx, slot: SlotId) {
+    fn send_resync(&self, ctx: &mut Router, slot: SlotId) {
         let SlotConns { resync_target, sessions, .. } = &self.presence.by_slot[usize::from(slot.0)];
         let entry = |(id, login_seq): (&ConnId, &LoginSeq)| {
             let conn = self.map.get(id)?;
@@ -214,10 +202,9 @@ impl Conns {
             })
         };
         let (mut entries, mut last) = (sessions.iter().filter_map(entry).peekable(), false);
-        ctx.counters.presence_resyncs += 1;
+        ctx.counters.conn.presence_resyncs += 1;
         while !last {
             let conns = entries.by_ref().take(limits::PRESENCE_RESYNC_PAGE).collect();
-            let conns = ctx.mutate(Mutant::PresenceResyncSkipped, conns, Vec::new());
             last = entries.peek().is_none();
             ctx.notify(
                 resync_target.leader,
@@ -230,19 +217,19 @@ impl Conns {
     ///
     /// `missed` lists connections that were absent from the registry of this leader or an earlier one, so they may have
     /// missed messages. These connections are closed, so that their clients reconnect and fetch those messages.
-    pub fn on_registered(&mut self, ctx: &mut Ctx, slot: SlotId, epoch: Epoch, missed: Vec<ConnId>) {
+    pub fn on_registered(&mut self, ctx: &mut Router, slot: SlotId, epoch: Epoch, missed: Vec<ConnId>) {
         let is_current = |slot_conns: &&mut SlotConns| {
             slot_conns.resync_target.epoch == epoch && slot_conns.resync_target.leader != ShardAddr::NONE
         };
-        let Some(slot_conns) = self.presence.slot_mut(slot).filter(is_current) else { return };
+        let Some(slot_conns) = self.presence.by_slot.get_mut(usize::from(slot.0)).filter(is_current) else { return };
         slot_conns.resync_acked = true;
         let (leader, mut logins) = (slot_conns.resync_target.leader, Vec::new());
         for (event, sent) in slot_conns.pending_logins.values_mut() {
-            ctx.counters.connects_retried += u64::from(core::mem::replace(sent, true));
+            ctx.counters.conn.connects_retried += u64::from(core::mem::replace(sent, true));
             logins.push(event.clone());
         }
         for id in missed {
-            ctx.counters.connections_missed_by_registry += 1;
+            ctx.counters.conn.connections_missed_by_registry += 1;
             self.close(ctx, id, CloseReason::Partitioned);
         }
         logins.into_iter().for_each(|event| self.forward_login(ctx, leader, event));
@@ -251,10 +238,7 @@ impl Conns {
     /// Closes the sessions of each slot that has had no leader for `PARTITION_TIMEOUT`. If the node has had no quorum
     /// for that long, closes all sessions and pending logins. Sessions are closed gradually, so that their clients do
     /// not all reconnect at once.
-    pub fn close_partitioned(&mut self, ctx: &mut Ctx) {
-        if ctx.has_mutant(Mutant::PartitionedNodeKeepsClients) {
-            return;
-        }
+    pub fn close_partitioned(&mut self, ctx: &mut Router) {
         let (now, presence) = (ctx.now.mono, &mut self.presence);
         let partition_deadline =
             presence.no_quorum_since.map_or(Instant::NEVER, |since| since + limits::PARTITION_TIMEOUT);
@@ -270,9 +254,9 @@ impl Conns {
             }
             next = next.min(slot_conns.close_at.unwrap_or(Instant::NEVER));
         }
-        ctx.arm(Timer::Partition, &mut presence.timer_at, next);
+        ctx.arm(ConnTimer::Partition, &mut presence.timer, next);
         logins.into_iter().for_each(|id| self.close(ctx, id, CloseReason::ConnectUnavailable));
-        ctx.counters.connections_partitioned += sessions.len() as u64;
+        ctx.counters.conn.connections_partitioned += sessions.len() as u64;
         let interval = limits::PARTITION_CLOSE_JITTER / sessions.len().max(1) as u32;
         for (n, id) in (0..).zip(sessions) {
             self.on_kick(ctx, ctx.local_address(id), None, interval * n, CloseReason::Partitioned);

@@ -7,13 +7,13 @@
 //! [`limits::RATE_LIMIT_PAUSE_MAX`]. After that, the owner handles frames up to and including the next SEND, and pauses
 //! again if the user is still over the limit.
 
-use super::{ConnState, Conns};
-use crate::ctx::rate_limit::RateLimiter;
-use crate::ctx::{Ctx, RunKey};
+use super::limits;
+use super::{ConnRun, ConnState, Conns};
+use crate::ctx::Ctx;
 use crate::ids::{ConnId, ConnRef};
-use crate::limits;
 use crate::map::BTreeMap;
-use crate::mutants::Mutant;
+use crate::rate_limit::{RateLimiter, throttle};
+use crate::router::Router;
 use crate::shard_msg::Notification;
 use crate::time::Instant;
 use alloc::boxed::Box;
@@ -59,7 +59,7 @@ pub(super) struct UnreportedUsage {
 impl UnreportedUsage {
     /// Counts one SEND with a payload of `bytes`. Reports to the user authority once enough usage has accumulated to
     /// justify a shard message.
-    pub fn add(&mut self, ctx: &mut Ctx, id: ConnId, uid: &Text, bytes: usize) {
+    pub fn add(&mut self, ctx: &mut Router, id: ConnId, uid: &Text, bytes: usize) {
         self.messages = self.messages.saturating_add(1);
         self.bytes = self.bytes.saturating_add(bytes as u32);
         let rates = ctx.config.user_limits;
@@ -70,7 +70,7 @@ impl UnreportedUsage {
         }
     }
 
-    fn report(&mut self, ctx: &mut Ctx, conn: ConnRef, uid: &Text) {
+    fn report(&mut self, ctx: &mut Router, conn: ConnRef, uid: &Text) {
         let (messages, bytes) = (core::mem::take(&mut self.messages), core::mem::take(&mut self.bytes));
         let authority = ctx.leader_for_key(uid).shard;
         ctx.notify(authority, Notification::UsageReport { conn, uid: uid.clone(), messages, bytes });
@@ -81,7 +81,7 @@ impl UnreportedUsage {
         let limiter = self.local_limiter.get_or_insert_default();
         limiter.add_messages(now, quota, messages, bytes);
         if let Some(until) = limiter.throttled_until(now, quota) {
-            ctx.throttle(uid, conn, until);
+            throttle(ctx, uid, conn, until);
         }
     }
 }
@@ -113,7 +113,7 @@ impl Conns {
         // A kicked connection can still send until it is closed, so it must be throttled too.
         let accepts_input = |state| matches!(state, ConnState::Active | ConnState::Draining(_));
         let Some(conn) = self.map.get_mut(&conn_ref.id).filter(|c| accepts_input(c.state)) else { return };
-        ctx.counters.connections_paused += u64::from(conn.pause.is_none());
+        ctx.counters.conn.connections_paused += u64::from(conn.pause.is_none());
         let until = conn.pause.as_ref().map_or(until, |p| p.until.max(until));
         self.pause(ctx, conn_ref.id, until);
     }
@@ -144,7 +144,6 @@ impl Conns {
         // If the throttling has ended but decoding is still paused, the connection's timer is about to fire. Let the
         // timer end the pause, because only the timer resumes decoding of the buffered frames.
         let ends_by_timer = until <= now && conn.pause.as_ref().is_some_and(|p| p.is_blocking());
-        let ends_by_timer = ctx.mutate(Mutant::RateLimitResumeLost, ends_by_timer, false);
         if ends_by_timer {
             return;
         }
@@ -164,12 +163,9 @@ impl Conns {
             conn.pause = None;
         } else {
             pause.resume_at = Instant::NEVER;
-            if ctx.has_mutant(Mutant::RateLimitPauseNeverEnds) {
-                pause.resume_at = pause.until;
-            }
         }
         // The server was not reading during the pause, so that time must not count toward the idle timeout.
         conn.last_active = now;
-        ctx.run_queue.push_back(RunKey::Conn(id));
+        ctx.run_queue.push_back(ConnRun::Input(id));
     }
 }

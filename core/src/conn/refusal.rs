@@ -4,13 +4,14 @@
 //! failed logins. The connection stays open for a few seconds after the CONNACK. Some clients reconnect within half a
 //! second after the connection closes, so closing it immediately would cause a fast, endless loop of reconnects.
 
+use super::limits;
 use super::{Conn, ConnState, Conns};
 use crate::ctx::Ctx;
 use crate::error::{CloseReason, LoginError};
 use crate::ids::ConnId;
-use crate::limits;
 use crate::map::BTreeSet;
 use crate::observation::Observation;
+use crate::router::Router;
 use crate::time::Instant;
 use crate::timeline::StepKind;
 use core::time::Duration;
@@ -22,7 +23,7 @@ pub(super) type RefusedConns = BTreeSet<(Instant, ConnId)>;
 /// Records a refused login in the log, the metrics and the timeline.
 fn record_refusal(ctx: &mut Ctx, id: ConnId, conn: &Conn, error: LoginError) {
     ctx.observe(Observation::ConnectRefused { conn: id, uid: conn.uid.clone(), fault: error });
-    ctx.counters.connects_refused += 1;
+    ctx.counters.conn.connects_refused += 1;
     *ctx.histograms.logins_refused.entry(error.name()).or_default() += 1;
     ctx.record_step(|| conn.timeline_step(id, StepKind::LoginRefused(error)));
 }
@@ -31,7 +32,7 @@ impl Conns {
     /// Handles a login that the user authority (the leader of the user's slot) refused. Discards all further input from
     /// the connection. If authentication failed and the client's address has too many such failures, delays the
     /// CONNACK.
-    pub(super) fn on_login_refused(&mut self, ctx: &mut Ctx, id: ConnId, error: LoginError) {
+    pub(super) fn on_login_refused(&mut self, ctx: &mut Router, id: ConnId, error: LoginError) {
         let now = ctx.now.mono;
         let Some(conn) = self.map.get_mut(&id).filter(|c| c.state == ConnState::Authenticating) else {
             return;
@@ -46,13 +47,13 @@ impl Conns {
         }
         // Record the failure now, because the client may disconnect before the delayed CONNACK is sent.
         record_refusal(ctx, id, conn, error);
-        ctx.counters.logins_delayed += 1;
+        ctx.counters.conn.logins_delayed += 1;
         conn.deadline = now + delay;
         self.rearm(ctx, id);
     }
 
     /// Refuses a login without delay.
-    pub(super) fn refuse(&mut self, ctx: &mut Ctx, id: ConnId, error: LoginError) {
+    pub(super) fn refuse(&mut self, ctx: &mut Router, id: ConnId, error: LoginError) {
         if let Some(conn) = self.map.get(&id) {
             record_refusal(ctx, id, conn, error);
             self.send_refusal(ctx, id, error.reason());
@@ -60,7 +61,7 @@ impl Conns {
     }
 
     /// Sends a CONNACK with the failure `reason` and schedules the close (wire-protocol 8.1).
-    pub(super) fn send_refusal(&mut self, ctx: &mut Ctx, id: ConnId, reason: ReasonCode) {
+    pub(super) fn send_refusal(&mut self, ctx: &mut Router, id: ConnId, reason: ReasonCode) {
         let Some(conn) = self.map.get(&id) else {
             return;
         };
@@ -81,7 +82,7 @@ impl Conns {
     ///
     /// The connection no longer counts as unauthenticated, so it does not use capacity that other clients need to log
     /// in.
-    fn close_after_refusal(&mut self, ctx: &mut Ctx, id: ConnId) {
+    fn close_after_refusal(&mut self, ctx: &mut Router, id: ConnId) {
         self.end_session(ctx, id);
         let deadline = ctx.now.mono + ctx.config.timeouts.refused_close;
         let Some(conn) = self.map.get_mut(&id).filter(|c| c.state != ConnState::Closing) else { return };

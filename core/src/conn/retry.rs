@@ -3,13 +3,14 @@
 //! Unacknowledged RECVs are kept in memory with their connection, so the shard that holds the socket handles a RECVACK
 //! without involving other shards.
 
-use super::Conns;
-use crate::ctx::{Ctx, RunKey, Timer};
+use super::deleted_ids::DeletedIds;
+use super::limits;
+use super::{ConnRun, ConnTimer, Conns};
+use crate::ctx::{Ctx, TimerState};
 use crate::ids::channel::base_id;
 use crate::ids::{ChannelKey, ConnId};
-use crate::limits;
 use crate::map::BTreeSet;
-use crate::mutants::Mutant;
+use crate::router::Router;
 use crate::shard_msg::{Delivery, ShardRequest};
 use crate::tables::Command;
 use crate::tables::user::UserCommand;
@@ -45,20 +46,16 @@ pub(super) struct UnackedRecvs {
 ///
 /// It also schedules retries of failed *catch-up reads*. These are log reads for a *lagging* connection, whose client
 /// reads too slowly (see `lagging.rs`).
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct RetryScheduler {
     /// Connections ordered by the time of their next check.
     queue: BTreeSet<(Instant, ConnId)>,
-    timer_at: Instant,
+    timer: TimerState,
     /// Total payload size of all unacknowledged RECVs. A shared payload counts once per connection.
     pub bytes: usize,
 }
 
 impl RetryScheduler {
-    pub const fn new() -> Self {
-        Self { queue: BTreeSet::new(), timer_at: Instant::NEVER, bytes: 0 }
-    }
-
     /// Starts tracking a RECV that is about to be written, so that it can be resent. If the number or the total size of
     /// the connection's unacknowledged RECVs is at its limit, the RECV is not tracked and is never resent (semantics
     /// 5.7.4).
@@ -80,7 +77,7 @@ impl RetryScheduler {
         if unacked.count() >= limits::UNACKED_MAX
             || unacked.bytes as usize + bytes > fair_share.min(limits::UNACKED_BYTES_MAX)
         {
-            ctx.counters.untracked_recvs += 1;
+            ctx.counters.conn.untracked_recvs += 1;
             return;
         }
         let due = ctx.now.mono + limits::RECV_RETRY_INTERVAL;
@@ -95,9 +92,7 @@ impl RetryScheduler {
     /// Schedules a check of the connection at `at`. The check resends its due RECVs and retries a failed catch-up read.
     pub fn schedule(&mut self, ctx: &mut Ctx, id: ConnId, at: Instant) {
         self.queue.insert((at, id));
-        if at < self.timer_at {
-            ctx.arm(Timer::RecvRetry, &mut self.timer_at, at);
-        }
+        ctx.arm_by(ConnTimer::RecvRetry, &mut self.timer, at);
     }
 
     /// Drops all unacknowledged RECVs of a connection.
@@ -138,12 +133,12 @@ impl UnackedRecvs {
     ///
     /// Drops RECVs whose message has expired or is deleted, and RECVs that have reached the retry limit. After the
     /// retry limit, the client gets the message only by fetching it from the server.
-    fn poll_due(&mut self, ctx: &Ctx, total_bytes: &mut usize) -> Option<Arc<Delivery>> {
+    fn poll_due(&mut self, ctx: &Ctx, deleted_ids: &DeletedIds, total_bytes: &mut usize) -> Option<Arc<Delivery>> {
         let now = ctx.now;
         loop {
             let entry = self.entries.front_mut().filter(|entry| entry.due <= now.mono)?;
             let record = &entry.delivery.record;
-            let is_gone = ctx.age_clock().has_expired(record) || ctx.is_deleted(record);
+            let is_gone = ctx.age_clock().has_expired(record) || deleted_ids.contains(record);
             if entry.retries < limits::RECV_RETRIES_MAX && !is_gone {
                 entry.retries += 1;
                 entry.due = now.mono + limits::RECV_RETRY_INTERVAL;
@@ -159,10 +154,7 @@ impl UnackedRecvs {
 impl Conns {
     /// Handles a RECVACK: stops retrying the message. For a command message (one with the `sync_once` flag), may also
     /// record the acknowledgment in the user's slot.
-    pub(super) fn on_recv_ack(&mut self, ctx: &mut Ctx, id: ConnId, message_id: i64) {
-        if ctx.has_mutant(Mutant::RecvackIgnored) {
-            return;
-        }
+    pub(super) fn on_recv_ack(&mut self, ctx: &mut Router, id: ConnId, message_id: i64) {
         let Some(conn) = self.map.get_mut(&id) else { return };
         let acked =
             conn.unacked.position(message_id).and_then(|index| conn.unacked.remove(index, &mut self.retries.bytes));
@@ -192,12 +184,12 @@ impl Conns {
     ///
     /// Returns the amount of work done, which counts toward the budget of the current event loop iteration. This is the
     /// number of resent RECVs, but at least 1 per connection checked.
-    pub fn on_retry_timer(&mut self, ctx: &mut Ctx) -> usize {
-        ctx.arm(Timer::RecvRetry, &mut self.retries.timer_at, Instant::NEVER);
+    pub fn on_retry_timer(&mut self, ctx: &mut Router) -> usize {
+        ctx.arm(ConnTimer::RecvRetry, &mut self.retries.timer, Instant::NEVER);
         let mut handled = 0;
         while let Some((_, id)) = self.retries.queue.first().copied().filter(|(due, _)| *due <= ctx.now.mono) {
             if handled >= ctx.config.page_sizes.drain as usize {
-                ctx.run_queue.push_back(RunKey::RecvRetry);
+                ctx.run_queue.push_back(ConnRun::RecvRetry);
                 return handled;
             }
             self.retries.queue.pop_first();
@@ -205,17 +197,14 @@ impl Conns {
             // The entry may also have been scheduled to retry a failed catch-up read.
             self.catch_up(ctx, id);
         }
-        if ctx.has_mutant(Mutant::RecvRetryTimerNotArmed) && self.retries.queue.len() == 1 {
-            return handled;
-        }
         let next = self.retries.queue.first().map_or(Instant::NEVER, |(due, _)| *due);
-        ctx.arm(Timer::RecvRetry, &mut self.retries.timer_at, next);
+        ctx.arm(ConnTimer::RecvRetry, &mut self.retries.timer, next);
         handled
     }
 
     /// Resends the due RECVs of one connection and returns their number. Each call resends a limited number of bytes,
     /// so that the retries alone do not make the connection lag.
-    fn resend_due(&mut self, ctx: &mut Ctx, id: ConnId) -> usize {
+    fn resend_due(&mut self, ctx: &mut Router, id: ConnId) -> usize {
         let (now, mut count, mut bytes) = (ctx.now.mono, 0, 0);
         while let Some(conn) = self.map.get_mut(&id) {
             // One large RECV can make a connection lag briefly although its client is reading. Postpone the retries by
@@ -226,7 +215,7 @@ impl Conns {
             if !conn.lagging
                 && bytes <= ctx.config.outbound_lagging / 8
                 && !conn.lag.as_ref().is_some_and(|lag| lag.is_awaiting_page())
-                && let Some(delivery) = conn.unacked.poll_due(ctx, &mut self.retries.bytes)
+                && let Some(delivery) = conn.unacked.poll_due(ctx, &self.deleted_ids, &mut self.retries.bytes)
             {
                 count += 1;
                 bytes += delivery.size() as usize;

@@ -6,17 +6,17 @@
 //! login is accepted, and caches it. When the flag changes, the cached copy is invalidated, and the next SEND requests
 //! the flag again from the leader of the user's slot.
 //!
-//! In a cluster, the cached flag may be used only while this shard holds a *lease*, a time-limited permission from the
-//! node of that leader (`ctx/lease.rs`). These rules also apply to a kicked connection, which can still send although
-//! that leader no longer tracks it.
+//! The cached flag may be used only while this shard holds a *lease*, a time-limited permission from the node of that
+//! leader (`router/lease.rs`). These rules also apply to a kicked connection, which can still send although that leader
+//! no longer tracks it.
 
-use super::Conns;
 use super::chain::{StageResult, run_chain};
-use crate::ctx::{Ctx, RunKey, ack_unstored};
+use super::limits;
+use super::{ConnRun, Conns};
+use crate::ctx::{Ctx, Queue};
 use crate::ids::{ConnId, ShardAddr};
-use crate::limits;
 use crate::map::BTreeMap;
-use crate::mutants::Mutant;
+use crate::router::{Router, ack_unstored};
 use crate::shard_msg::{SendEvent, ShardRequest, WorkClass};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -25,7 +25,7 @@ use wukong_proto::{ReasonCode, Text};
 /// A connection's cached copy of its user's send ban.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CachedSendBan {
-    /// The value of [`Ctx::contact_version`] when the ban was requested. The cached ban is stale if the version has
+    /// The value of [`Router::contact_version`] when the ban was requested. The cached ban is stale if the version has
     /// changed since.
     cache_version: u32,
     /// Whether the user has a send ban. `None` if unknown.
@@ -34,29 +34,22 @@ pub(super) struct CachedSendBan {
 
 impl CachedSendBan {
     /// Returns an empty cache entry for a request that is about to be sent.
-    pub fn pending(ctx: &Ctx, uid: &Text) -> Self {
+    pub fn pending(ctx: &Router, uid: &Text) -> Self {
         Self { cache_version: ctx.contact_version(uid), banned: None }
     }
 
     /// Returns whether the user has a send ban, or `None` if the SEND must wait for a lookup or a lease. When that wait
     /// ends, `Conns::run_sends` retries the connection's queued SENDs.
-    fn get(&mut self, ctx: &mut Ctx, id: ConnId, uid: &Text) -> Option<bool> {
+    fn get(&mut self, ctx: &mut Router, id: ConnId, uid: &Text) -> Option<bool> {
         let cached = self.banned.filter(|_| self.cache_version == ctx.contact_version(uid));
-        let cached = ctx.mutate(Mutant::SendBanStale, cached, self.banned);
-        if cached.is_some() && ctx.config.is_standalone() {
-            return cached;
-        }
         let leader = ctx.leader_for_key(uid);
-        if ctx.has_mutant(Mutant::RemoteSendBanDelayed) && self.banned.is_some() && !ctx.is_local(leader.shard) {
-            return self.banned;
-        }
         let lease_valid = ctx.check_lease(leader.shard.node());
         if cached.is_none() && leader.shard != ShardAddr::NONE {
             *self = Self::pending(ctx, uid);
-            ctx.counters.send_ban_lookups += 1;
+            ctx.counters.conn.send_ban_lookups += 1;
             ctx.send_to_leader(leader, ShardRequest::SendBan { reply_to: ctx.local_address(id), uid: uid.clone() });
         } else if !lease_valid {
-            ctx.wait_for_lease(RunKey::Sends(id));
+            ctx.wait_for_lease(ConnRun::Sends(id));
         }
         cached.filter(|_| lease_valid)
     }
@@ -113,11 +106,9 @@ impl Conns {
 
     /// Forwards a SEND, or queues it if it must wait or if earlier SENDs of its connection are waiting. If the shard's
     /// queues are full, rejects the SEND instead of queuing it.
-    pub(super) fn send(&mut self, ctx: &mut Ctx, mut ban: CachedSendBan, event: Box<SendEvent>) {
+    pub(super) fn send(&mut self, ctx: &mut Router, mut ban: CachedSendBan, event: Box<SendEvent>) {
         let id = event.conn.id;
-        if !ctx.config.is_standalone() {
-            self.origins.record(event.message_id, id);
-        }
+        self.origins.record(event.message_id, id);
         let blocked = if self.send_queues.queues.contains_key(&id) {
             Some(event)
         } else {
@@ -125,8 +116,9 @@ impl Conns {
         };
         let Some(event) = blocked else { return };
         let queue = self.send_queues.queues.entry(id).or_insert(SendQueue { ban, events: VecDeque::new() });
+        ctx.record_queue(Queue::SendBytes, self.send_queues.bytes, None);
         if self.send_queues.bytes >= limits::SENDS_BUFFERED_BYTES_MAX {
-            ctx.counters.queue_refusals += 1;
+            ctx.counters.overload.queue_refusals += 1;
             return ack_unstored(ctx, &event, ReasonCode::RATE_LIMIT);
         }
         self.send_queues.bytes += event.size();
@@ -137,7 +129,7 @@ impl Conns {
     /// caller.
     fn try_forward(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut Router,
         ban: &mut CachedSendBan,
         mut event: Box<SendEvent>,
     ) -> Option<Box<SendEvent>> {
@@ -149,7 +141,7 @@ impl Conns {
                 if let Some(conn) = self.map.get_mut(&id) {
                     conn.waits_for_credit = true;
                 }
-                ctx.wait_for_credit(to, WorkClass::Route, RunKey::Sends(id));
+                ctx.wait_for_credit(to, WorkClass::Route, ConnRun::Sends(id));
                 return Some(event);
             }
             StageResult::Reject(reason) => ack_unstored(ctx, &event, reason),
@@ -159,12 +151,12 @@ impl Conns {
     }
 
     /// Retries the queued SENDs of a connection in order. Returns the number of SENDs that left the queue.
-    pub fn run_sends(&mut self, ctx: &mut Ctx, id: ConnId) -> usize {
+    pub fn run_sends(&mut self, ctx: &mut Router, id: ConnId) -> usize {
         let Some(mut queue) = self.send_queues.queues.remove(&id) else { return 0 };
         if let Some(conn) = self.map.get_mut(&id) {
             conn.send_ban = queue.ban;
             if core::mem::take(&mut conn.waits_for_credit) {
-                ctx.run_queue.push_back(RunKey::Conn(id));
+                ctx.run_queue.push_back(ConnRun::Input(id));
             }
         }
         let mut handled = 0;
@@ -179,9 +171,6 @@ impl Conns {
             }
             self.send_queues.bytes -= size;
             handled += 1;
-            if ctx.has_mutant(Mutant::UserQueueStalls) {
-                break;
-            }
         }
         if !queue.events.is_empty() {
             self.send_queues.queues.insert(id, queue);
@@ -191,7 +180,7 @@ impl Conns {
 
     /// Handles the response to a send ban lookup. `banned` is `None` if the lookup failed. In that case, the SEND that
     /// caused the lookup is rejected.
-    pub fn on_send_ban(&mut self, ctx: &mut Ctx, id: ConnId, banned: Option<bool>) {
+    pub fn on_send_ban(&mut self, ctx: &mut Router, id: ConnId, banned: Option<bool>) {
         let Some(queue) = self.send_queues.queues.get_mut(&id) else { return };
         queue.ban.banned = banned;
         if let Some(event) = queue.events.pop_front_if(|_| banned.is_none()) {
@@ -199,6 +188,6 @@ impl Conns {
             ctx.on_unforwarded_send_failed(&event);
             ack_unstored(ctx, &event, ReasonCode::SYSTEM_ERROR);
         }
-        ctx.run_queue.push_back(RunKey::Sends(id));
+        ctx.run_queue.push_back(ConnRun::Sends(id));
     }
 }

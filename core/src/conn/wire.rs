@@ -5,13 +5,13 @@
 //! 3.1.6). A *document* is one JSON-RPC request, notification or response. The `put_*` methods encode a frame in the
 //! connection's protocol and queue it for writing.
 
+use super::limits;
 use super::{ConnState, Conns};
-use crate::ctx::Ctx;
 use crate::error::CloseReason;
 use crate::ids::ConnId;
 use crate::input::Transport;
-use crate::limits;
 use crate::observation::Observation;
+use crate::router::Router;
 use alloc::boxed::Box;
 use bytes::Bytes;
 use core::fmt::Display;
@@ -165,8 +165,8 @@ impl ConnDecoder {
 
 impl Conns {
     /// Handles a JSON-RPC document that requires no action. Before CONNECT, such a document is a protocol violation.
-    pub(super) fn on_ignored(&mut self, ctx: &mut Ctx, id: ConnId) {
-        ctx.counters.frames_ignored += 1;
+    pub(super) fn on_ignored(&mut self, ctx: &mut Router, id: ConnId) {
+        ctx.counters.conn.frames_ignored += 1;
         if self.map.get(&id).is_some_and(|c| c.state == ConnState::AwaitConnect) {
             self.close_for_violation(ctx, id);
         }
@@ -177,13 +177,13 @@ impl Conns {
     ///
     /// The connection is closed if it has not sent CONNECT yet. A plain TCP connection is always closed, because the
     /// start of the next document cannot be found in the byte stream.
-    pub(super) fn on_request_error(&mut self, ctx: &mut Ctx, id: ConnId, error: &RequestError) {
+    pub(super) fn on_request_error(&mut self, ctx: &mut Router, id: ConnId, error: &RequestError) {
         let Some(conn) = self.map.get(&id) else {
             return;
         };
         let awaits_connect = conn.state == ConnState::AwaitConnect;
         let should_close = awaits_connect || conn.transport == Transport::Tcp;
-        ctx.counters.frames_ignored += 1;
+        ctx.counters.conn.frames_ignored += 1;
         if !awaits_connect || !error.id.is_empty() {
             self.put_error(ctx, id, &error.id, 0, &error.kind);
         }
@@ -194,49 +194,49 @@ impl Conns {
 
     /// Closes a connection that sent a frame that is not allowed in its current state. A JSON-RPC request gets an error
     /// response first.
-    pub(super) fn on_unexpected_frame(&mut self, ctx: &mut Ctx, id: ConnId, request_id: &Text) {
+    pub(super) fn on_unexpected_frame(&mut self, ctx: &mut Router, id: ConnId, request_id: &Text) {
         if !request_id.is_empty() {
             self.put_error(ctx, id, request_id, 0, &"send exactly one connect, as the first request");
         }
         self.close_for_violation(ctx, id);
     }
 
-    fn close_for_violation(&mut self, ctx: &mut Ctx, id: ConnId) {
+    fn close_for_violation(&mut self, ctx: &mut Router, id: ConnId) {
         if self.map.get(&id).is_some_and(|c| c.state == ConnState::AwaitConnect) {
             ctx.observe(Observation::InvalidHandshake {
                 conn: id,
                 description: "the first frame is not a valid CONNECT",
             });
         }
-        ctx.counters.violations += 1;
+        ctx.counters.conn.violations += 1;
         self.close(ctx, id, CloseReason::Violation);
     }
 
     /// Queues a JSON-RPC error response and returns its length in bytes. `code` is a reason code, or 0 if none applies.
-    fn put_error(&mut self, ctx: &mut Ctx, id: ConnId, request_id: &Text, code: i64, message: &dyn Display) -> u64 {
+    fn put_error(&mut self, ctx: &mut Router, id: ConnId, request_id: &Text, code: i64, message: &dyn Display) -> u64 {
         self.put(ctx, id, |out| jsonrpc::put_error(request_id, code, message, out))
     }
 
     /// Encodes and queues a frame whose encoding cannot fail. Returns its length in bytes.
-    fn put(&mut self, ctx: &mut Ctx, id: ConnId, write: impl FnOnce(&mut bytes::BytesMut)) -> u64 {
+    fn put(&mut self, ctx: &mut Router, id: ConnId, write: impl FnOnce(&mut bytes::BytesMut)) -> u64 {
         self.encode(ctx, id, |out| {
             write(out);
             Ok::<(), ()>(())
         })
     }
 
-    pub(super) fn put_conn_ack(&mut self, ctx: &mut Ctx, id: ConnId, ack: &ConnAck) {
+    pub(super) fn put_conn_ack(&mut self, ctx: &mut Router, id: ConnId, ack: &ConnAck) {
         let Some(conn) = self.map.get_mut(&id) else {
             return;
         };
         let version = conn.version;
         let ConnDecoder::Json(json) = &mut conn.decoder else {
-            ctx.frame_bytes.connack_bytes +=
+            ctx.counters.conn.connack_bytes +=
                 self.encode(ctx, id, |out| wukong_proto::encode_conn_ack(ack, version, out));
             return;
         };
         let request_id = core::mem::take(&mut json.connect_request_id);
-        ctx.frame_bytes.connack_bytes += if ack.reason == ReasonCode::SUCCESS {
+        ctx.counters.conn.connack_bytes += if ack.reason == ReasonCode::SUCCESS {
             self.put(ctx, id, |out| jsonrpc::put_conn_ack(&request_id, ack, out))
         } else {
             self.put_error(ctx, id, &request_id, ack.reason.0.into(), &reason_message(ack.reason))
@@ -244,32 +244,32 @@ impl Conns {
     }
 
     /// Writes a SENDACK. On a JSON-RPC connection, `ack.client_msg_no` must hold the request ID.
-    pub(super) fn put_send_ack(&mut self, ctx: &mut Ctx, id: ConnId, ack: &SendAck, format: WireFormat) {
-        ctx.frame_bytes.sendack_bytes += match format {
+    pub(super) fn put_send_ack(&mut self, ctx: &mut Router, id: ConnId, ack: &SendAck, format: WireFormat) {
+        ctx.counters.conn.sendack_bytes += match format {
             WireFormat::Binary(version) => self.encode(ctx, id, |out| wukong_proto::encode_send_ack(ack, version, out)),
             WireFormat::Json(_) => self.put(ctx, id, |out| jsonrpc::put_send_ack(&ack.client_msg_no, ack, out)),
         };
     }
 
-    pub(super) fn put_pong(&mut self, ctx: &mut Ctx, id: ConnId, request_id: &Text) {
+    pub(super) fn put_pong(&mut self, ctx: &mut Router, id: ConnId, request_id: &Text) {
         // An empty ID means the binary protocol. A binary PING has no request ID, and the JSON-RPC decoder ignores a
         // ping without an ID.
-        ctx.frame_bytes.pong_bytes += if request_id.is_empty() {
+        ctx.counters.conn.pong_bytes += if request_id.is_empty() {
             self.put(ctx, id, wukong_proto::encode_pong)
         } else {
             self.put(ctx, id, |out| jsonrpc::put_pong(request_id, out))
         };
     }
 
-    pub(super) fn put_recv(&mut self, ctx: &mut Ctx, id: ConnId, recv: &Recv, format: WireFormat) {
-        ctx.frame_bytes.recv_bytes += match format {
+    pub(super) fn put_recv(&mut self, ctx: &mut Router, id: ConnId, recv: &Recv, format: WireFormat) {
+        ctx.counters.conn.recv_bytes += match format {
             WireFormat::Binary(version) => self.encode(ctx, id, |out| wukong_proto::encode_recv(recv, version, out)),
             WireFormat::Json(payload_format) => self.put(ctx, id, |out| jsonrpc::put_recv(recv, payload_format, out)),
         };
     }
 
     /// Writes an EVENT. Skips binary clients below version 5, which fail on unknown frame types (wire-protocol 8.8).
-    pub(super) fn put_event(&mut self, ctx: &mut Ctx, id: ConnId, event: &Event) {
+    pub(super) fn put_event(&mut self, ctx: &mut Router, id: ConnId, event: &Event) {
         let Some(format) = self.map.get(&id).map(|c| c.wire_format()) else {
             return;
         };
@@ -278,10 +278,10 @@ impl Conns {
             WireFormat::Binary(_) => self.encode(ctx, id, |out| wukong_proto::encode_event(event, out)),
             WireFormat::Json(_) => self.put(ctx, id, |out| jsonrpc::put_event(event, out)),
         };
-        ctx.counters.events_sent += 1;
+        ctx.counters.conn.events_sent += 1;
     }
 
-    pub(super) fn put_disconnect(&mut self, ctx: &mut Ctx, id: ConnId, disconnect: &Disconnect, format: WireFormat) {
+    pub(super) fn put_disconnect(&mut self, ctx: &mut Router, id: ConnId, disconnect: &Disconnect, format: WireFormat) {
         match format {
             WireFormat::Binary(_) => self.encode(ctx, id, |out| wukong_proto::encode_disconnect(disconnect, out)),
             WireFormat::Json(_) => self.put(ctx, id, |out| jsonrpc::put_disconnect(disconnect, out)),

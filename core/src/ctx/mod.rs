@@ -1,52 +1,38 @@
-//! [`Ctx`], the state shared by all state machines of a shard: the output queue, the current write batch, storage
-//! operations in flight, timers, routes and flow control for shard messages.
+//! [`Ctx`], the state shared by all state machines of a shard: the configuration, the clocks, the output queue, the
+//! current write batch, storage operations in flight, timers and metrics. `router/` adds messaging between shards.
 //!
 //! The *state machines* are the parts of a shard, such as its connections, channels, slots and hook feeds. They do no
 //! I/O themselves. They queue outputs, which the *driver* (the runtime or the simulator) executes. A *turn* is one
 //! iteration of the shard's event loop. A *persist* is a write to the store, and a *load* is a read.
 
-mod deleted_ids;
-mod forwards;
-mod gaps;
-mod inbound_requests;
-mod lease;
-mod messaging;
-mod orphans;
-mod outbound_requests;
-pub mod rate_limit;
-mod remote;
+mod counters;
+pub mod limits;
+mod pools;
 mod time;
 mod timeline;
 mod waiters;
 
-pub(crate) use messaging::ack_unstored;
+pub use counters::Counters;
+pub use pools::{Handler, Queue};
+pub use time::TimerState;
 pub use waiters::{LoadWaiter, PersistWaiter, RunKey, RunQueue, Timer};
 
 use crate::api::hooks::HookCall;
 use crate::clock::NodeClock;
 use crate::config::{BootInfo, ShardConfig, TimerKind};
-use crate::counters::Counters;
 use crate::error::StoreFault;
-use crate::histograms::{FrameBytes, Histograms};
-use crate::ids::{
-    Address, ChannelKey, ConnId, HookId, Incarnation, NodeId, OpId, PeerProcess, SlotId, SlotLeader, StoreId, slot_of,
-};
+use crate::histograms::Histograms;
+use crate::ids::{Address, HookId, Incarnation, OpId, ShardId, StoreId};
 use crate::ids::{Feed, ShardAddr};
 use crate::input::Completion;
-use crate::limits;
-use crate::link::shard_msg::ShardLinks;
-use crate::link::{self, Group, Item, Links};
-use crate::map::{BTreeMap, BTreeSet, Map, hasher};
-use crate::mutants::Mutant;
+use crate::link::Group;
+use crate::map::{BTreeSet, Map, hasher};
 use crate::observation::Observation;
 use crate::output::{Effect, Output, PersistClass};
 use crate::raft::config::Replica;
-use crate::raft::group::{Bounds, GroupConfig, Mode, Report, Timing};
-use crate::raft::message::Envelope;
+use crate::raft::group::{Bounds, GroupConfig, Mode, Timing};
 use crate::rng::RngStream;
-use crate::route::{Route, Routes};
-use crate::shard_msg::{Delivery, OfflineRecipients, ShardMsg};
-use crate::store::rows::Assignment;
+use crate::shard_msg::Delivery;
 use crate::store::{Load, Query, QueryResult, WriteBatch};
 use crate::time::{Instant, Now, WallTime};
 use crate::timeline::Timeline;
@@ -80,32 +66,20 @@ pub enum OpResult {
     Unmatched,
 }
 
-/// Tracks the channels that have pushed messages to their recipients, but have not committed the hook tasks for those
-/// messages yet (see `channel/hook_tasks.rs`). A *hook task* is a slot row that lists the events that are pending for a
-/// *feed*, which is one kind of event for one hook receiver.
+/// The push state that the channels and the API calls of a shard share.
 ///
-/// The struct also tracks *pushes without a channel*. An API call sends such a push directly to a list of users. The
-/// push carries a command message (`sync_once`) that is not stored.
+/// An API call can send a *push without a channel* directly to a list of users. The push carries a command message
+/// (`sync_once`) that is not stored.
 #[derive(Clone, Debug, Default)]
-pub struct HookSources {
-    /// Indexes of the channels that delay their hook tasks, so that one task can cover several stored messages.
-    pub batching: Vec<u32>,
-    /// Indexes of the channels whose hook tasks are ready to be proposed to their slot's Raft group.
-    pub ready: Vec<u32>,
-    /// In standalone mode, the pushes without a channel that are in flight, by message ID. Each value holds the number
-    /// of shards that have not accepted the push yet, and the offline recipients reported so far.
-    pub without_channel: BTreeMap<u64, (usize, Option<Box<OfflineRecipients>>)>,
-    /// In a cluster, pushes without a channel that have not been sent yet, with their recipients.
-    pub unsent_pushes: VecDeque<(Vec<Text>, Arc<Delivery>)>,
-    /// Total size of `unsent_pushes` in bytes.
-    pub unsent_push_bytes: usize,
-    /// Feeds whose last hook call failed. Channels do not cache recent messages for these feeds, because the feeds are
-    /// unlikely to read new messages soon.
-    pub failing_feeds: Vec<Feed>,
+pub struct SharedPushes {
+    /// Pushes without a channel that have not been sent yet, with their recipients.
+    pub unsent: VecDeque<(Vec<Text>, Arc<Delivery>)>,
+    /// Total size of `unsent` in bytes.
+    pub unsent_bytes: usize,
     last_attempt_id: u64,
 }
 
-impl HookSources {
+impl SharedPushes {
     /// Returns a new ID for a push or a log read. IDs are unique within the shard, so a late response cannot match a
     /// newer request.
     pub const fn next_attempt_id(&mut self) -> u64 {
@@ -114,7 +88,7 @@ impl HookSources {
     }
 }
 
-/// The shared state of a shard. State machines use it to send messages, access the store, set timers and emit outputs.
+/// The shared state of a shard. State machines use it to access the store, set timers and emit outputs.
 #[derive(Clone, Debug)]
 pub struct Ctx {
     pub config: ShardConfig,
@@ -123,12 +97,6 @@ pub struct Ctx {
     /// Incarnation of this process.
     pub incarnation: Incarnation,
     me: ShardAddr,
-    /// The known leader of each slot.
-    pub routes: Routes,
-    forwards: forwards::Forwards,
-    gaps: gaps::SendGaps,
-    pub outbound_requests: outbound_requests::OutboundRequests,
-    pub inbound_requests: inbound_requests::InboundRequests,
     /// The time of the input that is being handled. `now.wall` is the node's wall clock, not the system clock.
     pub now: Now,
     /// The reading of the system clock for the input that is being handled.
@@ -136,52 +104,25 @@ pub struct Ctx {
     /// The node's clocks, as the clock monitor on shard 0 has decided.
     pub clock: NodeClock,
     pub counters: Counters,
-    pub frame_bytes: FrameBytes,
     pub histograms: Histograms,
+    pub pools: pools::Pools,
     pub timeline: Timeline,
     /// Whether a fatal storage error has stopped the shard. A halted shard emits no outputs except observations, which
     /// only report what has happened.
     pub halted: bool,
     /// Whether disk space is low. New writes are rejected while this is `true`.
     pub space_low: bool,
-    /// Value of `counters.persisted_bytes` when disk space became low.
+    /// Value of `counters.store.persisted_bytes` when disk space became low.
     persisted_at_low_space: u64,
-    /// Sorted uids of the system accounts, without the built-in one. `None` until received from the leader of slot 0.
-    pub system_uids: Option<Arc<[Text]>>,
-    /// The deleted messages that must not be written to clients.
-    pub deleted_ids: deleted_ids::DeletedIds,
-    /// The leader of slot 0 that sent `system_uids`, and its epoch.
-    pub system_uids_source: Route,
-    leases: lease::Leases,
-    /// The versions behind [`Self::contact_version`]. Users whose uids hash to the same bucket share one version.
-    contact_versions: Vec<u32>,
-    /// Messages from this shard to itself. They do not pass through the driver.
-    pub loopback: VecDeque<ShardMsg>,
     pub run_queue: RunQueue,
-    /// Links to other nodes for Raft traffic.
-    pub links: Links,
-    /// Links to other nodes for shard messages.
-    pub shard_links: ShardLinks,
-    /// Deadline for returning pending credit to remote shards. `NEVER` if there is none.
-    credit_flush_at: Instant,
-    /// Number of local shard messages since the last one that was encoded and decoded to test the codec.
-    msgs_since_codec_check: u32,
-    /// Peer processes whose link was reset and has not reopened yet. Each has a deadline, until which
-    /// [`Self::is_running`] still returns `true` for it.
-    pub reconnecting_peers: BTreeMap<NodeId, (PeerProcess, Instant)>,
-    /// Reusable buffer for the items of a received peer frame.
-    pub link_items: Vec<Item>,
-    /// Reusable buffer for the outputs of the links.
-    link_out: Vec<link::Output>,
     /// Reusable buffer for the outputs of the Raft group that is being stepped.
     pub raft_out: VecDeque<crate::raft::group::Output>,
     /// Source of election timeout jitter.
     jitter: RngStream,
-    /// Connections with frames to flush.
-    pub dirty_conns: Vec<ConnId>,
-    /// Indexes of the channels with SENDs to append at the end of the turn.
-    pub flush_channels: Vec<u32>,
-    pub hook_sources: HookSources,
+    pub pushes: SharedPushes,
+    /// Feeds whose last hook call failed. Channels do not cache recent messages for these feeds, because the feeds are
+    /// unlikely to read new messages soon.
+    pub failing_feeds: Vec<Feed>,
     last_hook_id: u64,
     /// Outputs that the driver has not polled yet.
     out: VecDeque<Output>,
@@ -207,54 +148,30 @@ pub struct Ctx {
     pub ready_bytes: usize,
     next_op: u64,
     timers: BTreeSet<(Instant, Timer)>,
-    credit_windows: messaging::CreditWindows,
 }
 
 impl Ctx {
     pub fn new(config: ShardConfig, boot: BootInfo, now: Now, hash_seed: u64, jitter: RngStream) -> Self {
-        let addr = ShardAddr::new(config.node, boot.incarnation, config.shard);
-        let me = Replica { node: config.node, store: boot.store };
-        let links = Links::new(me, boot.incarnation, config.cluster, config.shards, config.shard)
-            .with_pause_bytes(config.link_pause_bytes);
-        let mut ctx = Self {
-            shard_links: ShardLinks::new(addr, config.shards, config.fragment_bytes_max),
-            credit_flush_at: Instant::NEVER,
-            msgs_since_codec_check: 0,
-            reconnecting_peers: BTreeMap::new(),
-            me: addr,
-            forwards: forwards::Forwards::new(config.slots, hash_seed),
-            gaps: gaps::SendGaps::default(),
-            routes: Routes::new(&config, addr),
+        Self {
+            me: ShardAddr::new(config.node, boot.incarnation, config.shard),
             config,
             store: boot.store,
             incarnation: boot.incarnation,
             now,
-            outbound_requests: outbound_requests::OutboundRequests::default(),
-            inbound_requests: inbound_requests::InboundRequests::default(),
             system_wall: now.wall,
             clock: NodeClock::default(),
             counters: Counters::default(),
-            frame_bytes: FrameBytes::default(),
             histograms: Histograms::default(),
+            pools: pools::Pools::default(),
             timeline: Timeline::default(),
             halted: false,
             space_low: false,
             persisted_at_low_space: 0,
-            system_uids: None,
-            deleted_ids: deleted_ids::DeletedIds::default(),
-            system_uids_source: Route::default(),
-            leases: lease::Leases::default(),
-            contact_versions: alloc::vec![0; limits::CONTACT_CACHE_VERSION_BUCKETS],
-            loopback: VecDeque::new(),
             run_queue: RunQueue::default(),
-            links,
-            link_items: Vec::new(),
-            link_out: Vec::new(),
             raft_out: VecDeque::new(),
             jitter,
-            dirty_conns: Vec::new(),
-            flush_channels: Vec::new(),
-            hook_sources: HookSources::default(),
+            pushes: SharedPushes::default(),
+            failing_feeds: Vec::new(),
             last_hook_id: 0,
             out: VecDeque::new(),
             batch: WriteBatch::new(),
@@ -269,27 +186,7 @@ impl Ctx {
             ready_bytes: 0,
             next_op: 1,
             timers: BTreeSet::new(),
-            credit_windows: Vec::new(),
-        };
-        ctx.open_credit_windows(ctx.local_shards());
-        ctx
-    }
-
-    /// Returns whether `mutant` is enabled. See [`crate::mutants`].
-    #[inline]
-    #[must_use]
-    #[allow(clippy::missing_const_for_fn, unused_variables, clippy::unused_self)]
-    pub fn has_mutant(&self, mutant: Mutant) -> bool {
-        #[cfg(feature = "mutants")]
-        return self.config.mutant == Some(mutant);
-        #[cfg(not(feature = "mutants"))]
-        false
-    }
-
-    /// Returns `mutated` if `mutant` is enabled, and `correct` otherwise. See [`crate::mutants`].
-    #[inline]
-    pub fn mutate<T>(&self, mutant: Mutant, correct: T, mutated: T) -> T {
-        if self.has_mutant(mutant) { mutated } else { correct }
+        }
     }
 
     /// Returns the address of this shard.
@@ -302,50 +199,16 @@ impl Ctx {
         Address { shard: self.me, id }
     }
 
-    /// Returns the slot that `key` hashes to, and its known leader.
-    pub fn leader_for_key(&self, key: impl AsRef<[u8]>) -> SlotLeader {
-        self.slot_leader(slot_of(key, self.config.slots))
+    /// Returns whether `shard` is in this process. Messages to a local shard are never lost. `wait_for_credit` may be
+    /// used only for a local shard.
+    pub const fn is_local(&self, shard: ShardAddr) -> bool {
+        self.me.is_same_process(shard)
     }
 
-    /// Returns the known leader of `slot`. The shard is `ShardAddr::NONE` if no leader is known.
-    pub fn slot_leader(&self, slot: SlotId) -> SlotLeader {
-        SlotLeader { slot, shard: self.routes.get(slot).leader }
-    }
-
-    // ---- cached user data from other shards
-
-    /// Returns whether `uid` is the built-in system user or a system account (semantics 1.11).
-    pub fn is_system_uid(&self, uid: &str) -> bool {
-        let is_listed = |uids: &[Text]| uids.binary_search_by(|u| (**u).cmp(uid)).is_ok();
-        uid == crate::ids::channel::SYSTEM_UID
-            || self.system_uids.as_deref().is_some_and(is_listed)
-            || is_listed(&self.config.hooks.system_uids)
-    }
-
-    const fn contact_bucket(hash: u32) -> usize {
-        hash as usize % limits::CONTACT_CACHE_VERSION_BUCKETS
-    }
-
-    /// Returns the version of the cached data about `uid`. That data is the user's send ban and the results of *contact
-    /// checks*, which test a sender against the user's deny list and allow list.
-    ///
-    /// The version changes when the user's stored record, deny list or allow list changes, or when an invalidation may
-    /// have been missed. Data that was requested under another version is stale.
-    pub fn contact_version(&self, uid: &str) -> u32 {
-        let changes = self.contact_versions[Self::contact_bucket(crc32fast::hash(uid.as_bytes()))];
-        if self.config.is_standalone() {
-            changes
-        } else {
-            // A change of the slot's leader also changes the version, because invalidations may have been lost.
-            changes.wrapping_add(self.routes.version(self.leader_for_key(uid).slot))
-        }
-    }
-
-    /// Invalidates the cached data about `uid` after the user's stored record, deny list or allow list has changed. See
-    /// [`Self::contact_version`].
-    pub fn invalidate_contacts(&mut self, uid: &str) {
-        let version = &mut self.contact_versions[Self::contact_bucket(crc32fast::hash(uid.as_bytes()))];
-        *version = version.wrapping_add(1);
+    /// Returns the shards of this process, including this one.
+    pub fn local_shards(&self) -> impl Iterator<Item = ShardAddr> + use<> {
+        let me = self.me;
+        (0..self.config.shards).map(move |shard| me.with_shard(ShardId(shard)))
     }
 
     // ---- replication
@@ -374,67 +237,9 @@ impl Ctx {
             mode,
             timing,
             bounds,
-            lease: false,
             preferred: false,
             seed: 0,
-            mutant: None,
         }
-    }
-
-    /// Sends a Raft message, which may be lost. If `channel` is `Some((key, generation))`, the message belongs to that
-    /// channel's Raft group. Otherwise it belongs to the group of `slot`.
-    pub fn send_raft(&mut self, slot: SlotId, channel: Option<(&ChannelKey, u64)>, envelope: Envelope) {
-        let group = channel
-            .map_or(Group::Slot(slot), |(channel, generation)| Group::Channel { channel: channel.clone(), generation });
-        self.links.send(envelope.to.node, slot, Item::Group { group, envelope });
-    }
-
-    /// Sends a channel's committed assignment (its leader and replicas) from the slot leader to the replica `to`.
-    pub fn send_assign(&mut self, to: Replica, channel: &ChannelKey, assignment: Arc<Assignment>) {
-        let slot = slot_of(&channel.id, self.config.slots);
-        self.links.send(to.node, slot, Item::Assign { channel: channel.clone(), assignment });
-    }
-
-    /// Asks the channel's `leader` to hand its leadership over to `target`.
-    pub fn send_handover(&mut self, leader: Replica, channel: &ChannelKey, generation: u64, target: Replica) {
-        let slot = slot_of(&channel.id, self.config.slots);
-        self.links.send(leader.node, slot, Item::Handover { channel: channel.clone(), generation, target });
-    }
-
-    /// Sends a report from a channel's leader to the slot leader `to`.
-    pub fn send_report(&mut self, to: Replica, channel: &ChannelKey, generation: u64, report: Report) {
-        let slot = slot_of(&channel.id, self.config.slots);
-        let from = self.replica();
-        self.links.send(to.node, slot, Item::Report { channel: channel.clone(), generation, from, report });
-    }
-
-    /// Returns the process at `node` if a link to it is open.
-    pub fn peer(&self, node: NodeId) -> Option<&PeerProcess> {
-        self.links.process(node)
-    }
-
-    /// Returns whether the process identified by `replica` and `incarnation` counts as running: it is this process, it
-    /// is linked, or it is reconnecting after a link reset.
-    pub fn is_running(&self, replica: Replica, incarnation: Incarnation) -> bool {
-        if replica == self.replica() {
-            return incarnation == self.incarnation;
-        }
-        self.live_peer(replica.node).is_some_and(|p| p.store == replica.store && p.incarnation == incarnation)
-    }
-
-    /// Emits frames for the messages queued for peers, as far as the flow control of the links allows.
-    pub fn flush_links(&mut self) {
-        let mut out = core::mem::take(&mut self.link_out);
-        self.links.flush(self.now.mono, &mut out);
-        self.shard_links.flush(self.now.mono, &mut out);
-        for output in out.drain(..) {
-            self.push_output(match output {
-                link::Output::Frame { to, class, frame } => Output::PeerFrame { to, class, frame },
-                link::Output::Reset { node, incarnation } => Output::PeerReset { to: node, incarnation },
-            });
-        }
-        self.link_out = out;
-        self.reset_failed_links();
     }
 
     // ---- outputs
@@ -484,17 +289,17 @@ impl Ctx {
     ///
     /// If any waiter of the batch uses `PersistClass::Sync`, the store syncs the whole batch to disk immediately.
     /// Otherwise the batch may wait briefly to share a sync with other writes.
-    pub fn persist(&mut self, waiter: PersistWaiter, class: PersistClass) {
-        self.batch_waiters.push(waiter);
+    pub fn persist(&mut self, waiter: impl Into<PersistWaiter>, class: PersistClass) {
+        self.batch_waiters.push(waiter.into());
         self.batch_sync |= class == PersistClass::Sync;
     }
 
     /// Queues `queries` for the store. They are batched with the other loads of this turn, and `waiter` receives their
     /// results together.
-    pub fn load(&mut self, waiter: LoadWaiter, queries: impl IntoIterator<Item = Query>) {
+    pub fn load(&mut self, waiter: impl Into<LoadWaiter>, queries: impl IntoIterator<Item = Query>) {
         let before = self.load_queries.len();
         self.load_queries.extend(queries);
-        self.load_waiters.push((waiter, self.load_queries.len() - before));
+        self.load_waiters.push((waiter.into(), self.load_queries.len() - before));
     }
 
     /// Submits the current write batch and the queued loads. The batch goes first, so that the loads see its writes.
@@ -504,17 +309,11 @@ impl Ctx {
             // The next batch will probably have a similar size.
             let next = WriteBatch::with_capacity(self.batch.bytes().min(limits::BATCH_RESERVE_MAX));
             let batch = core::mem::replace(&mut self.batch, next);
-            if self.has_mutant(Mutant::WaitersCompletedByPreviousBatch)
-                && let Some(StoreOp::Persist(earlier)) =
-                    self.persists_in_flight.back().and_then(|(op, _)| self.ops.get_mut(op))
-            {
-                earlier.append(&mut self.batch_waiters);
-            }
             let waiters = core::mem::take(&mut self.batch_waiters);
             let class = if self.batch_sync { PersistClass::Sync } else { PersistClass::Lazy };
             self.batch_sync = false;
-            self.counters.persists += 1;
-            self.counters.persisted_bytes += batch.bytes() as u64;
+            self.counters.store.persists += 1;
+            self.counters.store.persisted_bytes += batch.bytes() as u64;
             let op = self.start_op(StoreOp::Persist(waiters));
             let bytes = batch.bytes() + limits::WRITE_OVERHEAD;
             self.persists_in_flight.push_back((op, bytes));
@@ -529,7 +328,7 @@ impl Ctx {
             let (mut waiter_count, mut query_count) = (0, 0);
             // Deduplication lookups get separate loads. They usually read only index rows, and such a load need not
             // wait for the writes in flight (see `Load::needs_only_durable`).
-            let is_lookup = |w: &LoadWaiter| matches!(w, LoadWaiter::ChannelDedup(..));
+            let is_lookup = |w: &LoadWaiter| matches!(w, LoadWaiter::Channel(load) if load.is_dedup_lookup());
             let lookups = is_lookup(&self.load_waiters[0].0);
             for (waiter, n) in &self.load_waiters {
                 if waiter_count > 0
@@ -544,7 +343,7 @@ impl Ctx {
             let queries = core::mem::replace(&mut self.load_queries, rest);
             let rest = self.load_waiters.split_off(waiter_count);
             let waiters = core::mem::replace(&mut self.load_waiters, rest);
-            self.counters.loads += 1;
+            self.counters.store.loads += 1;
             self.loads_in_flight += 1;
             let op = self.start_op(StoreOp::Load(waiters));
             self.push_output(Output::Start { op, effect: Effect::Load(Load { queries }) });
@@ -574,9 +373,6 @@ impl Ctx {
             }
             (Some(StoreOp::Load(waiters)), Completion::Loaded(result)) => {
                 self.loads_in_flight -= 1;
-                if self.has_mutant(Mutant::FailedLoadLeak) && result.is_err() {
-                    self.loads_in_flight += 1;
-                }
                 match result {
                     Ok(results) => {
                         let mut results = results.into_iter();
@@ -592,7 +388,7 @@ impl Ctx {
                 if let Some(op_state) = unmatched {
                     self.ops.insert(op, op_state);
                 }
-                self.counters.late_completions += 1;
+                self.counters.store.late_completions += 1;
                 OpResult::Unmatched
             }
         }
@@ -617,19 +413,20 @@ impl Ctx {
     /// `ready_bytes` is not counted. Those messages wait for a commit in channels that this shard leads, and that
     /// commit needs the other shards to accept entries. If `ready_bytes` were counted, two shards that follow each
     /// other's channels could reject each other's entries forever.
-    pub fn can_accept_entries(&self, group: &crate::link::Group) -> bool {
+    pub fn can_accept_entries(&self, group: &Group) -> bool {
         // While disk space is low, channels may still write a limited number of bytes, so that messages that were
         // already accepted can commit. Slots must keep working, so this limit does not apply to them.
         let shard_budget = limits::LOW_SPACE_ENTRIES_BYTES / u64::from(self.config.shards);
-        let used_up = self.space_low && self.counters.persisted_bytes - self.persisted_at_low_space > shard_budget;
-        let is_slot = matches!(group, crate::link::Group::Slot(_));
+        let used_up =
+            self.space_low && self.counters.store.persisted_bytes - self.persisted_at_low_space > shard_budget;
+        let is_slot = matches!(group, Group::Slot(_));
         self.writing_bytes + self.batch.bytes() <= self.write_queue_bytes_max() && (is_slot || !used_up)
     }
 
     /// Records whether disk space is low.
     pub const fn set_space_low(&mut self, low: bool) {
         if !core::mem::replace(&mut self.space_low, low) {
-            self.persisted_at_low_space = self.counters.persisted_bytes;
+            self.persisted_at_low_space = self.counters.store.persisted_bytes;
         }
     }
 
@@ -653,35 +450,40 @@ impl Ctx {
         self.persists_in_flight.front().is_none_or(|(oldest, _)| oldest.0 >= op.0)
     }
 
+    /// Returns the in-flight counters of the store as (description, value), for leak detection.
+    pub fn store_in_flight(&self) -> [(&'static str, usize); 3] {
+        [
+            ("bytes waiting for an append", self.ready_bytes),
+            ("bytes being written to disk", self.writing_bytes),
+            ("loads", self.loads_in_flight + self.load_waiters.len()),
+        ]
+    }
+
     // ---- timers
 
-    /// Sets `timer` to fire at `at`, or cancels it if `at` is `NEVER`.
-    ///
-    /// `armed` is the variable in which the caller keeps the timer's current deadline (`NEVER` if not armed). This
-    /// function updates it.
-    pub fn arm(&mut self, timer: Timer, armed: &mut Instant, at: Instant) {
-        if *armed == at {
+    /// Sets `timer` to fire at `at`, or cancels it if `at` is `NEVER`. `state` must belong to this timer.
+    pub fn arm(&mut self, timer: impl Into<Timer>, state: &mut TimerState, at: Instant) {
+        if state.0 == at {
             return;
         }
-        if *armed != Instant::NEVER {
-            self.timers.remove(&(*armed, timer));
+        let timer = timer.into();
+        if state.is_armed() {
+            self.timers.remove(&(state.0, timer));
         }
-        *armed = at;
-        if at != Instant::NEVER {
+        state.0 = at;
+        if state.is_armed() {
             self.timers.insert((at, timer));
         }
     }
 
-    /// Returns the earliest deadline of all timers and links, and the kind of that deadline. Returns `None` if there is
-    /// no deadline.
-    pub fn next_timeout(&self) -> Option<(Instant, TimerKind)> {
-        let timer = self.timers.first().map(|(at, t)| (*at, t.kind()));
-        let link = self.links.deadline().min(self.shard_links.deadline()).min(self.credit_flush_at).max(self.now.mono);
-        match timer {
-            Some((at, _)) if at <= link => timer,
-            _ if link == Instant::NEVER => timer,
-            _ => Some((link, TimerKind::Link)),
-        }
+    /// Sets `timer` to fire at `at`, unless it is armed for an earlier time.
+    pub fn arm_by(&mut self, timer: impl Into<Timer>, state: &mut TimerState, at: Instant) {
+        self.arm(timer, state, at.min(state.0));
+    }
+
+    /// Returns the deadline and the kind of the earliest timer.
+    pub fn next_timer(&self) -> Option<(Instant, TimerKind)> {
+        self.timers.first().map(|(at, timer)| (*at, timer.kind()))
     }
 
     /// Removes and returns the earliest timer if it is due.

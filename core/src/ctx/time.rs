@@ -1,11 +1,35 @@
-//! The clocks that the state machines of a shard read. [`crate::clock`] describes them.
+//! The clocks that the state machines of a shard read (see [`crate::clock`]), and the state of a timer.
 
 use super::Ctx;
-use crate::clock::{AgeClock, ClockMsg, NodeClock};
-use crate::ids::ShardAddr;
-use crate::shard_msg::Notification;
-use crate::time::Now;
-use alloc::boxed::Box;
+use crate::clock::{AgeClock, NodeClock};
+use crate::time::{Instant, Now};
+
+/// The deadline of one timer, which the timer's owner keeps and passes to [`Ctx::arm`]. The default is not armed.
+#[derive(Clone, Copy, Debug)]
+pub struct TimerState(pub(super) Instant);
+
+impl Default for TimerState {
+    fn default() -> Self {
+        Self(Instant::NEVER)
+    }
+}
+
+impl TimerState {
+    /// Returns the time at which the timer fires, or `NEVER` if it is not armed.
+    pub const fn deadline(self) -> Instant {
+        self.0
+    }
+
+    /// Returns whether the timer has a deadline.
+    pub fn is_armed(self) -> bool {
+        self.0 != Instant::NEVER
+    }
+
+    /// Records that the timer has fired. To cancel an armed timer, use [`Ctx::arm`] instead.
+    pub const fn mark_fired(&mut self) {
+        self.0 = Instant::NEVER;
+    }
+}
 
 impl Ctx {
     /// Sets the time of the current input from the driver's reading of the system clock.
@@ -36,10 +60,5 @@ impl Ctx {
     #[inline]
     pub fn age_clock(&self) -> AgeClock {
         self.clock.age_clock(self.now)
-    }
-
-    /// Sends a message about clocks to the shard `to`.
-    pub fn send_clock_msg(&mut self, to: ShardAddr, msg: ClockMsg) {
-        self.notify(to, Notification::Clock(Box::new(msg)));
     }
 }

@@ -4,11 +4,11 @@
 //! While the timeline is disabled, steps are not constructed.
 
 use super::Ctx;
+use super::limits;
 use crate::api::hooks::HookItem;
 use crate::histograms::since_send;
 use crate::ids::Feed;
 use crate::ids::channel::SYSTEM_UID;
-use crate::limits;
 use crate::shard_msg::{Deliveries, Delivery};
 use crate::store::Record;
 use crate::timeline::{HookOutcome, Snippet, StepKind, TimelineStep};

@@ -15,7 +15,6 @@ use crate::time::{Instant, Now, WallTime};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::{Buf, Bytes};
-use core::fmt;
 use core::mem::take;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -23,7 +22,7 @@ use wukong_proto::Text;
 
 const MAGIC: &[u8; 8] = b"WKFLIGHT";
 /// The format version. Increment it when the encoding of an input or the hash of an output changes.
-const FORMAT: u8 = 18;
+const FORMAT: u8 = 19;
 
 /// A [`Header`] as stored in the file, with its secrets encrypted.
 #[derive(Serialize, Deserialize)]
@@ -146,41 +145,29 @@ impl Encoder {
 }
 
 /// The reason why a recording cannot be read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordingError {
     /// The file does not start with the magic bytes.
+    #[error("the file is not a flight recording")]
     NotARecording,
     /// The file has this format version, which this build cannot read.
+    #[error(
+        "the recording has format {0}, but this version reads format {current}; use the version that wrote it",
+        current = FORMAT
+    )]
     UnsupportedFormat(u8),
     /// The key does not decrypt the secrets in the header.
+    #[error("recorder.key does not match this recording; put the key from the same run next to the recording files")]
     WrongKey,
     /// The file ends inside the header.
+    #[error("the recording is truncated inside its header")]
     TruncatedHeader,
     /// The header or an item cannot be decoded.
+    #[error("the recording is corrupt at byte {at}")]
     Corrupt {
         /// The file offset, in bytes, at which the header or item starts.
         at: usize,
     },
-}
-
-impl fmt::Display for RecordingError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotARecording => f.write_str("the file is not a flight recording"),
-            Self::UnsupportedFormat(n) => {
-                write!(
-                    f,
-                    "the recording has format {n}, but this version reads format {FORMAT}; use the version that \
-                     wrote it"
-                )
-            }
-            Self::WrongKey => f.write_str(
-                "recorder.key does not match this recording; put the key from the same run next to the recording files",
-            ),
-            Self::TruncatedHeader => f.write_str("the recording is truncated inside its header"),
-            Self::Corrupt { at } => write!(f, "the recording is corrupt at byte {at}"),
-        }
-    }
 }
 
 /// An iterator over the items of one recording. An incomplete last item, as left by a killed process, is skipped.

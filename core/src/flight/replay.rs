@@ -16,7 +16,6 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use core::fmt;
 
 /// The recording of one shard.
 #[derive(Clone, Debug)]
@@ -61,11 +60,13 @@ pub struct ReplaySummary {
 }
 
 /// The reason why a replay failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
     /// A shard could not be created from its recorded header.
+    #[error("failed to start a shard: {0}")]
     Boot(BootError),
     /// An item of a recording could not be decoded.
+    #[error("shard {shard}: {error}")]
     Unreadable {
         /// The shard whose recording is unreadable.
         shard: ShardId,
@@ -73,8 +74,14 @@ pub enum ReplayError {
         error: RecordingError,
     },
     /// The recordings come from different runs, or a shard has no recording or more than one.
+    #[error("replay needs exactly one recording per shard, all from the same run")]
     RecordingSetMismatch,
     /// A drain produced different outputs than in the recorded run.
+    #[error(
+        "shard {shard}, item {item_index}, {ns} ns: output hash mismatch (recorded {recorded:016x}, replayed \
+         {replayed:016x}); replayed outputs:\n  {list}",
+        ns = .now.mono.0, list = .outputs.join("\n  ")
+    )]
     OutputMismatch {
         /// The shard that diverged.
         shard: ShardId,
@@ -90,6 +97,7 @@ pub enum ReplayError {
         outputs: Vec<String>,
     },
     /// The recorded run received a shard message that the replay of the sender did not produce.
+    #[error("shard {shard}, item {item_index}: the replay of shard {from} did not produce shard message {ordinal}")]
     MissingShardMsg {
         /// The receiving shard.
         shard: ShardId,
@@ -100,34 +108,6 @@ pub enum ReplayError {
         /// The zero-based position of the missing message among those from `from` to `shard`.
         ordinal: u64,
     },
-}
-
-impl fmt::Display for ReplayError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Boot(e) => write!(f, "failed to start a shard: {e}"),
-            Self::Unreadable { shard, error } => write!(f, "shard {shard}: {error}"),
-            Self::RecordingSetMismatch => {
-                f.write_str("replay needs exactly one recording per shard, all from the same run")
-            }
-            Self::OutputMismatch { shard, item_index, now, recorded, replayed, outputs } => {
-                write!(
-                    f,
-                    "shard {shard}, item {item_index}, {} ns: output hash mismatch (recorded {recorded:016x}, \
-                     replayed {replayed:016x}); replayed outputs:",
-                    now.mono.0
-                )?;
-                outputs.iter().try_for_each(|o| write!(f, "\n  {o}"))
-            }
-            Self::MissingShardMsg { shard, item_index, from, ordinal } => {
-                write!(
-                    f,
-                    "shard {shard}, item {item_index}: the replay of shard {from} did not produce shard message \
-                     {ordinal}"
-                )
-            }
-        }
-    }
 }
 
 /// A shard that is being replayed, and its position in the recording.

@@ -4,8 +4,8 @@
 //! A call carries a batch of *items* (hook events). A *probe* is a call that retries a single item which has already
 //! failed as the only item of a call. All other calls are *regular* calls.
 
+use super::limits;
 use crate::config::FeedConfig;
-use crate::limits;
 use crate::time::Instant;
 use core::time::Duration;
 

@@ -7,28 +7,28 @@
 //! An item that fails as the only item of a call is a *poison candidate*. It is retried alone, in calls named *probes*.
 //! All other calls are *regular* calls.
 
+use super::HookRun;
 use super::backoff::CallThrottle;
+use super::limits;
 use super::scan::TableScanner;
 use super::task_read::{is_expired, is_final, task_items, task_read};
 use super::task_state::{TaskSource, TaskTable, item_bytes};
 use super::task_updates::TaskUpdates;
 use crate::api::hooks::{FeedState, HookCall, HookItem, HookPayload};
 use crate::config::FeedConfig;
-use crate::ctx::{Ctx, RunKey};
+use crate::ctx::Ctx;
 use crate::error::{Refusal, StoreFault};
 use crate::ids::access::Access;
 use crate::ids::{ChannelKey, FeedKind, HookId, SlotId};
-use crate::limits;
 use crate::map::BTreeMap;
-use crate::mutants::Mutant;
 use crate::observation::Observation;
+use crate::router::Router;
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse, Reader, ShardRequest};
 use crate::slot::Slots;
 use crate::store::QueryResult;
 use crate::store::hooks::{DeadLetterCause, HookTask};
 use crate::store::keys::{self, table};
 use crate::store::rows::RowFormat;
-use crate::tables::hooks::HookChange;
 use crate::time::Instant;
 use crate::user::Users;
 use alloc::boxed::Box;
@@ -110,7 +110,7 @@ impl HookDispatcher {
     }
 
     /// Starts loading the hook tasks of a slot that this shard now leads.
-    pub fn on_leadership_won(&mut self, ctx: &Ctx, updates: &mut TaskUpdates, users: &Users, slot: SlotId) {
+    pub fn on_leadership_won(&mut self, ctx: &Router, updates: &mut TaskUpdates, users: &Users, slot: SlotId) {
         self.task_scan.request_scan(slot);
         if users.is_rebuilt(slot) {
             self.on_presence_rebuilt(ctx, updates, users, slot);
@@ -122,17 +122,11 @@ impl HookDispatcher {
     ///
     /// First, the open connections are recorded under the new leader's epoch. Then a scan finds the connections that
     /// are still recorded under an older epoch, and reports them as closed.
-    pub fn on_presence_rebuilt(&mut self, ctx: &Ctx, updates: &mut TaskUpdates, users: &Users, slot: SlotId) {
+    pub fn on_presence_rebuilt(&mut self, ctx: &Router, updates: &mut TaskUpdates, users: &Users, slot: SlotId) {
         if self.config.feed.kind == FeedKind::Status {
             for uid in users.uids().filter(|uid| ctx.leader_for_key(uid).slot == slot) {
-                if ctx.has_mutant(Mutant::StatusFlapsOnFailover) {
-                    updates.add_status(ctx, self.config.feed.to, uid.clone(), None);
-                }
                 let conns = users.online_conns(uid).map(|p| (p.conn, p.device_flag)).collect();
                 updates.add_status_resync(ctx, self.config.feed.to, uid.clone(), conns);
-            }
-            if ctx.has_mutant(Mutant::OnlineAfterCrash) {
-                return;
             }
             self.reported_conns_scan.request_scan(slot);
         }
@@ -163,7 +157,7 @@ impl HookDispatcher {
     /// if the read failed.
     pub fn on_rows(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut Router,
         updates: &mut TaskUpdates,
         table_id: u8,
         results: Option<Vec<QueryResult>>,
@@ -198,7 +192,7 @@ impl HookDispatcher {
 
     /// Handles timeouts, and starts the scans, reads and calls that can start now. Returns the time at which `run` must
     /// be called again, or `NEVER`.
-    pub fn run(&mut self, ctx: &mut Ctx, slots: &Slots, updates: &mut TaskUpdates, shutting_down: bool) -> Instant {
+    pub fn run(&mut self, ctx: &mut Router, slots: &Slots, updates: &mut TaskUpdates, shutting_down: bool) -> Instant {
         let (now, feed) = (ctx.now.mono, self.config.feed);
         while let Some(id) = self.calls.keys().next().copied().filter(|_| self.call_deadline() <= now) {
             self.on_result(ctx, updates, id, &super::TIMED_OUT);
@@ -218,7 +212,7 @@ impl HookDispatcher {
                     next_run_at.min(self.reported_conns_scan.load_next_page(ctx, feed, table::REPORTED_CONNS));
             }
             if self.needs_system_accounts(ctx) {
-                ctx.wait_for_lease(RunKey::Feeds);
+                ctx.wait_for_lease(HookRun::Feeds);
             } else if self.may_have_outdated_items(ctx, slots) {
                 next_run_at = next_run_at.min(now + limits::LEASE_RENEW_INTERVAL);
             } else {
@@ -241,10 +235,9 @@ impl HookDispatcher {
     /// A feed for bots (see [`FeedConfig::bots`]) must omit messages from system accounts, so it needs that list. The
     /// list may still be missing: after a restart, redelivered messages can create tasks before the list arrives. A
     /// cached list also cannot be used while its lease is not valid.
-    fn needs_system_accounts(&self, ctx: &mut Ctx) -> bool {
+    fn needs_system_accounts(&self, ctx: &mut Router) -> bool {
         let is_needed = self.config.bots.is_some() && !self.tasks.by_id.is_empty();
-        let is_needed = ctx.mutate(Mutant::BotsNotifiedBeforeSystemUids, is_needed, false);
-        is_needed && (ctx.system_uids.is_none() || !ctx.check_system_lease())
+        is_needed && (ctx.system_uids().is_none() || !ctx.check_system_lease())
     }
 
     /// Returns whether the feed must wait because it cannot tell which of its messages are expired or deleted.
@@ -252,9 +245,9 @@ impl HookDispatcher {
     /// No message counts as expired until the node's clock is set. And if this shard was deposed, a new leader could
     /// have deleted messages that this feed holds in memory. By the time that leader acknowledges the deletion, this
     /// function returns `true`.
-    fn may_have_outdated_items(&self, ctx: &Ctx, slots: &Slots) -> bool {
+    fn may_have_outdated_items(&self, ctx: &Router, slots: &Slots) -> bool {
         let has_messages = self.config.feed.kind != FeedKind::Status && !self.tasks.by_id.is_empty();
-        has_messages && (!ctx.clock.is_set() || !ctx.config.is_standalone() && slots.may_be_deposed(ctx))
+        has_messages && (!ctx.clock.is_set() || slots.may_be_deposed(ctx))
     }
 
     /// Returns the time at which the oldest call in flight times out, or `NEVER` if there is no call.
@@ -264,7 +257,7 @@ impl HookDispatcher {
 
     /// Retries one poison candidate at a time, in a single-item call. Returns the end of the probe backoff if a probe
     /// has to wait for it, and `NEVER` otherwise.
-    fn probe_poison_candidate(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates) -> Instant {
+    fn probe_poison_candidate(&mut self, ctx: &mut Router, updates: &mut TaskUpdates) -> Instant {
         while let Some(task_id) = self.tasks.poison_candidates.front().copied() {
             if self.calls.values().any(|call| call.is_probe) || self.reads.values().any(|read| read.is_probe) {
                 break;
@@ -277,9 +270,7 @@ impl HookDispatcher {
                 continue;
             }
             match self.tasks.by_id.get(&task_id).and_then(|state| state.items.front()) {
-                Some((_, item)) => {
-                    self.start_call(ctx, updates, alloc::vec![(task_id, 1)], alloc::vec![item.clone()], true)
-                }
+                Some((_, item)) => self.start_call(ctx, alloc::vec![(task_id, 1)], alloc::vec![item.clone()], true),
                 None => drop(self.read_items(ctx, updates, task_id)),
             }
         }
@@ -287,13 +278,8 @@ impl HookDispatcher {
     }
 
     /// Starts as many regular calls as the throttle allows. Returns the time at which to try again, or `NEVER`.
-    fn start_calls(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates) -> Instant {
+    fn start_calls(&mut self, ctx: &mut Router, updates: &mut TaskUpdates) -> Instant {
         let now = ctx.now.mono;
-        if ctx.has_mutant(Mutant::PoisonBlocksFeed)
-            && self.tasks.by_id.values().any(|state| state.poison_failures.is_some())
-        {
-            return Instant::NEVER;
-        }
         loop {
             self.read_ahead(ctx, updates);
             let busy =
@@ -322,12 +308,12 @@ impl HookDispatcher {
             if !full && now < linger_until {
                 return linger_until;
             }
-            self.send_ready_batch(ctx, updates);
+            self.send_ready_batch(ctx);
         }
     }
 
     /// Reads items into memory for the next calls. Aims for twice as many items as all concurrent calls can carry.
-    fn read_ahead(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates) {
+    fn read_ahead(&mut self, ctx: &mut Router, updates: &mut TaskUpdates) {
         let target_items = 2 * self.config.batch_size.max(1) as usize * self.config.concurrency.max(1) as usize;
         // Slow reads are not counted, so that an unresponsive channel does not block reads of other channels.
         let is_recent = |read: &&PendingRead| ctx.now.mono < read.started_at + limits::READ_RETRY_INTERVAL;
@@ -343,7 +329,7 @@ impl HookDispatcher {
 
     /// Fetches the next items of a task. Returns the number of items requested from a channel log, or 0 if no log read
     /// was needed.
-    fn read_items(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates, task_id: u64) -> usize {
+    fn read_items(&mut self, ctx: &mut Router, updates: &mut TaskUpdates, task_id: u64) -> usize {
         let Some(state) = self.tasks.by_id.get_mut(&task_id) else { return 0 };
         state.stale = false;
         let (is_probe, pending_to) = (state.poison_failures.is_some(), state.pending_to());
@@ -371,7 +357,7 @@ impl HookDispatcher {
         0
     }
 
-    fn start_read(&mut self, ctx: &mut Ctx, read: PendingRead, channel: ChannelKey, kind: ReadKind) {
+    fn start_read(&mut self, ctx: &mut Router, read: PendingRead, channel: ChannelKey, kind: ReadKind) {
         self.last_read_id += 1;
         self.reads.insert(self.last_read_id, read);
         let reply_to = ctx.local_address(Reader::Feed { feed: self.config.feed, read_id: self.last_read_id });
@@ -382,7 +368,7 @@ impl HookDispatcher {
 
     /// Handles the response to a log read. A failed read is retried later. A message that is repeatedly found corrupt
     /// becomes a dead letter.
-    pub fn on_read(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates, read_id: u64, response: ReadResponse) {
+    pub fn on_read(&mut self, ctx: &mut Router, updates: &mut TaskUpdates, read_id: u64, response: ReadResponse) {
         let Some(PendingRead { task_id, item_count: requested, .. }) = self.reads.remove(&read_id) else { return };
         let Some(state) = self.tasks.by_id.get_mut(&task_id) else { return };
         let TaskSource::Stored { task, .. } = &state.source else { return };
@@ -407,7 +393,7 @@ impl HookDispatcher {
     /// the task, such as a message seq. The read covered the positions up to `read_to`.
     fn on_items(
         &mut self,
-        ctx: &Ctx,
+        ctx: &Router,
         updates: &mut TaskUpdates,
         task_id: u64,
         mut items: VecDeque<(u64, HookItem)>,
@@ -426,7 +412,7 @@ impl HookDispatcher {
     }
 
     /// Starts one call with items from the ready queue.
-    fn send_ready_batch(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates) {
+    fn send_ready_batch(&mut self, ctx: &mut Router) {
         let batch_size = self.throttle.batch_size(&self.config);
         let (mut parts, mut items, mut bytes) =
             (Vec::new(), Vec::with_capacity(batch_size.min(self.tasks.ready.items)), 0);
@@ -456,18 +442,11 @@ impl HookDispatcher {
         }
         if !items.is_empty() {
             self.has_read_newest = false;
-            self.start_call(ctx, updates, parts, items, false);
+            self.start_call(ctx, parts, items, false);
         }
     }
 
-    fn start_call(
-        &mut self,
-        ctx: &mut Ctx,
-        updates: &mut TaskUpdates,
-        parts: Vec<(u64, usize)>,
-        items: Vec<HookItem>,
-        is_probe: bool,
-    ) {
+    fn start_call(&mut self, ctx: &mut Router, parts: Vec<(u64, usize)>, items: Vec<HookItem>, is_probe: bool) {
         for (task_id, count) in &parts {
             let state =
                 self.tasks.by_id.get_mut(task_id).expect("task must exist: its items were just added to the call");
@@ -477,12 +456,6 @@ impl HookDispatcher {
             // next leader could deliver the abandoned items after the items of this call.
             debug_assert!(!state.is_awaiting_dead_letter(), "call started before the task's dead letter was recorded");
             state.in_call = true;
-            if ctx.has_mutant(Mutant::HookCursorAdvancedBeforeResult) {
-                state.record_change(ctx, updates, |name| HookChange::MarkDelivered {
-                    name,
-                    up_to: state.items[count - 1].0,
-                });
-            }
         }
         let feed = self.config.feed;
         let id = ctx.call_hook(HookCall {

@@ -4,14 +4,15 @@
 //! A message passes through the *chain* of all interceptors for its channel type, one after another. If an interceptor
 //! gives no verdict, the message is rejected, unless that interceptor is configured to *fail open*.
 
+use super::HookTimer;
+use super::limits;
 use crate::api::hooks::{HookCall, HookPayload, HookResult, InterceptorState, TokenCheck};
-use crate::ctx::{Ctx, Timer};
+use crate::ctx::{Ctx, TimerState};
 use crate::error::LoginError;
 use crate::ids::{Address, HookId, Receiver};
-use crate::limits;
 use crate::map::{BTreeMap, BTreeSet};
-use crate::mutants::Mutant;
 use crate::observation::Observation;
+use crate::router::Router;
 use crate::shard_msg::{ConnectVerdict, InterceptJob, SendEvent, ShardResponse};
 use crate::time::Instant;
 use alloc::boxed::Box;
@@ -24,7 +25,7 @@ use wukong_proto::{ReasonCode, Text};
 
 /// Returns whether any interceptor must check this message. Messages from the system device (the default for the HTTP
 /// API) and from system accounts are never checked.
-pub fn is_intercepted(ctx: &Ctx, event: &SendEvent) -> bool {
+pub fn is_intercepted(ctx: &Router, event: &SendEvent) -> bool {
     let has_interceptor =
         ctx.config.hooks.interceptors.iter().any(|interceptor| interceptor.channel_types.contains(event.channel_type));
     has_interceptor && !event.system && !ctx.is_system_uid(&event.from_uid)
@@ -111,7 +112,6 @@ impl CircuitBreaker {
     fn try_admit(&mut self, ctx: &Ctx, timeout: Duration, sender: Option<&Text>) -> bool {
         let is_open = self.state.breaker_open && (self.only_sender.is_none() || self.only_sender.as_ref() == sender);
         let is_probe_due = ctx.now.mono >= self.probe_at;
-        let is_probe_due = ctx.mutate(Mutant::BreakerNeverCloses, is_probe_due, false);
         if timeout.is_zero() || is_open && !is_probe_due {
             self.state.unanswered += 1;
             return false;
@@ -157,7 +157,7 @@ impl CircuitBreaker {
 }
 
 /// The interceptor calls and queued messages of one shard.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Interceptors {
     calls: BTreeMap<HookId, InterceptorCall>,
     deadlines: BTreeSet<(Instant, HookId)>,
@@ -168,28 +168,13 @@ pub struct Interceptors {
     message_count: usize,
     /// Payload bytes of the queued and in-flight messages.
     bytes: usize,
-    timer_at: Instant,
-}
-
-impl Default for Interceptors {
-    fn default() -> Self {
-        let (calls, deadlines, breakers) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
-        Self {
-            calls,
-            deadlines,
-            breakers,
-            senders: BTreeMap::new(),
-            message_count: 0,
-            bytes: 0,
-            timer_at: Instant::NEVER,
-        }
-    }
+    timer: TimerState,
 }
 
 impl Interceptors {
     /// Queues a message for interception, or rejects it with `RateLimit` if the shard's or the sender's limit is
     /// reached.
-    pub fn on_send(&mut self, ctx: &mut Ctx, job: Box<InterceptJob>) {
+    pub fn on_send(&mut self, ctx: &mut Router, job: Box<InterceptJob>) {
         let (uid, bytes) = (job.message.from_uid.clone(), job.message.payload.len());
         let is_full = |message_count: usize, bytes: usize| {
             message_count >= limits::INTERCEPT_QUEUE_MAX || bytes >= limits::INTERCEPT_QUEUE_BYTES_MAX
@@ -202,7 +187,7 @@ impl Interceptors {
             )
         };
         if is_full(self.message_count, self.bytes) || self.senders.get(&uid).is_some_and(is_over_quota) {
-            ctx.counters.queue_refusals += 1;
+            ctx.counters.overload.queue_refusals += 1;
             return send_verdict(ctx, &job, Err(ReasonCode::RATE_LIMIT));
         }
         let sender = self.senders.entry(uid.clone()).or_default();
@@ -213,7 +198,7 @@ impl Interceptors {
     }
 
     /// Starts checking the queued messages of `uid`, up to the concurrency limit.
-    fn start_queued(&mut self, ctx: &mut Ctx, uid: &Text) {
+    fn start_queued(&mut self, ctx: &mut Router, uid: &Text) {
         let concurrency = limits::intercept_concurrency(ctx.config.shards);
         while let Some(sender) = self.senders.get_mut(uid).filter(|sender| sender.in_flight < concurrency) {
             let Some(job) = sender.waiting.pop_front() else {
@@ -243,7 +228,7 @@ impl Interceptors {
 
     /// Ends an interception and responds to the message's channel. `payload` is the final payload, or the reason for
     /// the rejection.
-    fn finish(&mut self, ctx: &mut Ctx, interception: &Interception, payload: Result<Bytes, ReasonCode>) {
+    fn finish(&mut self, ctx: &mut Router, interception: &Interception, payload: Result<Bytes, ReasonCode>) {
         let sender =
             self.senders.get_mut(&interception.job.message.from_uid).expect("sender queue must exist while in flight");
         (sender.in_flight, sender.bytes) = (sender.in_flight - 1, sender.bytes - interception.bytes);
@@ -252,7 +237,7 @@ impl Interceptors {
     }
 
     /// Calls the next interceptor, or allows the message if none is left.
-    fn call_next(&mut self, ctx: &mut Ctx, mut interception: Interception) {
+    fn call_next(&mut self, ctx: &mut Router, mut interception: Interception) {
         while let Some(to) = interception.remaining.pop() {
             let Some(interceptor) = ctx.config.hooks.interceptors.iter().find(|interceptor| interceptor.receiver == to)
             // The interceptor was removed from the configuration after this message entered the chain.
@@ -274,7 +259,7 @@ impl Interceptors {
 
     /// Starts a token check. Responds with `Unavailable` instead if the circuit breaker is open or no token check is
     /// configured.
-    pub fn on_token(&mut self, ctx: &mut Ctx, reply_to: Address<u64>, check: Box<TokenCheck>) {
+    pub fn on_token(&mut self, ctx: &mut Router, reply_to: Address<u64>, check: Box<TokenCheck>) {
         let (to, timeout) = (Receiver::TOKEN_CHECK, ctx.config.hooks.token_check.unwrap_or_default());
         if self.breaker(to).try_admit(ctx, timeout, None) {
             return self.start_call(
@@ -298,12 +283,11 @@ impl Interceptors {
         let id = ctx.call_hook(call);
         self.calls.insert(id, InterceptorCall { to, subject, started_at, timeout });
         self.deadlines.insert((started_at + timeout, id));
-        let at = self.timer_at.min(started_at + timeout);
-        ctx.arm(Timer::Interceptors, &mut self.timer_at, at);
+        ctx.arm_by(HookTimer::Interceptors, &mut self.timer, started_at + timeout);
     }
 
     /// Handles the result of a hook call. Returns `false` if `id` is not an interceptor call in flight.
-    pub fn on_result(&mut self, ctx: &mut Ctx, id: HookId, result: &HookResult) -> bool {
+    pub fn on_result(&mut self, ctx: &mut Router, id: HookId, result: &HookResult) -> bool {
         let Some(call) = self.calls.remove(&id) else { return false };
         self.deadlines.remove(&(call.started_at + call.timeout, id));
         let verdict = match (&call.subject, result) {
@@ -335,7 +319,7 @@ impl Interceptors {
     }
 
     /// Applies one interceptor's verdict to a message. `result` is `None` if the call failed.
-    fn on_verdict(&mut self, ctx: &mut Ctx, mut interception: Interception, result: Option<&HookResult>) {
+    fn on_verdict(&mut self, ctx: &mut Router, mut interception: Interception, result: Option<&HookResult>) {
         match result {
             Some(HookResult::Denied(reason)) => {
                 // The interceptor may deny with code 0 (unknown) or 1 (success). Replace these codes, so that the
@@ -356,11 +340,11 @@ impl Interceptors {
         self.call_next(ctx, interception);
     }
 
-    pub fn on_timer(&mut self, ctx: &mut Ctx) {
-        self.timer_at = Instant::NEVER;
+    pub fn on_timer(&mut self, ctx: &mut Router) {
+        self.timer.mark_fired();
         while let Some((at, id)) = self.deadlines.first().copied() {
             if at > ctx.now.mono {
-                return ctx.arm(Timer::Interceptors, &mut self.timer_at, at);
+                return ctx.arm(HookTimer::Interceptors, &mut self.timer, at);
             }
             self.on_result(ctx, id, &super::TIMED_OUT);
         }
@@ -385,7 +369,7 @@ impl Interceptors {
     }
 }
 
-fn send_verdict(ctx: &mut Ctx, job: &InterceptJob, payload: Result<Bytes, ReasonCode>) {
+fn send_verdict(ctx: &mut Router, job: &InterceptJob, payload: Result<Bytes, ReasonCode>) {
     let (channel, message_id) = (job.reply_to.id, job.message.message_id);
     ctx.respond(job.reply_to.shard, ShardResponse::Intercepted { channel, message_id, payload: Box::new(payload) });
 }

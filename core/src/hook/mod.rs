@@ -15,18 +15,22 @@
 mod backoff;
 mod dispatcher;
 pub mod intercept;
+pub mod limits;
 pub mod offline;
 mod outcome;
 mod scan;
 pub mod task_read;
 mod task_state;
 mod task_updates;
+mod waiters;
+
+pub(crate) use waiters::{HookLoad, HookRun, HookTimer};
 
 use crate::api::hooks::{FeedState, HookItem, HookResult};
-use crate::ctx::{Ctx, RunKey, Timer};
+use crate::ctx::{Ctx, TimerState};
 use crate::ids::{ChannelKey, ConnRef, Feed, FeedKind, HookId, SlotId};
-use crate::limits;
 use crate::map::BTreeMap;
+use crate::router::Router;
 use crate::shard_msg::ReadResponse;
 use crate::slot::Slots;
 use crate::store::QueryResult;
@@ -43,10 +47,10 @@ use wukong_proto::Text;
 pub struct Feeds {
     dispatchers: BTreeMap<Feed, HookDispatcher>,
     updates: TaskUpdates,
-    /// Whether `RunKey::Feeds` is in the run queue.
+    /// Whether `HookRun::Feeds` is in the run queue.
     scheduled: bool,
     shutting_down: bool,
-    timer_at: Instant,
+    timer: TimerState,
 }
 
 impl Feeds {
@@ -58,12 +62,12 @@ impl Feeds {
             updates: TaskUpdates::default(),
             scheduled: false,
             shutting_down: false,
-            timer_at: Instant::NEVER,
+            timer: TimerState::default(),
         }
     }
 
     /// Applies a new hook configuration, which is already set in `ctx`.
-    pub fn on_config(&mut self, ctx: &mut Ctx, users: &Users) {
+    pub fn on_config(&mut self, ctx: &mut Router, users: &Users) {
         // The dispatcher of a removed feed is disabled but retained, in case the feed is added again. The dispatcher
         // knows which items the receiver has accepted, even if the task rows do not reflect that yet.
         self.dispatchers.values_mut().for_each(|dispatcher| dispatcher.enabled = false);
@@ -81,7 +85,7 @@ impl Feeds {
         self.schedule(ctx);
     }
 
-    pub fn on_leadership_won(&mut self, ctx: &mut Ctx, slots: &Slots, users: &Users, slot: SlotId) {
+    pub fn on_leadership_won(&mut self, ctx: &mut Router, slots: &Slots, users: &Users, slot: SlotId) {
         let Some(epoch) = slots.leader_epoch(slot) else { return };
         self.updates.on_leadership_won(slot, epoch);
         self.dispatchers
@@ -92,7 +96,7 @@ impl Feeds {
 
     /// Reconciles the online status feeds with the open connections of the users in `slot`. Called once this shard, as
     /// the slot's new leader, has rebuilt its registry of those connections.
-    pub fn on_presence_rebuilt(&mut self, ctx: &mut Ctx, users: &Users, slot: SlotId) {
+    pub fn on_presence_rebuilt(&mut self, ctx: &mut Router, users: &Users, slot: SlotId) {
         self.dispatchers
             .values_mut()
             .for_each(|dispatcher| dispatcher.on_presence_rebuilt(ctx, &mut self.updates, users, slot));
@@ -107,7 +111,7 @@ impl Feeds {
     }
 
     /// Handles the hook task changes that `slot` has applied. Does nothing unless this shard leads the slot.
-    pub fn on_tasks_changed(&mut self, ctx: &mut Ctx, slot: SlotId, changed: Vec<ChangedHookTask>) {
+    pub fn on_tasks_changed(&mut self, ctx: &mut Router, slot: SlotId, changed: Vec<ChangedHookTask>) {
         if !self.updates.is_leader(slot) {
             return;
         }
@@ -130,7 +134,7 @@ impl Feeds {
 
     /// Records a connect (if `online` is `true`) or a disconnect for the status feeds. `conn` is the connection and its
     /// device flag.
-    pub fn on_status(&mut self, ctx: &mut Ctx, uid: &Text, conn: (ConnRef, u8), online: bool) {
+    pub fn on_status(&mut self, ctx: &mut Router, uid: &Text, conn: (ConnRef, u8), online: bool) {
         for config in ctx.config.hooks.feeds_of(FeedKind::Status) {
             self.updates.add_status(ctx, config.feed.to, uid.clone(), Some((conn, online)));
         }
@@ -138,28 +142,28 @@ impl Feeds {
     }
 
     /// Queues a transient item. It has no hook task row and is delivered from memory only.
-    pub fn on_transient(&mut self, ctx: &mut Ctx, feed: Feed, item: HookItem) {
+    pub fn on_transient(&mut self, ctx: &mut Router, feed: Feed, item: HookItem) {
         self.with_dispatcher(ctx, feed, |dispatcher, ctx, _| dispatcher.tasks.add_transient(ctx, item));
     }
 
     /// Handles the response to a feed's log read.
-    pub fn on_read(&mut self, ctx: &mut Ctx, feed: Feed, read_id: u64, response: ReadResponse) {
+    pub fn on_read(&mut self, ctx: &mut Router, feed: Feed, read_id: u64, response: ReadResponse) {
         self.with_dispatcher(ctx, feed, |dispatcher, ctx, updates| dispatcher.on_read(ctx, updates, read_id, response));
     }
 
     /// Handles a page of a feed's rows from `table`. `results` is `None` if the read failed.
-    pub fn on_rows(&mut self, ctx: &mut Ctx, feed: Feed, table: u8, results: Option<Vec<QueryResult>>) {
+    pub fn on_rows(&mut self, ctx: &mut Router, feed: Feed, table: u8, results: Option<Vec<QueryResult>>) {
         self.with_dispatcher(ctx, feed, |dispatcher, ctx, updates| dispatcher.on_rows(ctx, updates, table, results));
     }
 
     /// Handles the result of a call to a receiver.
-    pub fn on_result(&mut self, ctx: &mut Ctx, id: HookId, result: &HookResult) {
+    pub fn on_result(&mut self, ctx: &mut Router, id: HookId, result: &HookResult) {
         self.dispatchers.values_mut().for_each(|dispatcher| dispatcher.on_result(ctx, &mut self.updates, id, result));
         self.schedule(ctx);
     }
 
     /// Records that the feed's receiver accepted a call from another shard at `at`.
-    pub fn on_receiver_healthy(&mut self, ctx: &mut Ctx, feed: Feed, at: Instant) {
+    pub fn on_receiver_healthy(&mut self, ctx: &mut Router, feed: Feed, at: Instant) {
         self.with_dispatcher(ctx, feed, |dispatcher, _, _| dispatcher.throttle.on_receiver_healthy(at));
     }
 
@@ -176,19 +180,19 @@ impl Feeds {
     }
 
     pub fn on_timer(&mut self, ctx: &mut Ctx) {
-        self.timer_at = Instant::NEVER;
+        self.timer.mark_fired();
         self.schedule(ctx);
     }
 
     /// Runs all dispatchers, proposes the task updates that are due, and sets the timer for the next run.
-    pub fn run(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
+    pub fn run(&mut self, ctx: &mut Router, slots: &mut Slots) {
         self.scheduled = false;
         let mut next_run_at = Instant::NEVER;
         for dispatcher in self.dispatchers.values_mut() {
             next_run_at = next_run_at.min(dispatcher.run(ctx, slots, &mut self.updates, self.shutting_down));
         }
         next_run_at = next_run_at.min(self.updates.flush(ctx, slots, self.shutting_down));
-        ctx.arm(Timer::Feeds, &mut self.timer_at, next_run_at);
+        ctx.arm(HookTimer::Feeds, &mut self.timer, next_run_at);
     }
 
     /// Returns the status of every configured feed.
@@ -205,9 +209,9 @@ impl Feeds {
 
     fn with_dispatcher(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut Router,
         feed: Feed,
-        action: impl FnOnce(&mut HookDispatcher, &mut Ctx, &mut TaskUpdates),
+        action: impl FnOnce(&mut HookDispatcher, &mut Router, &mut TaskUpdates),
     ) {
         if let Some(dispatcher) = self.dispatchers.get_mut(&feed) {
             action(dispatcher, ctx, &mut self.updates);
@@ -217,7 +221,7 @@ impl Feeds {
 
     fn schedule(&mut self, ctx: &mut Ctx) {
         if !self.dispatchers.is_empty() && !core::mem::replace(&mut self.scheduled, true) {
-            ctx.run_queue.push_back(RunKey::Feeds);
+            ctx.run_queue.push_back(HookRun::Feeds);
         }
     }
 }

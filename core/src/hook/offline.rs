@@ -6,14 +6,14 @@
 //! reports, so that a hook receiver gets one event per message instead of one per user authority. A list of more than
 //! `OFFLINE_RECIPIENTS_MAX` recipients is split into several events.
 
+use super::limits;
 use crate::api::hooks::HookItem;
 use crate::config::FeedConfig;
 use crate::ctx::Ctx;
 use crate::ids::channel::SYSTEM_UID;
 use crate::ids::{ChannelKey, Feed, FeedKind};
-use crate::limits;
-use crate::mutants::Mutant;
-use crate::shard_msg::{Deliveries, Notification, OfflineRecipients, Push};
+use crate::router::Router;
+use crate::shard_msg::{Deliveries, Notification};
 use crate::store::Record;
 use crate::store::hooks::{HookTask, OfflineRecipient, TaskSubject};
 use crate::tables::hooks::HookChange;
@@ -25,29 +25,22 @@ use smallvec::SmallVec;
 use wukong_proto::Text;
 
 /// Returns whether the feed `config` reports the message `record`.
-fn is_reportable(ctx: &Ctx, config: &FeedConfig, record: &Record) -> bool {
+fn is_reportable(ctx: &Router, config: &FeedConfig, record: &Record) -> bool {
     // A feed for bots omits messages from plugins and system accounts, because automatic replies could loop forever.
     let is_automated = || record.extras.as_ref().is_some_and(|e| e.by_plugin) || ctx.is_system_uid(&record.from_uid);
     config.accepts_record(record) && !(config.bots.is_some() && is_automated())
 }
 
-fn is_recipient(ctx: &Ctx, record: &Record, uid: &Text) -> bool {
+fn is_recipient(record: &Record, uid: &Text) -> bool {
     let is_sender = record.from_uid == *uid;
-    let is_sender = ctx.mutate(Mutant::SenderReportedOffline, is_sender, false);
     !is_sender && record.is_visible_to(uid)
 }
 
-/// Returns the recipients of `push` that are offline for at least one of its messages, or `None` if there are none.
-pub fn find_in_push(ctx: &Ctx, users: &Users, push: &Push) -> Option<Box<OfflineRecipients>> {
-    let recipients = find_recipients(ctx, users, &push.uids, &push.deliveries);
-    (!recipients.is_empty()).then(|| Box::new(OfflineRecipients { deliveries: push.deliveries.clone(), recipients }))
-}
-
 /// Returns, for each offline feed, the users in `uids` that are offline for at least one of `deliveries`.
-pub fn find_recipients(
-    ctx: &Ctx,
+pub fn find_recipients<'a>(
+    ctx: &Router,
     users: &Users,
-    uids: &[Text],
+    uids: &(impl Iterator<Item = &'a Text> + Clone),
     deliveries: &Deliveries,
 ) -> Vec<(Feed, OfflineRecipient)> {
     let mut recipients = Vec::new();
@@ -58,7 +51,7 @@ pub fn find_recipients(
         let is_watched =
             |uid: &&Text| config.bots.as_ref().map_or(**uid != SYSTEM_UID, |bots| bots.binary_search(uid).is_ok());
         for uid in
-            uids.iter().filter(is_watched).filter(|uid| reportable.iter().any(|record| is_recipient(ctx, record, uid)))
+            uids.clone().filter(is_watched).filter(|uid| reportable.iter().any(|record| is_recipient(record, uid)))
         {
             let conns = users.online_conns(uid);
             // Unless `any_connection` is set, only a master device (level 1) makes the user count as online.
@@ -75,30 +68,16 @@ pub fn find_recipients(
 
 /// Builds the hook item for one message and its offline recipients. Returns `None` if there is nothing to report.
 pub(super) fn build_item(
-    ctx: &Ctx,
+    ctx: &Router,
     config: &FeedConfig,
     channel: &ChannelKey,
     record: &Record,
     offline: &[OfflineRecipient],
 ) -> Option<HookItem> {
     let recipients: Vec<OfflineRecipient> =
-        offline.iter().filter(|recipient| is_recipient(ctx, record, &recipient.uid)).cloned().collect();
+        offline.iter().filter(|recipient| is_recipient(record, &recipient.uid)).cloned().collect();
     let should_report = !recipients.is_empty() && is_reportable(ctx, config, record);
     should_report.then(|| HookItem::Offline { channel: channel.clone(), record: record.clone(), to: recipients })
-}
-
-/// Reports the offline recipients of a push that all user authorities have accepted. `generation` is the channel's
-/// generation.
-///
-/// The events for transient messages, which are not stored and have seq 0, go to the feeds immediately. The events for
-/// stored messages are first recorded as hook tasks. Returns the changes that create those tasks, which the caller must
-/// propose to the channel's slot.
-pub fn report(ctx: &mut Ctx, offline: &OfflineRecipients, generation: u64) -> Vec<HookChange> {
-    let OfflineRecipients { deliveries, recipients } = offline;
-    report_transient(ctx, deliveries, recipients);
-    let stored = || deliveries.iter().filter(|d| d.record.seq > 0);
-    let (Some(first), Some(last)) = (stored().next(), stored().next_back()) else { return Vec::new() };
-    build_task_changes(ctx, (&first.channel, generation), &(first.record.seq..last.record.seq + 1), recipients)
 }
 
 /// Splits `recipients` by feed into sorted chunks of at most `OFFLINE_RECIPIENTS_MAX`. Returns (feed, chunk, whether it
@@ -123,10 +102,11 @@ fn chunk_by_feed<'a>(
     chunks
 }
 
-/// Reports the offline recipients of the transient messages (seq 0) in `deliveries`.
-pub fn report_transient(ctx: &mut Ctx, deliveries: &Deliveries, recipients: &[(Feed, OfflineRecipient)]) {
+/// Reports the offline recipients of the transient messages (seq 0) in `deliveries`. The events go to
+/// the feeds immediately, without a hook task.
+pub fn report_transient(ctx: &mut Router, deliveries: &Deliveries, recipients: &[(Feed, OfflineRecipient)]) {
     let transient = || deliveries.iter().filter(|d| d.record.seq == 0 && d.event.is_none());
-    if transient().next().is_none() {
+    if recipients.is_empty() || transient().next().is_none() {
         return;
     }
     let mut notifications = Vec::new();
@@ -144,7 +124,7 @@ pub fn build_task_changes(
     seqs: &Range<u64>,
     recipients: &[(Feed, OfflineRecipient)],
 ) -> Vec<HookChange> {
-    if seqs.is_empty() {
+    if seqs.is_empty() || recipients.is_empty() {
         return Vec::new();
     }
     let to_change = |(config, offline, is_last): (&FeedConfig, Vec<OfflineRecipient>, bool)| {

@@ -10,14 +10,14 @@
 
 use super::backoff::{ExponentialBackoff, exponential_delay};
 use super::dispatcher::{HookDispatcher, NotifyCall};
+use super::limits;
 use super::task_state::{TaskSource, TaskState};
 use super::task_updates::TaskUpdates;
 use crate::api::hooks::{HookItem, HookResult};
 use crate::ctx::Ctx;
 use crate::ids::HookId;
-use crate::limits;
-use crate::mutants::Mutant;
 use crate::observation::Observation;
+use crate::router::Router;
 use crate::shard_msg::Notification;
 use crate::store::hooks::DeadLetterCause;
 use crate::tables::hooks::HookChange;
@@ -27,13 +27,13 @@ use wukong_proto::Text;
 
 impl HookDispatcher {
     /// Handles the result of call `id`. Does nothing if the call does not belong to this dispatcher.
-    pub fn on_result(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates, id: HookId, result: &HookResult) {
+    pub fn on_result(&mut self, ctx: &mut Router, updates: &mut TaskUpdates, id: HookId, result: &HookResult) {
         let Some(call) = self.calls.remove(&id) else { return };
         let error = if *result == HookResult::Accepted { Text::EMPTY } else { super::error_text(result) };
         if error.is_empty() != self.error.is_empty() {
             ctx.observe(Observation::FeedHealthChanged { feed: self.config.feed, error: error.clone() });
-            ctx.hook_sources.failing_feeds.retain(|feed| *feed != self.config.feed);
-            ctx.hook_sources.failing_feeds.extend((!error.is_empty()).then_some(self.config.feed));
+            ctx.failing_feeds.retain(|feed| *feed != self.config.feed);
+            ctx.failing_feeds.extend((!error.is_empty()).then_some(self.config.feed));
         }
         self.error = error;
         let outcome = if self.error.is_empty() { HookOutcome::Accepted } else { HookOutcome::Failed };
@@ -47,18 +47,11 @@ impl HookDispatcher {
         }
     }
 
-    fn on_accepted(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates, call: &NotifyCall) {
+    fn on_accepted(&mut self, ctx: &mut Router, updates: &mut TaskUpdates, call: &NotifyCall) {
         for (task_id, count) in call.parts.iter().copied() {
             self.tasks.counts.accepted += count as u64;
             let Some(state) = self.tasks.by_id.get_mut(&task_id) else { continue };
             (state.in_call, state.poison_failures) = (false, None);
-            if ctx.has_mutant(Mutant::AcceptedHookItemsRetried)
-                && self.throttle.call_backoff.is_failing()
-                && !call.is_probe
-            {
-                self.tasks.requeue(task_id);
-                continue;
-            }
             let up_to = state.remove_first(count);
             state.advance(ctx, updates, up_to);
             self.tasks.requeue(task_id);
@@ -77,7 +70,7 @@ impl HookDispatcher {
 
     /// Handles a failed call. `may_be_poison` is `true` if the call's items may have caused the failure, and `false` if
     /// the receiver was unavailable.
-    fn on_failed(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates, call: &NotifyCall, may_be_poison: bool) {
+    fn on_failed(&mut self, ctx: &mut Router, updates: &mut TaskUpdates, call: &NotifyCall, may_be_poison: bool) {
         let (now, dead_lettered_before) = (ctx.now.mono, self.tasks.counts.dead_lettered);
         let item_count: usize = call.parts.iter().map(|(_, count)| count).sum();
         self.tasks.counts.failed_calls += 1;
@@ -92,7 +85,6 @@ impl HookDispatcher {
             state.in_call = false;
             if may_be_poison && item_count == 1 {
                 let others_succeeded = call.accepted_at > state.failed_at;
-                let others_succeeded = ctx.mutate(Mutant::OutageMakesDeadLetters, others_succeeded, true);
                 state.record_poison_failure(others_succeeded);
                 state.failed_at = now;
             }
@@ -109,7 +101,7 @@ impl HookDispatcher {
 
     /// Schedules a retry for a task whose call failed, or abandons its first items if they are too old or have failed
     /// too often.
-    fn retry_or_abandon(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates, task_id: u64) {
+    fn retry_or_abandon(&mut self, ctx: &mut Router, updates: &mut TaskUpdates, task_id: u64) {
         let (now, max_retry_age) = (ctx.now.mono, self.config.max_retry_age);
         let Some(state) = self.tasks.by_id.get_mut(&task_id) else { return };
         let in_startup_grace = now.since(self.started_at) < max_retry_age.min(limits::HOOK_STARTUP_GRACE);
@@ -141,7 +133,7 @@ impl HookDispatcher {
     /// Transient items exist only in memory, so they are just counted as lost.
     pub fn abandon(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut Router,
         updates: &mut TaskUpdates,
         task_id: u64,
         up_to: u64,
@@ -155,12 +147,6 @@ impl HookDispatcher {
             return;
         }
         state.dead_lettered_to = up_to;
-        if ctx.has_mutant(Mutant::DeadLetterNotAwaited) {
-            state.dead_lettered_to = 0;
-        }
-        if ctx.has_mutant(Mutant::DeadLetterNotStored) {
-            state.record_change(ctx, updates, |name| HookChange::MarkDelivered { name, up_to });
-        }
         let corruption_error = Text::from_static("message is corrupt on disk; run `wukongim check-data` for details");
         let error = if cause == DeadLetterCause::Unreadable { corruption_error } else { self.error.clone() };
         state.record_change(ctx, updates, |name| HookChange::MoveToDeadLetter {

@@ -1,11 +1,11 @@
 //! Loads a hook feed's rows, such as its hook tasks, from one table, page by page. A slot is scanned if some of its
 //! rows may not be in memory. Slots take turns, one page at a time.
 
-use crate::ctx::{Ctx, LoadWaiter};
+use super::HookLoad;
+use super::limits;
+use crate::ctx::Ctx;
 use crate::ids::{Feed, SlotId};
-use crate::limits;
 use crate::map::BTreeSet;
-use crate::mutants::Mutant;
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::time::Instant;
 use alloc::collections::VecDeque;
@@ -76,7 +76,7 @@ impl TableScanner {
         let from = scan.from.clone().unwrap_or(range_start);
         let (rows_max, bytes_max) = (ctx.config.page_sizes.hook_rows, limits::HOOK_ROWS_BYTES as u32);
         let query = Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false };
-        ctx.load(LoadWaiter::Feed(feed, table), [query]);
+        ctx.load(HookLoad::FeedRows { feed, table }, [query]);
         (self.loading, self.current) = (true, self.queue.pop_front());
         Instant::NEVER
     }
@@ -93,7 +93,6 @@ impl TableScanner {
             self.queue.push_back(scan);
             return None;
         };
-        let more = ctx.mutate(Mutant::HookTasksFirstPageOnly, more, false);
         if let Some((last_key, _)) = rows.last() {
             // Limit the scan rate. Most rows may already be in memory, and reading them continuously would keep the
             // shard busy.

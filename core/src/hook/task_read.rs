@@ -10,6 +10,7 @@ use crate::config::FeedConfig;
 use crate::ctx::Ctx;
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, FeedKind};
+use crate::router::Router;
 use crate::shard_msg::{MessageQuery, ReadKind, ReadResponse};
 use crate::store::Record;
 use crate::store::hooks::{EndedStream, HookTask, TaskSubject};
@@ -43,7 +44,7 @@ pub fn is_final(response: &ReadResponse) -> bool {
 /// Builds the items of `task`, each with its position. `response` is the result of [`task_read`], or is empty if the
 /// task needs no read.
 pub fn task_items(
-    ctx: &Ctx,
+    ctx: &Router,
     config: &FeedConfig,
     task: &HookTask,
     response: ReadResponse,

@@ -16,13 +16,14 @@
 //!
 //! A task whose read fails is also delayed, and is then read again.
 
+use super::limits;
 use super::task_read::is_expired;
 use super::task_updates::TaskUpdates;
 use crate::api::hooks::{FeedCounts, HookItem};
 use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, SlotId};
-use crate::limits;
 use crate::map::{BTreeMap, BTreeSet};
+use crate::router::Router;
 use crate::store::hooks::{HookTask, OfflineRecipient};
 use crate::store::{Record, keys};
 use crate::tables::hooks::HookChange;
@@ -125,7 +126,7 @@ impl TaskState {
     }
 
     /// Marks the positions up to and including `up_to` as delivered.
-    pub fn advance(&mut self, ctx: &Ctx, updates: &mut TaskUpdates, up_to: u64) {
+    pub fn advance(&mut self, ctx: &Router, updates: &mut TaskUpdates, up_to: u64) {
         if up_to > self.delivered_to {
             self.record_change(ctx, updates, |name| HookChange::MarkDelivered { name, up_to });
             (self.delivered_to, self.poison_failures) = (up_to, None);
@@ -133,7 +134,12 @@ impl TaskState {
     }
 
     /// Queues a change of the task's row. Does nothing for a transient task.
-    pub fn record_change(&self, ctx: &Ctx, updates: &mut TaskUpdates, make_change: impl FnOnce(Bytes) -> HookChange) {
+    pub fn record_change(
+        &self,
+        ctx: &Router,
+        updates: &mut TaskUpdates,
+        make_change: impl FnOnce(Bytes) -> HookChange,
+    ) {
         if let TaskSource::Stored { slot, key, .. } = &self.source {
             updates.add(ctx, *slot, make_change(keys::hook::task_name(key)), limits::HOOK_LINGER);
         }

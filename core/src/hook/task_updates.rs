@@ -1,10 +1,11 @@
 //! Buffers changes of hook tasks for a short time, then proposes them in order to the slots that this shard leads. A
 //! *hook task* is a row in a slot that records pending events for a hook receiver, such as a webhook.
 
+use super::limits;
 use crate::ctx::Ctx;
 use crate::ids::{ConnRef, Epoch, Receiver, SlotId};
-use crate::limits;
 use crate::map::BTreeMap;
+use crate::router::Router;
 use crate::slot::{SlotWaiter, Slots};
 use crate::tables::Command;
 use crate::tables::hooks::{HookChange, HookCommand};
@@ -60,7 +61,7 @@ impl TaskUpdates {
     ///
     /// `update` is `((connection, device flag), is_online)`. If it is `None`, the change only reports as closed those
     /// connections of the user that were recorded under an earlier leader epoch.
-    pub fn add_status(&mut self, ctx: &Ctx, receiver: Receiver, uid: Text, update: Option<((ConnRef, u8), bool)>) {
+    pub fn add_status(&mut self, ctx: &Router, receiver: Receiver, uid: Text, update: Option<((ConnRef, u8), bool)>) {
         let slot = ctx.leader_for_key(&uid).slot;
         if let Some(epoch) = self.leader_epochs.get(&slot).copied() {
             let max_delay = if update.is_some() { limits::STATUS_BATCH_DELAY } else { limits::HOOK_LINGER };
@@ -70,7 +71,7 @@ impl TaskUpdates {
 
     /// Buffers a [`HookChange::ResyncStatus`]. Does nothing if `conns` is empty or this shard does not lead the user's
     /// slot.
-    pub fn add_status_resync(&mut self, ctx: &Ctx, receiver: Receiver, uid: Text, conns: Vec<(ConnRef, u8)>) {
+    pub fn add_status_resync(&mut self, ctx: &Router, receiver: Receiver, uid: Text, conns: Vec<(ConnRef, u8)>) {
         let slot = ctx.leader_for_key(&uid).slot;
         if let Some(epoch) = self.leader_epochs.get(&slot).copied().filter(|_| !conns.is_empty()) {
             self.add(ctx, slot, HookChange::ResyncStatus { receiver, uid, epoch, conns }, limits::STATUS_BATCH_DELAY);
@@ -85,7 +86,7 @@ impl TaskUpdates {
 
     /// Proposes the buffered changes if the flush is due or `force` is set. Returns the time of the next flush, or
     /// `NEVER`.
-    pub fn flush(&mut self, ctx: &mut Ctx, slots: &mut Slots, force: bool) -> Instant {
+    pub fn flush(&mut self, ctx: &mut Router, slots: &mut Slots, force: bool) -> Instant {
         if self.flush_at.is_some_and(|flush_at| force || flush_at <= ctx.now.mono) {
             self.buffered.retain(|slot, queue| {
                 while !queue.is_empty() && !ctx.is_write_queue_full() {

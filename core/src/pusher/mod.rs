@@ -1,161 +1,367 @@
-//! Fan-out of pushes to the shards that hold the recipients' connections. A *push* is a batch of a channel's messages
-//! together with their recipients. This code runs on the *user authority*, the shard that leads the recipients' slots.
+//! Delivers pushes on the *user authority*, the shard that leads the recipients' slots (semantics 5.9). A *push* is a
+//! batch of a channel's messages together with their recipients. A *delivery* is one message for one connection.
 //!
-//! [`Pusher`] is for a standalone node, and [`cluster`] is for a cluster. `Pusher` acknowledges a push immediately.
-//! This is safe because a crash that loses the queues also closes the connections, and clients sync after they
-//! reconnect.
+//! Deliveries are queued immediately for the *owners*: the shards that hold the recipients' connections. The queue of
+//! each owner is FIFO, so each connection receives a channel's messages in push order. `confirm.rs` decides when the
+//! push is acknowledged to its channel.
 //!
-//! `Pusher` maps each user to one of several FIFO push queues, so each connection receives a channel's messages in push
-//! order. Retransmissions are not ordered (semantics 2.4.2).
+//! A slot is *synced* when its registry of connections is complete. A new leader first rebuilds the registry in a
+//! presence resync. While a slot is not synced, its pushes are *parked*: they wait in a queue.
 //!
-//! Sending a push or a delivery to a shard costs one *credit*, which that shard returns later. A sender without credit
-//! must wait, which provides backpressure.
+//! A shard spends one *credit* to send a push to this shard. Returning the credit late applies backpressure to the
+//! sender.
 
-pub mod cluster;
+mod confirm;
+mod counters;
+pub mod limits;
 mod owner_queue;
 mod relay;
+mod waiters;
 
-use crate::ctx::{Ctx, RunKey};
+pub(crate) use counters::PusherCounters;
+pub(crate) use waiters::{PusherRun, PusherTimer};
+
+pub use confirm::{is_outdated, on_delivery_barrier};
+
+use crate::ctx::{Ctx, Handler, TimerState};
 use crate::hook::offline;
 use crate::ids::channel::SYSTEM_UID;
-use crate::limits;
-use crate::mutants::Mutant;
-use crate::shard_msg::{Deliveries, Delivery, Notification, Push, ShardResponse, WorkClass};
+use crate::ids::{Epoch, Feed, ShardAddr, SlotId, SlotSet};
+use crate::map::BTreeMap;
+use crate::router::Router;
+use crate::shard_msg::{
+    Deliveries, Delivery, Notification, Push, PushAck, PushId, PushOutcome, PushSlots, ShardResponse, SlotRecipients,
+    WorkClass,
+};
+use crate::slot::Slots;
+use crate::store::hooks::OfflineRecipient;
 use crate::user::Users;
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use wukong_proto::Text;
+use confirm::UnackedPush;
+use owner_queue::{OwnerBatch, OwnerQueue, RecipientConns};
+use relay::Relay;
+use smallvec::SmallVec;
 
-/// A push queued for one recipient.
+/// The part of a push for one slot, waiting for that slot's presence resync to complete.
 #[derive(Clone, Debug)]
-struct QueuedPush {
-    push: Arc<Push>,
-    /// The recipient's index in `push.uids`.
-    uid_index: u32,
-    /// Number of entries of `push.deliveries` that have been sent to the recipient.
-    delivered: u32,
-    /// `true` for the last item queued for a push. When that item is completed, the push's credit is returned to the
-    /// shard that sent the push.
+struct ParkedPush {
+    from: ShardAddr,
+    push: Push,
+    /// `true` if this part holds the credit of the original push. The credit is returned once the part has been sent to
+    /// the owners on this node, or rejected.
     holds_credit: bool,
 }
 
+#[derive(Clone, Copy, Debug, Default)]
+struct SlotPushState {
+    /// The highest epoch of the slot that an owner or a channel has reported. Other shards may learn of a new leader
+    /// before this shard does.
+    highest_epoch: Epoch,
+    /// The sequence number of the latest push to this slot.
+    last_push_seq: u64,
+    /// Leadership is confirmed for all pushes up to this sequence number.
+    confirmed_push_seq: u64,
+    /// `true` while a leadership confirmation is in flight.
+    confirming: bool,
+}
+
+/// Delivers pushes to the connections of users whose slots this shard leads, and acknowledges the pushes.
 #[derive(Clone, Debug, Default)]
-struct PushQueue {
-    items: VecDeque<QueuedPush>,
-    /// `true` if this push queue is in the shard's run queue or is waiting for credit.
-    scheduled: bool,
-}
-
-/// The push queues of one shard on a standalone node.
-#[derive(Clone, Debug)]
 pub struct Pusher {
-    queues: Vec<PushQueue>,
+    /// Splits pushes from other nodes among the shards of this node.
+    pub relay: Relay,
+    by_slot: Vec<SlotPushState>,
+    parked: BTreeMap<SlotId, VecDeque<ParkedPush>>,
+    parked_bytes: usize,
+    owners: BTreeMap<ShardAddr, OwnerQueue>,
+    unacked: Vec<UnackedPush>,
+    /// The pushes whose credit has not been returned yet, by sequence number. The value is the shard that sent the
+    /// push, and the number of local owners to which the push has not been fully sent yet.
+    held_credits: BTreeMap<u64, (ShardAddr, usize)>,
+    last_push_seq: u64,
+    timer: TimerState,
+    /// `true` if an entry of `unacked` may have become ready to acknowledge.
+    needs_ack_check: bool,
 }
 
-impl Default for Pusher {
-    fn default() -> Self {
-        Self { queues: alloc::vec![PushQueue::default(); limits::PUSH_QUEUES] }
+fn send_push_ack(
+    ctx: &mut Router,
+    to: ShardAddr,
+    id: PushId,
+    slots: PushSlots,
+    outcome: PushOutcome,
+    offline: Vec<(Feed, OfflineRecipient)>,
+) {
+    if !slots.is_empty() {
+        ctx.counters.pusher.pushes_refused += u64::from(outcome != PushOutcome::Accepted);
+        ctx.respond(to, ShardResponse::PushAck(Box::new(PushAck { id, slots, outcome, offline })));
     }
+}
+
+fn slots_of(push: &Push) -> PushSlots {
+    push.recipients.iter().map(|entry| entry.slot).collect()
+}
+
+fn push_size(push: &Push) -> usize {
+    let uids = push.recipients.iter().map(|entry| size_of_val(&*entry.uids));
+    push.deliveries.iter().map(|d| d.size() as usize).chain(uids).sum()
 }
 
 impl Pusher {
-    /// Queues a push for its online recipients and acknowledges it. From then on, this shard is responsible for the
-    /// deliveries.
+    /// Creates an idle pusher for `slots` slots.
+    #[must_use]
+    pub fn new(slots: u16) -> Self {
+        Self { by_slot: alloc::vec![SlotPushState::default(); usize::from(slots)], ..Self::default() }
+    }
+
+    /// Returns labeled counts of the pushes in flight. All of them are zero when the shard is idle.
+    #[must_use]
+    pub fn in_flight(&self) -> [(&'static str, usize); 4] {
+        [
+            ("remote pushes waiting for a shard", self.relay.len()),
+            ("bytes of pushes waiting for a presence resync", self.parked_bytes),
+            ("pushes waiting for an owner", self.owners.values().map(OwnerQueue::len).sum()),
+            ("delivered pushes without an ack", self.unacked.len()),
+        ]
+    }
+
+    fn observe_epoch(&mut self, slot: SlotId, epoch: Epoch) {
+        if let Some(state) = self.by_slot.get_mut(usize::from(slot.0)) {
+            state.highest_epoch = state.highest_epoch.max(epoch);
+        }
+    }
+
+    fn is_current_epoch(&self, ctx: &Router, slot: SlotId, epoch: Epoch) -> bool {
+        self.by_slot
+            .get(usize::from(slot.0))
+            .is_some_and(|state| epoch >= state.highest_epoch.max(ctx.routes().get(slot).epoch))
+    }
+
+    fn is_leader(&self, ctx: &Router, slots: &Slots, slot: SlotId, epoch: Epoch) -> bool {
+        self.is_current_epoch(ctx, slot, epoch) && slots.authority_epoch(slot) == Some(epoch)
+    }
+
+    /// Handles a push from a local channel or from a relay on this node.
+    ///
+    /// Recipients in slots that this shard does not lead are rejected. Recipients in resyncing slots are parked. The
+    /// others are queued for delivery.
+    pub fn on_push(&mut self, ctx: &mut Router, slots: &Slots, users: &Users, from: ShardAddr, mut push: Push) {
+        let (source, epoch) = push.source;
+        self.observe_epoch(source, epoch);
+        if !self.is_current_epoch(ctx, source, epoch) {
+            // The push does not come from the current leader of the channel's slot. The current leader may already have
+            // delivered these messages.
+            push.recipients.iter_mut().for_each(|entry| entry.redelivered = true);
+        }
+        self.refuse_moved(ctx, slots, from, &mut push);
+        let must_park = |entry: &SlotRecipients| {
+            let synced = users.is_synced(entry.slot);
+            !synced || self.parked.contains_key(&entry.slot)
+        };
+        let mut holds_credit = true;
+        for entry in push.split_off(must_park).into_iter().flat_map(|parked| parked.recipients) {
+            let queue = self.parked.entry(entry.slot).or_default();
+            let push = Push { recipients: smallvec::smallvec![entry], deliveries: push.deliveries.clone(), ..push };
+            self.parked_bytes += push_size(&push);
+            // Up to the byte limit, a parked part does not hold the push's credit. The sender uses the same credit for
+            // all slots of this shard, so a resyncing slot would otherwise block the synced slots.
+            let holds_credit = self.parked_bytes > limits::RESYNC_PUSH_BYTES_MAX && core::mem::take(&mut holds_credit);
+            queue.push_back(ParkedPush { from, push, holds_credit });
+        }
+        self.deliver(ctx, slots, users, from, push, holds_credit);
+    }
+
+    /// Removes the recipients whose slot this shard does not lead in the requested epoch, and responds with `Moved` for
+    /// those slots.
+    fn refuse_moved(&self, ctx: &mut Router, slots: &Slots, from: ShardAddr, push: &mut Push) {
+        if let Some(moved) = push.split_off(|entry| !self.is_leader(ctx, slots, entry.slot, entry.epoch)) {
+            ctx.count_error(Handler::PushLookup);
+            send_push_ack(ctx, from, push.id, slots_of(&moved), PushOutcome::Moved, Vec::new());
+        }
+    }
+
+    /// Queues a push for delivery. If `holds_credit` is `true`, the push's credit is returned to `from` once the push
+    /// has been sent to all owners on this node.
+    ///
+    /// Recipients that may already have the messages get a separate push, whose stored messages are marked as
+    /// redelivered. If this results in two pushes, only the second one holds the credit.
+    fn deliver(
+        &mut self,
+        ctx: &mut Router,
+        slots: &Slots,
+        users: &Users,
+        from: ShardAddr,
+        mut push: Push,
+        holds_credit: bool,
+    ) {
+        let mut local_owners = 0;
+        if let Some(mut again) = push.split_off(|entry| entry.redelivered) {
+            for d in &mut again.deliveries {
+                *d = Arc::new(Delivery { redelivered: d.record.seq > 0, ..Delivery::clone(d) });
+            }
+            local_owners = self.enqueue(ctx, slots, users, from, &again);
+        }
+        if !push.recipients.is_empty() {
+            local_owners = self.enqueue(ctx, slots, users, from, &push);
+        }
+        if holds_credit && local_owners > 0 {
+            self.held_credits.insert(self.last_push_seq, (from, local_owners));
+        } else if holds_credit {
+            ctx.finish_work(from, WorkClass::Push);
+        }
+    }
+
+    /// Assigns the next sequence number to a push and queues it for the currently registered connections. Returns the
+    /// number of owners on this node for which it was queued.
     ///
     /// Offline recipients are skipped. Their clients fetch the messages by syncing after they connect.
-    pub fn accept(&mut self, ctx: &mut Ctx, users: &Users, push: Push) {
-        let (reply_to, number) = (push.reply_to, push.number);
-        let offline_recipients = offline::find_in_push(ctx, users, &push);
-        let push = Arc::new(push);
-        let (mut last_queue, mut online) = (None, 0);
-        for (uid_index, uid) in push.uids.iter().enumerate() {
-            if *uid == SYSTEM_UID || !users.is_online(uid) {
-                continue;
+    fn enqueue(&mut self, ctx: &mut Router, slots: &Slots, users: &Users, from: ShardAddr, push: &Push) -> usize {
+        let call = ctx.start_handler(Handler::PushLookup);
+        self.last_push_seq += 1;
+        let mut owners: SmallVec<[ShardAddr; 2]> = SmallVec::new();
+        for (owner, conns) in find_conns(ctx, users, push) {
+            // Skip an owner whose link is down. Its connections miss this push; see `try_ack`.
+            if ctx.is_reachable(owner) {
+                let batch = OwnerBatch { push_seq: self.last_push_seq, conns, deliveries: push.deliveries.clone() };
+                self.owners.entry(owner).or_default().push(ctx, owner, batch);
+                owners.push(owner);
             }
-            last_queue = Some(self.enqueue(
-                ctx,
-                uid,
-                QueuedPush { push: push.clone(), uid_index: uid_index as u32, delivered: 0, holds_credit: false },
-            ));
-            online += 1;
         }
-        let offline = push.uids.iter().filter(|uid| !users.is_online(uid));
-        ctx.record_offline_steps(&push.deliveries, (push.uids.len(), online), offline);
-        if online >= limits::RECIPIENTS_PER_RATE_UNIT {
-            report_fan_out(ctx, &push.deliveries, online);
+        let local_owners = owners.iter().filter(|owner| ctx.is_local(**owner)).count();
+        let uids = push.recipients.iter().flat_map(|entry| &*entry.uids);
+        let offline = offline::find_recipients(ctx, users, &uids, &push.deliveries);
+        // A sole voter has nothing to confirm. It cannot be deposed, and a crash that loses its queues also closes the
+        // connections, whose clients then sync.
+        let is_confirmed = slots.is_sole_voter();
+        if is_confirmed {
+            send_push_ack(ctx, from, push.id, slots_of(push), PushOutcome::Accepted, offline);
+        } else {
+            self.await_confirmation(ctx, from, push, owners, offline);
         }
-        if ctx.has_mutant(Mutant::OfflinePushCreditLeak) && last_queue.is_none() {
-            return ctx.respond(
-                reply_to.shard,
-                ShardResponse::PushAccepted { channel: reply_to.id, number, offline: offline_recipients },
-            );
-        }
-        match last_queue.and_then(|queue| self.queues[queue].items.back_mut()) {
-            Some(last) => last.holds_credit = true,
-            None => ctx.finish_work(reply_to.shard, WorkClass::Push),
-        }
-        ctx.respond(
-            reply_to.shard,
-            ShardResponse::PushAccepted { channel: reply_to.id, number, offline: offline_recipients },
-        );
+        ctx.finish_handler(call);
+        local_owners
     }
 
-    /// Returns the total number of items in all push queues. There is one item per push and online recipient.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.queues.iter().map(|queue| queue.items.len()).sum()
+    /// Sends deliveries from the queue for `owner`, at most `page_sizes.drain` of them. Returns the number of
+    /// deliveries processed.
+    pub fn run_owner_queue(&mut self, ctx: &mut Router, owner: ShardAddr) -> usize {
+        let Some(queue) = self.owners.get_mut(&owner) else { return 0 };
+        let call = ctx.start_handler(Handler::PushDispatch);
+        let handled = queue.run(ctx, owner, |ctx, push_seq| {
+            if ctx.is_local(owner)
+                && let Some((from, local_owners)) = self.held_credits.get_mut(&push_seq)
+            {
+                *local_owners -= 1;
+                if *local_owners == 0 {
+                    ctx.finish_work(*from, WorkClass::Push);
+                    self.held_credits.remove(&push_seq);
+                }
+            }
+        });
+        ctx.finish_handler(call);
+        handled
     }
 
-    /// Returns `true` if all push queues are empty.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    /// Appends an item to the push queue for `uid` and returns the index of that queue.
-    fn enqueue(&mut self, ctx: &mut Ctx, uid: &Text, item: QueuedPush) -> usize {
-        let index = crc32fast::hash(uid.as_bytes()) as usize % limits::PUSH_QUEUES;
-        let queue = &mut self.queues[index];
-        queue.items.push_back(item);
-        if !queue.scheduled {
-            queue.scheduled = true;
-            ctx.run_queue.push_back(RunKey::PushQueue(index as u32));
+    /// Reschedules the queue for `owner` after that owner has returned credit, which allows more deliveries to it.
+    pub fn on_credit(&mut self, ctx: &mut Ctx, owner: ShardAddr) {
+        if let Some(queue) = self.owners.get_mut(&owner) {
+            queue.schedule(ctx, owner);
         }
-        index
     }
 
-    /// Sends at most `page_sizes.drain` deliveries from push queue `index`, and returns their number. A delivery is one
-    /// message for one recipient.
-    pub fn run(&mut self, ctx: &mut Ctx, users: &Users, index: u32) -> usize {
-        let queue = &mut self.queues[index as usize];
+    /// Drops the queues for the owners in a disconnected process, and stops waiting for those owners. The connections
+    /// of those owners have already been removed from the registry.
+    pub fn on_link_down(&mut self, process: ShardAddr) {
+        self.relay.on_link_down(process);
+        self.owners.retain(|owner, _| !owner.is_same_process(process));
+        self.unacked.iter_mut().for_each(|push| push.owners.retain(|owner| !owner.is_same_process(process)));
+        self.needs_ack_check = true;
+    }
+
+    /// Requests an ack check, because this shard may have lost the leadership of a slot.
+    pub const fn on_routes_changed(&mut self) {
+        self.needs_ack_check = true;
+    }
+
+    /// Returns the slots whose first parked push can now be delivered or rejected.
+    fn ready_parked_slots(&self, ctx: &Router, slots: &Slots, users: &Users) -> SlotSet {
+        let heads = self.parked.values().filter_map(|queue| queue.front()?.push.recipients.first());
+        heads
+            .filter(|s| users.is_synced(s.slot) || !self.is_leader(ctx, slots, s.slot, s.epoch))
+            .map(|s| s.slot)
+            .collect()
+    }
+
+    /// Sends the push acks that are ready, and schedules the parked pushes that no longer need to wait. Called from
+    /// `Shard::poll_output`, after a batch of inputs has been handled.
+    pub fn flush(&mut self, ctx: &mut Router, slots: &Slots, users: &Users) {
+        if core::mem::take(&mut self.needs_ack_check) {
+            let mut unacked = core::mem::take(&mut self.unacked);
+            unacked.retain_mut(|push| !self.try_ack(ctx, slots, users, push));
+            self.unacked = unacked;
+        }
+        if !self.parked.is_empty() && !self.ready_parked_slots(ctx, slots, users).is_empty() {
+            ctx.run_queue.push_back(PusherRun::ParkedPushes);
+        }
+    }
+
+    /// Delivers or rejects the parked pushes that no longer need to wait. Returns their number.
+    pub fn run_parked(&mut self, ctx: &mut Router, slots: &Slots, users: &Users) -> usize {
         let mut handled = 0;
-        while let Some(item) = queue.items.front_mut() {
-            while let Some(delivery) = item.push.deliveries.get(item.delivered as usize) {
-                if handled >= ctx.config.page_sizes.drain as usize {
-                    ctx.run_queue.push_back(RunKey::PushQueue(index));
-                    return handled;
-                }
-                if let Some(blocked_shard) = users.deliver(ctx, &item.push.uids[item.uid_index as usize], delivery) {
-                    ctx.wait_for_credit(blocked_shard, WorkClass::Deliver, RunKey::PushQueue(index));
-                    return handled;
-                }
-                item.delivered += 1;
+        for slot in self.ready_parked_slots(ctx, slots, users).iter() {
+            let mut queue = self.parked.remove(&slot).unwrap_or_default();
+            let synced = users.is_synced(slot);
+            while let Some(ParkedPush { from, mut push, holds_credit }) = queue.pop_front_if(|parked| {
+                synced || !parked.push.recipients.iter().any(|s| self.is_leader(ctx, slots, slot, s.epoch))
+            }) {
+                self.parked_bytes -= push_size(&push);
+                self.refuse_moved(ctx, slots, from, &mut push);
+                self.deliver(ctx, slots, users, from, push, holds_credit);
                 handled += 1;
             }
-            if item.holds_credit {
-                ctx.finish_work(item.push.reply_to.shard, WorkClass::Push);
+            if !queue.is_empty() {
+                self.parked.insert(slot, queue);
             }
-            queue.items.pop_front();
         }
-        queue.scheduled = false;
         handled
     }
 }
 
+/// Returns the connections that `push` goes to, grouped by owner. Also records the offline recipients in the timeline,
+/// and charges a large fan-out to its senders.
+fn find_conns(ctx: &mut Router, users: &Users, push: &Push) -> SmallVec<[(ShardAddr, RecipientConns); 2]> {
+    let (mut by_owner, mut online) = (SmallVec::<[(ShardAddr, RecipientConns); 2]>::new(), 0);
+    for entry in &push.recipients {
+        for conns in entry.uids.iter().filter(|uid| **uid != SYSTEM_UID).map(|uid| users.registered_conns(uid)) {
+            online += u32::from(!conns.is_empty());
+            for p in conns {
+                let is_origin = push.deliveries.iter().all(|d| d.origin == Some(p.conn));
+                if is_origin {
+                    continue;
+                }
+                let conn = (p.conn.id, entry.slot, entry.epoch);
+                match by_owner.iter_mut().find(|(owner, _)| *owner == p.conn.shard) {
+                    Some((_, conns)) => conns.push(conn),
+                    None => by_owner.push((p.conn.shard, smallvec::smallvec![conn])),
+                }
+            }
+        }
+    }
+    let recipients = push.recipients.iter().map(|entry| entry.uids.len()).sum();
+    let offline = push.recipients.iter().flat_map(|entry| &*entry.uids).filter(|uid| !users.is_online(uid));
+    ctx.record_offline_steps(&push.deliveries, (recipients, online), offline);
+    if online >= limits::RECIPIENTS_PER_RATE_UNIT {
+        report_fan_out(ctx, &push.deliveries, online);
+    }
+    by_owner
+}
+
 /// Charges the fan-out of `deliveries` to the rate limits of their senders, by notifying each sender's user authority.
 /// `online` is the number of online recipients. Messages sent through the HTTP API are exempt.
-fn report_fan_out(ctx: &mut Ctx, deliveries: &Deliveries, online: u32) {
+fn report_fan_out(ctx: &mut Router, deliveries: &Deliveries, online: u32) {
     let sender_of =
         |d: &Delivery| d.origin.filter(|conn| conn.id.call().is_none()).map(|conn| (conn, d.record.from_uid.clone()));
     for same_origin in deliveries.chunk_by(|a, b| a.origin == b.origin) {

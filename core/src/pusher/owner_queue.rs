@@ -1,18 +1,19 @@
-//! The queue of deliveries for one *owner* in a cluster. An owner is a shard that holds recipients' connections. Each
-//! owner has its own queue, so a stalled owner does not block the others.
+//! The queue of deliveries for one *owner*. An owner is a shard that holds recipients' connections. Each owner has
+//! its own queue, so a stalled owner does not block the others.
 //!
 //! A *push* is a batch of a channel's messages together with their recipients. A *delivery* is one message for one
 //! connection. Sending a delivery costs one *credit*, which the owner returns later. A *delivery barrier* is a message
 //! that asks the owner to confirm that it has received all earlier deliveries.
 
-use crate::ctx::{Ctx, RunKey};
+use super::PusherRun;
+use super::limits;
+use crate::ctx::{Ctx, Handler, Queue};
 use crate::error::CloseReason;
 use crate::ids::{ChannelKey, ConnId, ConnRef, Epoch, ShardAddr, SlotId};
-use crate::limits;
 use crate::map::{BTreeMap, BTreeSet};
+use crate::router::Router;
 use crate::shard_msg::{Deliveries, Notification, Work, WorkClass};
 use alloc::collections::VecDeque;
-use alloc::vec::Vec;
 use core::time::Duration;
 use smallvec::SmallVec;
 
@@ -112,15 +113,19 @@ impl OwnerQueue {
     /// If any of them is a stored message, the recipient connections are kicked, so that their clients reconnect and
     /// sync. An empty batch with the same sequence number replaces the dropped batch. The owner's response to the
     /// delivery barrier for that number then confirms that the kicks have arrived.
-    pub fn push(&mut self, ctx: &mut Ctx, owner: ShardAddr, mut batch: OwnerBatch) {
+    pub fn push(&mut self, ctx: &mut Router, owner: ShardAddr, mut batch: OwnerBatch) {
+        if !ctx.is_local(owner) {
+            ctx.record_queue(Queue::OwnerBytes, self.bytes, None);
+        }
         if !ctx.is_local(owner) && !self.try_admit(&batch) {
+            ctx.count_error(Handler::PushDispatch);
             let has_stored = batch.deliveries.iter().any(|d| d.record.seq > 0);
-            ctx.counters.pushes_abandoned += u64::from(!has_stored);
+            ctx.counters.pusher.pushes_abandoned += u64::from(!has_stored);
             for (conn_id, ..) in core::mem::take(&mut batch.conns)
                 .into_iter()
                 .filter(|(conn_id, _, epoch)| has_stored && self.kicked.insert((*conn_id, *epoch)))
             {
-                ctx.counters.lagging_owner_queue_full += 1;
+                ctx.counters.pusher.lagging_owner_queue_full += 1;
                 let (conn, reason) = (ConnRef { shard: owner, id: conn_id }, CloseReason::Lagging);
                 ctx.notify(owner, Notification::Kick { conn, disconnect: None, after: Duration::ZERO, reason });
             }
@@ -140,13 +145,13 @@ impl OwnerQueue {
 
     pub fn schedule(&mut self, ctx: &mut Ctx, owner: ShardAddr) {
         if !self.batches.is_empty() && !core::mem::replace(&mut self.scheduled, true) {
-            ctx.run_queue.push_back(RunKey::OwnerQueue(owner));
+            ctx.run_queue.push_back(PusherRun::OwnerQueue(owner));
         }
     }
 
-    /// Sends at most `page_sizes.drain` deliveries and returns the number processed. Appends the sequence numbers of
-    /// completed batches to `sent_seqs`.
-    pub fn run(&mut self, ctx: &mut Ctx, owner: ShardAddr, sent_seqs: &mut Vec<u64>) -> usize {
+    /// Sends at most `page_sizes.drain` deliveries and returns the number processed. Calls `on_sent` with the
+    /// sequence number of each completed batch.
+    pub fn run(&mut self, ctx: &mut Router, owner: ShardAddr, mut on_sent: impl FnMut(&mut Router, u64)) -> usize {
         let mut handled = 0;
         while let Some(batch) = self.batches.front() {
             let (message_count, conn_count) = (batch.deliveries.len(), batch.conns.len());
@@ -157,15 +162,15 @@ impl OwnerQueue {
             let by_message = !ctx.is_local(owner) && batch.message_bytes() > limits::PUSH_BY_RECIPIENT_BYTES_MAX;
             while self.delivered < message_count * conn_count {
                 if handled >= ctx.config.page_sizes.drain as usize {
-                    ctx.run_queue.push_back(RunKey::OwnerQueue(owner));
+                    ctx.run_queue.push_back(PusherRun::OwnerQueue(owner));
                     return handled;
                 }
                 if !ctx.has_credit(owner, WorkClass::Deliver) {
-                    // `wait_for_credit` works only for a local owner. For a remote owner, `ClusterPusher::on_credit`
+                    // `wait_for_credit` works only for a local owner. For a remote owner, `Pusher::on_credit`
                     // schedules the queue again.
                     self.scheduled = ctx.is_local(owner);
                     if self.scheduled {
-                        ctx.wait_for_credit(owner, WorkClass::Deliver, RunKey::OwnerQueue(owner));
+                        ctx.wait_for_credit(owner, WorkClass::Deliver, PusherRun::OwnerQueue(owner));
                     }
                     return handled;
                 }
@@ -177,9 +182,10 @@ impl OwnerQueue {
                 };
                 let (conn_id, slot, epoch) = batch.conns[conn_index];
                 let (conn, delivery) = (ConnRef { shard: owner, id: conn_id }, batch.deliveries[message_index].clone());
+                let is_origin = delivery.origin == Some(conn);
                 // Skip the connection that sent the message, and the kicked connections. A kick bypasses this queue and
                 // arrives first, so the owner would discard the delivery.
-                if delivery.origin != Some(conn) && !self.kicked.contains(&(conn_id, epoch)) {
+                if !is_origin && !self.kicked.contains(&(conn_id, epoch)) {
                     ctx.send_work(owner, Work::Deliver { conn, delivery, slot, epoch });
                 }
                 self.delivered += 1;
@@ -188,7 +194,7 @@ impl OwnerQueue {
             (self.sent_seq, self.delivered) = (batch.push_seq, 0);
             self.bytes -= batch.bytes();
             self.reserve.release(batch);
-            sent_seqs.push(batch.push_seq);
+            on_sent(ctx, batch.push_seq);
             self.batches.pop_front();
         }
         self.kicked.clear();
@@ -198,7 +204,7 @@ impl OwnerQueue {
 
     /// Asks the owner to confirm the batches sent so far, unless a barrier is already in flight. Shard messages are
     /// ordered, so the response covers all earlier deliveries.
-    pub fn send_barrier(&mut self, ctx: &mut Ctx, owner: ShardAddr) {
+    pub fn send_barrier(&mut self, ctx: &mut Router, owner: ShardAddr) {
         if self.barrier_seq == self.acked_seq && self.sent_seq > self.barrier_seq {
             self.barrier_seq = self.sent_seq;
             ctx.notify(owner, Notification::DeliveryBarrier { push_seq: self.sent_seq });

@@ -4,9 +4,10 @@
 //! A push from another node arrives at one shard, which splits it among the local shards by slot. The acks return
 //! through that same shard, because that shard is known to have a link to the sender.
 
-use crate::ctx::{Ctx, RunKey};
+use super::PusherRun;
 use crate::ids::{ShardAddr, shard_of};
-use crate::shard_msg::{SlotPush, SlotRecipients, Work, WorkClass};
+use crate::router::Router;
+use crate::shard_msg::{Push, SlotRecipients, Work, WorkClass};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 
@@ -15,7 +16,7 @@ use alloc::collections::VecDeque;
 /// passes the backpressure on to the sender.
 #[derive(Clone, Debug, Default)]
 pub struct Relay {
-    queue: VecDeque<(ShardAddr, SlotPush)>,
+    queue: VecDeque<(ShardAddr, Push)>,
     waits_for_credit: bool,
 }
 
@@ -25,7 +26,7 @@ impl Relay {
     }
 
     /// Queues a push from the remote shard `from`, and forwards it immediately if there is credit.
-    pub fn on_push(&mut self, ctx: &mut Ctx, from: ShardAddr, push: SlotPush) {
+    pub fn on_push(&mut self, ctx: &mut Router, from: ShardAddr, push: Push) {
         self.queue.push_back((from, push));
         if !self.waits_for_credit {
             self.run(ctx);
@@ -38,7 +39,7 @@ impl Relay {
     }
 
     /// Forwards queued pushes while there is credit. Returns the number of shard messages sent.
-    pub fn run(&mut self, ctx: &mut Ctx) -> usize {
+    pub fn run(&mut self, ctx: &mut Router) -> usize {
         let (local_addr, shards, mut sent) = (ctx.me(), ctx.config.shards, 0);
         let leader_shard = |entry: &SlotRecipients| local_addr.with_shard(shard_of(entry.slot, shards));
         self.waits_for_credit = false;
@@ -46,12 +47,11 @@ impl Relay {
             while let Some(to) = push.recipients.first().map(leader_shard) {
                 if !ctx.has_credit(to, WorkClass::Push) {
                     self.waits_for_credit = true;
-                    ctx.wait_for_credit(to, WorkClass::Push, RunKey::Relay);
+                    ctx.wait_for_credit(to, WorkClass::Push, PusherRun::Relay);
                     return sent;
                 }
-                let recipients = push.recipients.extract_if(.., |entry| leader_shard(entry) == to).collect();
-                let shard_push = SlotPush { recipients, deliveries: push.deliveries.clone(), ..*push };
-                ctx.send_work(to, Work::SlotPush(Box::new(shard_push)));
+                let Some(shard_push) = push.split_off(|entry| leader_shard(entry) == to) else { break };
+                ctx.send_work(to, Work::Push(Box::new(shard_push)));
                 sent += 1;
             }
             ctx.finish_work(*from, WorkClass::Push);

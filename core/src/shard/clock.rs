@@ -3,16 +3,8 @@
 use super::Shard;
 use crate::clock::ClockMsg;
 use crate::ids::{ShardAddr, SlotId};
-use crate::store::QueryResult;
-use alloc::vec::Vec;
 
 impl Shard {
-    pub(super) fn on_clock_loaded(&mut self, results: Option<Vec<QueryResult>>) {
-        if let Some(Err(fault)) = self.clock_monitor.as_mut().map(|monitor| monitor.on_loaded(&mut self.ctx, results)) {
-            self.halt(fault);
-        }
-    }
-
     pub(super) fn on_clock_msg(&mut self, from: ShardAddr, msg: ClockMsg) {
         let ClockMsg::Update(clock) = msg else {
             return self.clock_monitor.iter_mut().for_each(|monitor| monitor.on_msg(&mut self.ctx, from, msg));

@@ -7,18 +7,18 @@
 use super::Shard;
 use crate::call::Ack;
 use crate::channel::dirty;
-use crate::ctx::Ctx;
 use crate::error::CloseReason;
 use crate::ids::ShardAddr;
 use crate::ids::{Address, ChannelKey, channel, slot_of};
-use crate::mutants::Mutant;
 use crate::output::Output;
-use crate::pusher::cluster;
+use crate::pusher;
 use crate::route::Route;
-use crate::shard_msg::{ChannelRef, Notification, Reader, ShardMsg, ShardRequest, ShardResponse, Work, WorkClass};
+use crate::router::Router;
+use crate::shard_msg::{
+    ChannelRef, Invalidation, Notification, Reader, ShardMsg, ShardRequest, ShardResponse, Work, WorkClass,
+};
 use crate::slot::outbox::{self};
 use crate::slot::{SlotWaiter, Slots};
-use crate::system::{self};
 use crate::tables::events::EventCommand;
 use crate::tables::user::UserCommand;
 use crate::tables::{Command, Outcome};
@@ -40,15 +40,12 @@ impl Shard {
                     ctx.finish_work(from, WorkClass::Route);
                     channels.on_send(ctx, slots, event);
                 }
-                Work::Push(push) => pusher.accept(ctx, users, *push),
-                Work::SlotPush(push) if ctx.is_local(from) => {
-                    self.cluster_pusher.on_push(ctx, slots, users, from, *push)
-                }
+                Work::Push(push) if ctx.is_local(from) => pusher.on_push(ctx, slots, users, from, *push),
                 // The push comes from another node.
-                Work::SlotPush(push) => self.cluster_pusher.relay.on_push(ctx, from, *push),
+                Work::Push(push) => pusher.relay.on_push(ctx, from, *push),
                 Work::Deliver { conn, delivery, slot, epoch } => {
                     ctx.finish_work(from, WorkClass::Deliver);
-                    if !cluster::is_outdated(ctx, &delivery, slot, epoch) {
+                    if !pusher::is_outdated(ctx, &delivery, slot, epoch) {
                         conns.deliver(ctx, conn, &delivery);
                     }
                 }
@@ -63,11 +60,9 @@ impl Shard {
             }
             ShardMsg::Notification(notification) => match notification {
                 Notification::LeaderAnnounced { slots } => {
-                    slots.into_iter().for_each(|(slot, epoch)| ctx.routes.update(slot, Route { epoch, leader: from }))
+                    slots.into_iter().for_each(|(slot, epoch)| ctx.update_route(slot, Route { epoch, leader: from }))
                 }
-                Notification::LeaderResigned { slot } => {
-                    ctx.routes.clear_leaders_if(|route_slot, leader| route_slot == slot && leader == from)
-                }
+                Notification::LeaderResigned { slot } => ctx.remove_route(slot, from),
                 Notification::TransferReadiness { links } => self.on_transfer_readiness(from.node(), links),
                 Notification::Clock(msg) => self.on_clock_msg(from, *msg),
                 Notification::PresenceResync(resync) => users.on_presence_resync(ctx, from, resync),
@@ -86,10 +81,8 @@ impl Shard {
                 Notification::Status { conn, uid, device_flag, online } => {
                     self.feeds.on_status(ctx, &uid, (conn, device_flag), online)
                 }
-                Notification::DeliveryBarrier { push_seq } => cluster::on_delivery_barrier(ctx, from, push_seq),
-                Notification::DeliveryBarrierAck { push_seq, epochs } => {
-                    self.cluster_pusher.on_barrier_ack(from, push_seq, &epochs)
-                }
+                Notification::DeliveryBarrier { push_seq } => pusher::on_delivery_barrier(ctx, from, push_seq),
+                Notification::DeliveryBarrierAck { push_seq, epochs } => pusher.on_barrier_ack(from, push_seq, &epochs),
                 Notification::Transient { feed, item } => self.feeds.on_transient(ctx, feed, *item),
                 Notification::ReceiverHealthy { feed, at } => self.feeds.on_receiver_healthy(ctx, feed, at),
                 Notification::UsageReport { conn, uid, messages, bytes } => {
@@ -103,15 +96,20 @@ impl Shard {
     }
 
     pub(super) fn on_request(&mut self, request: ShardRequest) {
-        let Self { ctx, users, channels, slots, contact_checks, .. } = self;
+        let Self { ctx, users, channels, slots, .. } = self;
         match request {
             ShardRequest::Membership { reply_to, uid, channel } => {
                 ensure_membership(ctx, slots, reply_to, uid, channel)
             }
             ShardRequest::Memberships(memberships) => outbox::on_memberships_request(ctx, slots, *memberships),
             ShardRequest::SendBan { reply_to, uid } => ban::load_send_ban(ctx, reply_to, &uid),
-            ShardRequest::ContactCheck(check) => contact_checks.on_request(ctx, slots, check),
-            ShardRequest::Invalidate { reply_to, invalidation } => system::on_invalidate(ctx, reply_to, invalidation),
+            ShardRequest::ContactCheck(check) => channels.on_contact_check(ctx, slots, check),
+            ShardRequest::Invalidate { reply_to, invalidation } => {
+                if let Invalidation::Messages(ids) = &invalidation {
+                    self.conns.deleted_ids.add(ids);
+                }
+                ctx.on_invalidate(reply_to, invalidation);
+            }
             ShardRequest::Lease { reply_to } => self.on_lease_request(reply_to),
             ShardRequest::Online { reply_to, uids } => {
                 let devices = Ok(users.online_devices(&uids));
@@ -140,19 +138,18 @@ impl Shard {
                     );
                 }
             }
-            ShardRequest::Delete { reply_to, channel } => channels.on_delete_request(ctx, slots, reply_to, &channel),
         }
     }
 
     /// Resumes the pushes and deliveries that waited for credit from the shard `from`.
     ///
-    /// The channels and the pusher keep their own wait lists for this, because the wait list in `Ctx` supports only
-    /// credit from local shards.
+    /// The channels and the pusher keep their own wait lists for this, because the wait list of the router supports
+    /// only credit from local shards.
     fn on_credit(&mut self, from: ShardAddr, class: WorkClass) {
         match class {
             WorkClass::Push => self.channels.on_push_credit(&mut self.ctx, from),
-            WorkClass::Deliver => self.cluster_pusher.on_credit(&mut self.ctx, from),
-            // `Ctx::on_credit` handles the other classes.
+            WorkClass::Deliver => self.pusher.on_credit(&mut self.ctx, from),
+            // `Router::on_credit` handles the other classes.
             _ => {}
         }
     }
@@ -173,9 +170,6 @@ impl Shard {
                 }
                 None => conns.on_send_ack(ctx, conn.id, ack_id, message_id, seq, reason),
             },
-            ShardResponse::PushAccepted { channel, number, offline } => {
-                channels.on_push_accepted(ctx, channel, number, offline)
-            }
             ShardResponse::PushAck(push_ack) if push_ack.id.reply_to.shard == ctx.me() => {
                 channels.on_push_ack(ctx, *push_ack)
             }
@@ -222,28 +216,30 @@ impl Shard {
             ShardResponse::Proposed { call, outcome } => {
                 self.with_calls(|calls, env| calls.on_applied(env, call, &outcome))
             }
-            ShardResponse::Deleted { call, result } => {
-                self.with_calls(|calls, env| calls.on_deleted(env, call, result))
-            }
         }
     }
 }
 
 /// Records in the user's slot that the user `uid` is in `channel`, at the request of that channel (semantics 6.2.8).
-fn ensure_membership(ctx: &mut Ctx, slots: &mut Slots, reply_to: Address<ChannelRef>, uid: Text, channel: ChannelKey) {
+fn ensure_membership(
+    ctx: &mut Router,
+    slots: &mut Slots,
+    reply_to: Address<ChannelRef>,
+    uid: Text,
+    channel: ChannelKey,
+) {
     let slot = slot_of(&uid, ctx.config.slots);
     let now_ms = ctx.now.wall.0;
     let base_id = channel::base_id(&channel.id);
     let command = if base_id.len() == channel.id.len() {
         // The ID has no command suffix, so this is an ordinary channel.
-        Command::UpsertMembership { uid: uid.clone(), channel, version: 1, join_seq: 1, now_ms }
+        Command::User(UserCommand::UpsertMembership { uid: uid.clone(), channel, version: 1, join_seq: 1, now_ms })
     } else {
         // This is a command channel: it holds *commands*, which are messages with `sync_once`. Create the user's
         // command cursor at seq 0, which means that no command is acknowledged yet. Do not create a membership row,
         // because commands do not create a conversation.
         let channel = ChannelKey { id: Text::from(base_id), kind: channel.kind };
         let acked_seq = 0;
-        let acked_seq = ctx.mutate(Mutant::FirstCommandSkipped, acked_seq, 1);
         Command::User(UserCommand::AckCommands {
             uid: uid.clone(),
             up_to: alloc::vec![(channel, acked_seq)],

@@ -18,28 +18,23 @@ impl ShardView<'_> {
         let shard = self.shard;
         let mut counts = InFlightCounts::new();
         counts.extend(shard.ctx.in_flight());
-        counts.extend(shard.ctx.forwards_in_flight());
-        counts.extend(shard.ctx.outbound_requests.in_flight());
-        counts.extend(shard.ctx.inbound_requests.in_flight());
+        counts.extend(shard.ctx.store_in_flight());
         counts.extend(shard.conns.in_flight());
         counts.extend(shard.users.in_flight());
         counts.extend(shard.channels.in_flight_counts());
-        counts.extend(shard.cluster_pusher.in_flight());
+        counts.extend(shard.pusher.in_flight());
         counts.extend(shard.slots.in_flight());
         counts.extend(shard.feeds.in_flight());
         counts.extend([
             ("interceptor requests", shard.interceptors.in_flight()),
-            ("deliveries in push queues", shard.pusher.len()),
             ("pushes not yet accepted by a slot", shard.channels.pending_push_count()),
-            ("bytes of unsent pushes without a channel", shard.ctx.hook_sources.unsent_push_bytes),
+            ("bytes of unsent pushes without a channel", shard.ctx.pushes.unsent_bytes),
             ("slot transfers", shard.transfers.in_flight()),
             ("cluster state reads", shard.cluster.as_ref().map_or(0, |cluster| cluster.in_flight())),
             ("API calls", shard.calls.len()),
             ("outbox entries", shard.outbox.len()),
             ("active outbox entries", shard.outbox.active_count()),
             ("replaced uid lists whose entries must be removed", shard.list_sweeper.len()),
-            ("contact check requests", shard.contact_checks.len()),
-            ("state machines waiting for a lease", shard.ctx.lease_waiter_count()),
             ("pending cache invalidations", shard.grants.in_flight()),
         ]);
         counts.retain(|(_, count)| *count > 0);

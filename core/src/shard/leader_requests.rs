@@ -1,9 +1,8 @@
 //! Sends and serves *leader requests*: requests that only the current leader of a slot may serve (cluster-and-raft
 //! 4.24).
 //!
-//! In a cluster, an API call that belongs to a slot is forwarded to that slot's leader as a leader request. The leader
-//! checks it like any other leader request. A request that reads slot state first waits until a quorum has confirmed
-//! the leadership.
+//! An API call that belongs to a slot is forwarded to that slot's leader as a leader request. The leader checks it like
+//! any other leader request. A request that reads slot state first waits until a quorum has confirmed the leadership.
 //!
 //! The leader identifies each inbound request by a local `number`, which increases in arrival order.
 
@@ -11,7 +10,6 @@ use super::Shard;
 use crate::api::{ApiRequest, ApiResponse};
 use crate::error::Refusal;
 use crate::ids::{CallId, ShardAddr};
-use crate::mutants::Mutant;
 use crate::output::Output;
 use crate::shard_msg::{LeaderRequest, RejectReason, ShardRequest};
 use crate::slot::SlotWaiter;
@@ -25,9 +23,7 @@ impl Shard {
             return ctx.push_output(Output::ApiResponse { call, response: ApiResponse::Refused(Refusal::Busy) });
         }
         let reply_to = ctx.local_address(call);
-        // In standalone mode, the HTTP layer has already sent the call to the right shard.
-        let slot = if ctx.config.is_standalone() { None } else { request.serving_slot(ctx.config.slots) };
-        match slot {
+        match request.serving_slot(ctx.config.slots) {
             Some(slot) => {
                 ctx.send_to_leader(ctx.slot_leader(slot), ShardRequest::Call { reply_to, request: Box::new(request) })
             }
@@ -36,10 +32,11 @@ impl Shard {
     }
 
     pub(super) fn on_leader_request(&mut self, from: ShardAddr, leader_request: Box<LeaderRequest>) {
-        let (slot, reads_slot) = (leader_request.slot, leader_request.request.reads_slot());
-        let reads_slot = self.ctx.mutate(Mutant::UnconfirmedRead, reads_slot, false);
+        let slot = leader_request.slot;
+        // A stopped slot cannot confirm its leadership. The code that serves the request decides how it fails.
+        let reads_slot = leader_request.request.reads_slot() && !self.slots.has_stopped(slot);
         match self.ctx.accept_request(from, leader_request, reads_slot) {
-            Some(number) if reads_slot => self.slots.confirm(&mut self.ctx, slot, SlotWaiter::LeaderRequest(number)),
+            Some(number) if reads_slot => self.slots.confirm(slot, SlotWaiter::LeaderRequest(number)),
             Some(number) => self.try_start_request(number),
             // `accept_request` has already rejected the request with `Busy`.
             None => {}
@@ -49,9 +46,8 @@ impl Shard {
     /// Handles the outcome of the leadership confirmation for inbound request `number`.
     pub(super) fn on_request_confirmed(&mut self, number: u64, outcome: &Outcome) {
         if *outcome == Outcome::Done {
-            self.ctx.inbound_requests.mark_confirmed(number);
-            self.ctx.inbound_requests.recheck.insert(number);
-        } else if let Some(leader_request) = self.ctx.inbound_requests.get_waiting(number) {
+            self.ctx.inbound_requests_mut().mark_confirmed(number);
+        } else if let Some(leader_request) = self.ctx.inbound_requests().get_waiting(number) {
             let reason = self.reject_reason(leader_request).unwrap_or(RejectReason::Busy);
             self.ctx.finish_request(number, Err(reason));
         }
@@ -62,8 +58,7 @@ impl Shard {
         // A request that must keep waiting is put back into `recheck`. Advancing `next_number` prevents an endless loop
         // over that request.
         let mut next_number = 0;
-        while let Some(number) = self.ctx.inbound_requests.recheck.range(next_number..).next().copied() {
-            self.ctx.inbound_requests.recheck.remove(&number);
+        while let Some(number) = self.ctx.inbound_requests_mut().pop_recheck(next_number) {
             self.try_start_request(number);
             self.handle_slot_events();
             next_number = number + 1;
@@ -71,12 +66,12 @@ impl Shard {
     }
 
     fn try_start_request(&mut self, number: u64) {
-        let Some(leader_request) = self.ctx.inbound_requests.get_startable(number) else { return };
+        let Some(leader_request) = self.ctx.inbound_requests().get_startable(number) else { return };
         if let Some(reason) = self.reject_reason(leader_request) {
             self.ctx.finish_request(number, Err(reason));
         } else if self.must_wait(leader_request) || self.transfers.should_defer(leader_request) {
-            self.ctx.inbound_requests.recheck.insert(number);
-        } else if let Some(leader_request) = self.ctx.inbound_requests.start(number)
+            self.ctx.inbound_requests_mut().recheck(number);
+        } else if let Some(leader_request) = self.ctx.inbound_requests_mut().start(number)
             && !self.handle_transfer_request(number, &leader_request)
         {
             self.on_request(leader_request.request);
@@ -85,17 +80,17 @@ impl Shard {
 
     /// Returns why this shard cannot serve the request, or `None` if it can.
     fn reject_reason(&self, leader_request: &LeaderRequest) -> Option<RejectReason> {
-        if self.slots.leader_epoch(leader_request.slot) != Some(leader_request.epoch) {
-            let route = self.ctx.routes.get(leader_request.slot);
+        if self.slots.authority_epoch(leader_request.slot) != Some(leader_request.epoch) {
+            let route = self.ctx.routes().get(leader_request.slot);
             let moved = route.epoch > leader_request.epoch && route.leader != ShardAddr::NONE;
             return Some(if moved { RejectReason::Moved(route) } else { RejectReason::NoLeader });
         }
         // This shard starts no API calls and accepts no message events during shutdown. `NoLeader` tells the requester
-        // to wait for the next leader.
+        // to wait for the next leader, which a sole voter does not have.
         if self.shutdown_deadline.is_some()
             && matches!(leader_request.request, ShardRequest::Call { .. } | ShardRequest::Event(_))
         {
-            return Some(RejectReason::NoLeader);
+            return Some(if self.slots.is_sole_voter() { RejectReason::Busy } else { RejectReason::NoLeader });
         }
         (leader_request.deadline <= self.ctx.now.mono).then_some(RejectReason::Busy)
     }

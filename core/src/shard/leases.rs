@@ -10,11 +10,10 @@ use crate::ids::{Address, ShardAddr, SlotId};
 impl Shard {
     pub(super) fn on_lease_request(&mut self, reply_to: Address<u64>) {
         // The requester assumes that the lease covers every slot for which this shard has announced itself as leader.
-        // So before granting the lease, announce the resignation from each slot that this shard no longer leads. This
-        // includes slots that have stopped after an error.
+        // So before granting the lease, announce the resignation from each slot that this shard no longer leads.
         self.handle_slot_events();
         for slot in (0..self.ctx.config.slots).map(SlotId) {
-            if self.ctx.routes.get(slot).leader == self.ctx.me() && !self.slots.leads(slot) {
+            if self.ctx.routes().get(slot).leader == self.ctx.me() && self.slots.authority_epoch(slot).is_none() {
                 self.announce_leadership(slot);
             }
         }
@@ -23,12 +22,6 @@ impl Shard {
 
     pub(super) fn on_invalidated(&mut self, call: u64, from: ShardAddr) {
         if self.grants.on_invalidated(&mut self.ctx, call, from) {
-            self.with_calls(|calls, env| calls.on_invalidated(env, call));
-        }
-    }
-
-    pub(super) fn on_leases_expired(&mut self) {
-        for call in self.grants.on_timer(&mut self.ctx) {
             self.with_calls(|calls, env| calls.on_invalidated(env, call));
         }
     }

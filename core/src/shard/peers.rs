@@ -11,8 +11,6 @@ use crate::ids::Epoch;
 use crate::ids::ShardAddr;
 use crate::ids::{Incarnation, LinkClass, LinkEnd, NodeId, PeerProcess, SlotId};
 use crate::link::{Group, Item};
-use crate::mutants::Mutant;
-use crate::observation::Observation;
 use crate::raft::config::Replica;
 use crate::raft::group as raft;
 use crate::route::Route;
@@ -23,13 +21,10 @@ use bytes::Bytes;
 
 impl Shard {
     pub(super) fn on_peer_up(&mut self, peer: PeerProcess) {
-        self.ctx.links.on_link_up(peer);
-        self.ctx.reconnecting_peers.remove(&peer.node);
-        if self.ctx.peer(peer.node) == Some(&peer) && !self.ctx.config.is_standalone() {
+        if self.ctx.on_peer_up(peer) {
             if let Some(old_process) = self.ctx.linked_process(peer.node) {
                 self.on_link_down(old_process);
             }
-            self.ctx.shard_links.on_link_up(peer);
             self.on_link_up(peer);
         }
         let Self { ctx, channels, slots, .. } = self;
@@ -47,13 +42,8 @@ impl Shard {
     }
 
     pub(super) fn on_peer_down(&mut self, node: NodeId, incarnation: Incarnation, end: LinkEnd) {
-        let end = self.ctx.mutate(Mutant::LinkResetStartsElection, end, LinkEnd::Lost);
         let peer_store = self.ctx.peer(node).filter(|peer| peer.incarnation == incarnation).map(|peer| peer.store);
-        if end == LinkEnd::Reset {
-            self.ctx.expect_reconnect(node, incarnation);
-        }
-        self.ctx.links.on_link_down(node, incarnation);
-        if let Some(process) = self.ctx.linked_process(node).filter(|process| process.incarnation() == incarnation) {
+        if let Some(process) = self.ctx.on_peer_down(node, incarnation, end) {
             self.on_link_down(process);
         }
         let Self { ctx, channels, slots, .. } = self;
@@ -73,17 +63,12 @@ impl Shard {
         if wukong_proto::peer::frame_class(frame) == Some(LinkClass::ShardMsg as u8) {
             return self.on_shard_msg_frame(node, frame);
         }
-        let mut items = core::mem::take(&mut self.ctx.link_items);
-        if let Err(error) = self.ctx.links.receive(node, incarnation, frame, &mut items) {
-            self.ctx.observe(Observation::PeerFrameInvalid { node, error });
-        }
-        if self.ctx.has_mutant(Mutant::BulkCreditLeak) {
-            self.ctx.links.withhold_bulk_credit();
-        }
+        let mut items = core::mem::take(&mut self.link_items);
+        self.ctx.receive_items(node, incarnation, frame, &mut items);
         for item in items.drain(..) {
             self.on_link_item(item);
         }
-        self.ctx.link_items = items;
+        self.link_items = items;
         self.handle_slot_events();
     }
 
@@ -99,7 +84,7 @@ impl Shard {
         match item {
             // This follower has no capacity for more entries. Drop the message. The leader will send the entries again.
             Item::Group { ref group, .. } if item.class() == LinkClass::Data && !ctx.can_accept_entries(group) => {
-                ctx.counters.entries_deferred += 1;
+                ctx.counters.shard.entries_deferred += 1;
             }
             Item::Group { group: Group::Slot(slot), envelope } => slots.on_peer_message(ctx, slot, envelope),
             Item::Group { group: Group::Channel { channel, generation }, envelope } => {
@@ -126,7 +111,7 @@ impl Shard {
     /// Handles a new link to `peer`. Until [`Self::on_link_down`] is called, the link delivers shard messages to the
     /// peer in order, without gaps or duplicates.
     fn on_link_up(&mut self, peer: PeerProcess) {
-        self.ctx.open_credit_windows(peer.addrs());
+        self.ctx.open_shard_link(peer);
         if let Some(process) = peer.addrs().next().filter(|_| self.clock_monitor.is_some()) {
             ClockMonitor::probe(&mut self.ctx, process);
         }
@@ -148,17 +133,14 @@ impl Shard {
     /// Handles the loss of the link to `process`. Shard messages in both directions may have been lost, and no more
     /// will arrive. The same process may be linked again later.
     fn on_link_down(&mut self, process: ShardAddr) {
-        self.ctx.close_credit_windows(process);
-        self.ctx.drop_lease(process);
+        self.ctx.close_shard_link(process);
         self.grants.on_link_down();
         self.on_transfer_readiness(process.node(), None);
         self.announce_readiness();
         self.channels.on_heads_link_down(&mut self.ctx, &mut self.slots, process);
         self.channels.drop_remote_dirty(process);
-        self.ctx.routes.clear_leaders_if(|_, leader| leader.is_same_process(process));
-        self.ctx.on_forwards_link_down(process);
-        self.ctx.on_requests_link_down(process);
-        self.cluster_pusher.on_link_down(process);
+        self.ctx.remove_routes_to(process);
+        self.pusher.on_link_down(process);
         self.channels.fail_pushes_to(&mut self.ctx, process);
         self.users.on_link_down(&mut self.ctx, process);
         self.conns.resync_presence(&mut self.ctx);
@@ -167,11 +149,8 @@ impl Shard {
     /// Updates everything that depends on the routing table, after a slot got a new leader or epoch, or its leader
     /// became unreachable.
     pub(super) fn on_routes_changed(&mut self) {
-        self.ctx.reroute_forwards();
-        self.ctx.wake_lease_waiters();
-        self.ctx.routes.clear_changed();
-        self.ctx.reroute_requests();
-        self.cluster_pusher.on_routes_changed();
+        self.ctx.on_routes_changed();
+        self.pusher.on_routes_changed();
         self.channels.reroute_pushes(&mut self.ctx);
         self.conns.resync_presence(&mut self.ctx);
     }
@@ -179,14 +158,14 @@ impl Shard {
     /// Handles the outcome of a proposal of presence watermarks. These watermarks identify the connections that may
     /// have missed a push or a kick.
     ///
-    /// In a cluster, this is the only place where a slot becomes *synced*. A slot is synced when pushes can rely on its
+    /// This is the only place where a slot becomes *synced*. A slot is synced when pushes can rely on its
     /// *registry*, the leader's list of the connections of the slot's users. A new leader syncs the slot after it has
     /// collected those connections from all shards (the presence resync). The leader must sync the slot again whenever
     /// it loses the link to a node that holds such connections.
     pub(super) fn on_presence_watermarks(&mut self, slot: SlotId, epoch: Epoch, outcome: Outcome) {
-        let Self { ctx, users, feeds, .. } = self;
+        let Self { ctx, users, feeds, slots, .. } = self;
         let is_first_sync = !users.is_rebuilt(slot);
-        if users.on_watermarks_outcome(ctx, slot, epoch, outcome) && is_first_sync {
+        if users.on_watermarks_outcome(ctx, slot, epoch, outcome) && is_first_sync && slots.leads(slot) {
             feeds.on_presence_rebuilt(ctx, users, slot);
         }
     }
@@ -196,18 +175,18 @@ impl Shard {
     ///
     /// Until the node's clock is set, the shard announces nothing, so that it gets no messages to stamp or to read.
     pub(super) fn announce_leadership(&mut self, slot: SlotId) {
-        if self.ctx.config.is_standalone() || !self.ctx.clock.is_set() {
+        if !self.ctx.clock.is_set() {
             return;
         }
         self.wake_transfers();
         let me = self.ctx.me();
-        let notification = match self.slots.leader_epoch(slot) {
+        let notification = match self.slots.authority_epoch(slot) {
             Some(epoch) => {
-                self.ctx.routes.update(slot, Route { epoch, leader: me });
+                self.ctx.update_route(slot, Route { epoch, leader: me });
                 Notification::LeaderAnnounced { slots: alloc::vec![(slot, epoch)] }
             }
             None => {
-                self.ctx.routes.clear_leaders_if(|route_slot, leader| route_slot == slot && leader == me);
+                self.ctx.remove_route(slot, me);
                 Notification::LeaderResigned { slot }
             }
         };
@@ -219,6 +198,6 @@ impl Shard {
     /// Returns the slots among `candidates` whose leadership this shard announces, each with its epoch.
     pub(super) fn led_slot_epochs(&self, candidates: impl Iterator<Item = SlotId>) -> Vec<(SlotId, Epoch)> {
         let candidates = candidates.filter(|_| self.ctx.clock.is_set());
-        candidates.filter_map(|slot| Some((slot, self.slots.leader_epoch(slot)?))).collect()
+        candidates.filter_map(|slot| Some((slot, self.slots.authority_epoch(slot)?))).collect()
     }
 }

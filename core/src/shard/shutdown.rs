@@ -5,11 +5,10 @@
 //!
 //! These steps must finish within the *grace period*, `SHUTDOWN_GRACE`.
 
-use super::Shard;
-use crate::ctx::{PersistWaiter, Timer};
+use super::limits;
+use super::{Shard, ShardTimer};
+use crate::ctx::PersistWaiter;
 use crate::ids::OpId;
-use crate::limits;
-use crate::mutants::Mutant;
 use crate::output::PersistClass;
 use crate::time::Instant;
 
@@ -24,8 +23,8 @@ pub(super) struct ShutdownFlush {
     next_channel: u32,
     /// Whether the current pass has found unfinished work.
     has_pending: bool,
-    /// Value of `counters.appended_entries` when the current pass started. If the counter has changed since, another
-    /// pass is needed for the new entries.
+    /// Value of `counters.channel.appended_entries` when the current pass started. If the counter has changed since,
+    /// another pass is needed for the new entries.
     appended_at_start: u64,
     /// Whether the pass has ended and found no unfinished work.
     done: bool,
@@ -36,23 +35,17 @@ pub(super) struct ShutdownFlush {
 }
 
 impl Shard {
-    /// Starts a graceful shutdown and stops accepting API calls. In a cluster, clients are served until the slot
-    /// transfers have ended or timed out.
+    /// Starts a graceful shutdown and stops accepting API calls. Clients are served until the slot transfers have ended
+    /// or timed out.
     pub(super) fn start_shutdown(&mut self) {
         if self.shutdown_deadline.is_some() {
             return;
         }
         let deadline = self.ctx.now.mono + limits::SHUTDOWN_GRACE;
         self.shutdown_deadline = Some(deadline);
-        self.ctx.arm(Timer::Shutdown, &mut self.shutdown_timer_at, deadline);
+        self.ctx.arm(ShardTimer::Shutdown, &mut self.shutdown_timer, deadline);
         self.feeds.shutdown(&mut self.ctx);
-        let should_transfer = !self.ctx.config.is_standalone();
-        let should_transfer = self.ctx.mutate(Mutant::ShutdownWithoutTransfer, should_transfer, false);
-        if should_transfer {
-            self.start_shutdown_transfers();
-        } else {
-            self.close_clients();
-        }
+        self.start_shutdown_transfers();
     }
 
     /// Stops accepting work from clients and closes their connections. A connection with pending SENDACKs stays open
@@ -60,14 +53,11 @@ impl Shard {
     pub(super) fn close_clients(&mut self) {
         self.outbox.start_shutdown();
         self.conns.shut_down(&mut self.ctx, false);
-        if self.ctx.has_mutant(Mutant::ShutdownDropsPendingAcks) {
-            self.conns.shut_down(&mut self.ctx, true);
-        }
     }
 
     /// Returns whether the distribution progress of all channels has been written.
     pub(super) fn is_flushed(&self) -> bool {
-        self.shutdown_flush.done && self.shutdown_flush.appended_at_start == self.ctx.counters.appended_entries
+        self.shutdown_flush.done && self.shutdown_flush.appended_at_start == self.ctx.counters.channel.appended_entries
     }
 
     /// Returns whether all writes that started within the grace period have completed. Shutdown does not wait for later
@@ -88,7 +78,7 @@ impl Shard {
             && self.ctx.is_store_idle()
         {
             if self.shutdown_flush.next_channel == 0 {
-                let appended_at_start = self.ctx.counters.appended_entries;
+                let appended_at_start = self.ctx.counters.channel.appended_entries;
                 self.shutdown_flush = ShutdownFlush { appended_at_start, ..ShutdownFlush::default() };
             }
             let (next_channel, has_pending) =
@@ -104,7 +94,7 @@ impl Shard {
             if next_channel.is_none() && self.shutdown_flush.has_pending {
                 let at = deadline.min(now + limits::SHUTDOWN_FLUSH_INTERVAL);
                 self.shutdown_flush.next_pass_at = at;
-                self.ctx.arm(Timer::Shutdown, &mut self.shutdown_timer_at, at);
+                self.ctx.arm(ShardTimer::Shutdown, &mut self.shutdown_timer, at);
             }
             self.shutdown_flush.done = next_channel.is_none() && !self.shutdown_flush.has_pending;
         }
@@ -112,10 +102,10 @@ impl Shard {
 
     /// Handles the start of the next flush pass, the end of the grace period, or the deadline for closing connections.
     pub(super) fn on_shutdown_timer(&mut self) {
-        self.shutdown_timer_at = Instant::NEVER;
+        self.shutdown_timer.mark_fired();
         let Some(deadline) = self.shutdown_deadline else { return };
         if self.ctx.now.mono < deadline {
-            return self.ctx.arm(Timer::Shutdown, &mut self.shutdown_timer_at, deadline);
+            return self.ctx.arm(ShardTimer::Shutdown, &mut self.shutdown_timer, deadline);
         }
         self.shutdown_flush.first_op_after_grace.get_or_insert(self.ctx.next_op());
         self.conns.shut_down(&mut self.ctx, true);
@@ -123,7 +113,7 @@ impl Shard {
         // is an input at the close deadline.
         let close_deadline = deadline + limits::SHUTDOWN_CLOSE_TIMEOUT;
         if self.ctx.now.mono < close_deadline {
-            self.ctx.arm(Timer::Shutdown, &mut self.shutdown_timer_at, close_deadline);
+            self.ctx.arm(ShardTimer::Shutdown, &mut self.shutdown_timer, close_deadline);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Implements [`StateMachine`], the interface that the runtime drives, for [`Shard`].
 
 use super::Shard;
-use crate::ids::ConnId;
+use crate::ids::{ConnId, SlotId};
 use crate::input::Input;
 use crate::output::Output;
 use crate::route::Route;
@@ -9,7 +9,6 @@ use crate::state_machine::{LifecycleState, MetricsSnapshot, StateMachine};
 use crate::status::{ClusterReport, ConnStats, SlotReport};
 use crate::time::{Instant, Now};
 use crate::timeline::TimelineSnapshot;
-use alloc::vec;
 use alloc::vec::Vec;
 
 impl StateMachine for Shard {
@@ -48,32 +47,16 @@ impl StateMachine for Shard {
         LifecycleState {
             ready: view.is_ready(),
             stopped: view.is_stopped(),
-            cluster_mismatch: view.has_cluster_mismatch(),
+            cluster_mismatch: self.cluster.as_ref().is_some_and(|cluster| cluster.join_error().is_some()),
         }
     }
 
     fn metrics(&self) -> MetricsSnapshot {
-        let view = self.view();
-        // Link counters are reported only after the shard has sent a frame to a peer, so a standalone node omits them.
-        let has_link_traffic = view.link_counters().frames_out > 0;
-        let counters = view.counters().iter().chain(view.frame_bytes().iter());
-        MetricsSnapshot {
-            clock: view.clock(),
-            histograms: view.histograms().clone(),
-            counters: counters.chain(view.shard_link_counters().iter().filter(|_| has_link_traffic)).collect(),
-            links: view.link_counters().iter().filter(|_| has_link_traffic).collect(),
-            gauges: vec![
-                ("connections", view.connections() as u64),
-                ("connections_lagging", view.lagging() as u64),
-                ("output_buffer_bytes", view.output_buffer_bytes() as u64),
-                ("users_online", view.users_online() as u64),
-                ("channels", view.channels() as u64),
-            ],
-        }
+        self.view().metrics()
     }
 
     fn timeline(&self, from: u64) -> Option<TimelineSnapshot> {
-        self.view().timeline().snapshot(from)
+        self.ctx.timeline.snapshot(from)
     }
 
     fn routes(&self) -> Vec<Route> {
@@ -81,7 +64,8 @@ impl StateMachine for Shard {
     }
 
     fn slot_reports(&self) -> Vec<SlotReport> {
-        self.view().slot_reports().collect()
+        let report = |slot| self.slots.report(&self.ctx, slot, self.transfers.target(slot));
+        (0..self.ctx.config.slots).map(SlotId).filter_map(report).collect()
     }
 
     fn cluster(&self) -> Option<ClusterReport> {
@@ -89,6 +73,6 @@ impl StateMachine for Shard {
     }
 
     fn connection(&self, conn: ConnId) -> Option<ConnStats> {
-        self.view().connection(conn)
+        self.conns.stats(conn)
     }
 }

@@ -7,12 +7,12 @@
 //! timeout. Requests that arrive too late for their phase are deferred. They go to the next leader, or are served here
 //! if the transfer fails.
 
-use super::Shard;
-use crate::api::{ApiRequest, ApiResponse};
-use crate::ctx::Timer;
+use super::limits;
+use super::{Shard, ShardTimer};
+use crate::api::{ApiRequest, ApiResponse, TransferSlot};
+use crate::ctx::TimerState;
 use crate::error::Refusal;
 use crate::ids::{CallId, Epoch, NodeId, ShardAddr, SlotId};
-use crate::limits;
 use crate::map::{BTreeMap, BTreeSet};
 use crate::raft::config::Replica;
 use crate::shard_msg::{LeaderRequest, Notification, RejectReason, ShardRequest, ShardResponse};
@@ -62,7 +62,7 @@ struct Transfer {
 }
 
 /// The slot leadership transfers of a shard, and the state used to choose their targets.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Transfers {
     active: BTreeMap<SlotId, Transfer>,
     /// The nodes that have a link to this node and are not shutting down. Each value is the number of links that the
@@ -78,22 +78,7 @@ pub(super) struct Transfers {
     /// During shutdown, the time at which client connections are closed even if this shard still leads slots. `None`
     /// before shutdown and after the transfers have ended.
     shutdown_deadline: Option<Instant>,
-    timer_at: Instant,
-}
-
-impl Default for Transfers {
-    fn default() -> Self {
-        let (active, available_nodes, rebalance_at, backoff, pinned) = Default::default();
-        Self {
-            active,
-            available_nodes,
-            rebalance_at,
-            backoff,
-            pinned,
-            shutdown_deadline: None,
-            timer_at: Instant::NEVER,
-        }
-    }
+    timer: TimerState,
 }
 
 impl Transfers {
@@ -155,7 +140,8 @@ impl Shard {
 
     /// Schedules an immediate check, after a change that may start or end a transfer.
     pub(super) fn wake_transfers(&mut self) {
-        self.ctx.arm(Timer::Transfers, &mut self.transfers.timer_at, self.ctx.now.mono);
+        let now = self.ctx.now.mono;
+        self.ctx.arm(ShardTimer::Transfers, &mut self.transfers.timer, now);
     }
 
     /// Starts transferring all slots to other nodes for a shutdown.
@@ -175,7 +161,7 @@ impl Shard {
     /// slot back.
     pub(super) fn handle_transfer_request(&mut self, number: u64, leader_request: &LeaderRequest) -> bool {
         let ShardRequest::Call { reply_to, request } = &leader_request.request else { return false };
-        let ApiRequest::TransferSlot { to, .. } = **request else { return false };
+        let ApiRequest::TransferSlot(TransferSlot { to, .. }) = **request else { return false };
         if to == self.ctx.config.node {
             self.transfers.pinned.insert(leader_request.slot);
         }
@@ -183,7 +169,7 @@ impl Shard {
             return false;
         };
         if self.is_target_ready(leader_request.slot, to) {
-            self.ctx.inbound_requests.exclude_from_drain(number);
+            self.ctx.inbound_requests_mut().exclude_from_drain(number);
             self.start_transfer(leader_request.slot, to, TransferCause::Operator(number, reply_to.id));
             self.wake_transfers();
         } else {
@@ -205,7 +191,7 @@ impl Shard {
 
     pub(super) fn on_transfers_timer(&mut self) {
         let now = self.ctx.now.mono;
-        self.transfers.timer_at = Instant::NEVER;
+        self.transfers.timer.mark_fired();
         self.transfers.backoff.retain(|_, backoff_until| now < *backoff_until);
         let mut busy_slots = None;
         for (slot, transfer) in self.transfers.active.clone() {
@@ -223,7 +209,7 @@ impl Shard {
         if !self.transfers.active.is_empty() {
             next = now + limits::TRANSFER_TICK;
         }
-        self.ctx.arm(Timer::Transfers, &mut self.transfers.timer_at, next);
+        self.ctx.arm(ShardTimer::Transfers, &mut self.transfers.timer, next);
         // Start deferred requests immediately, so that new requests cannot overtake them.
         self.start_waiting_requests();
     }
@@ -283,7 +269,7 @@ impl Shard {
     /// Advances a transfer through its phases. `busy_slots` caches the slots whose channels have work in flight, and is
     /// filled on first use.
     fn advance_transfer(&mut self, slot: SlotId, mut transfer: Transfer, busy_slots: &mut Option<BTreeSet<SlotId>>) {
-        let (now, route) = (self.ctx.now.mono, self.ctx.routes.get(slot));
+        let (now, route) = (self.ctx.now.mono, self.ctx.routes().get(slot));
         let target_unavailable = !self.transfers.available_nodes.contains_key(&transfer.to.node);
         if target_unavailable
             || transfer.phase == TransferPhase::Election
@@ -304,11 +290,11 @@ impl Shard {
             let is_text_saved = transfer.phase != TransferPhase::DrainRequests
                 || self.channels.save_slot_streams(&mut self.ctx, &mut self.slots, slot);
             let drained = match transfer.phase {
-                TransferPhase::DrainCalls => !self.ctx.inbound_requests.is_serving(slot, true),
+                TransferPhase::DrainCalls => !self.ctx.inbound_requests().is_serving(slot, true),
                 TransferPhase::DrainSends => {
                     !busy_slots.get_or_insert_with(|| self.channels.busy_slots()).contains(&slot)
                 }
-                _ => !self.ctx.inbound_requests.is_serving(slot, false) && !self.slots.is_applying(slot),
+                _ => !self.ctx.inbound_requests().is_serving(slot, false) && !self.slots.is_applying(slot),
             };
             if !(drained && is_text_saved) && now < transfer.deadline {
                 break;
@@ -328,7 +314,7 @@ impl Shard {
                 // Cancel the transfer. Rebalancing is not urgent enough to leave an API call with an unknown outcome.
                 return self.finish_transfer(slot, transfer);
             }
-            self.ctx.counters.slot_drains_timed_out += u64::from(!drained);
+            self.ctx.counters.shard.slot_drains_timed_out += u64::from(!drained);
             (transfer.phase, transfer.deadline) = self.enter_next_phase(slot, transfer);
         }
         self.transfers.active.insert(slot, transfer);
@@ -355,10 +341,10 @@ impl Shard {
     fn finish_transfer(&mut self, slot: SlotId, transfer: Transfer) {
         self.transfers.active.remove(&slot);
         self.slots.finish_transfer(&mut self.ctx, slot);
-        let moved = self.ctx.routes.get(slot).leader.node() == transfer.to.node;
-        self.ctx.counters.slots_transferred += u64::from(moved);
+        let moved = self.ctx.routes().get(slot).leader.node() == transfer.to.node;
+        self.ctx.counters.shard.slots_transferred += u64::from(moved);
         if !moved {
-            self.ctx.counters.slot_transfers_failed += 1;
+            self.ctx.counters.shard.slot_transfers_failed += 1;
             self.transfers.backoff.insert((slot, transfer.to.node), self.ctx.now.mono + limits::BALANCE_BACKOFF);
         }
         match transfer.cause {

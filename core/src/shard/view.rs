@@ -2,15 +2,9 @@
 
 use super::Shard;
 use crate::clock::ClockStatus;
-use crate::conn::stats::ConnStats;
-use crate::counters::Counters;
-use crate::histograms::{FrameBytes, Histograms};
-use crate::ids::{ChannelKey, ConnId, ConnRef, SlotId};
-use crate::link::LinkCounters;
-use crate::link::shard_msg::ShardLinkCounters;
-use crate::slot::SlotReport;
+use crate::ctx::Counters;
+use crate::ids::{ChannelKey, ConnRef, SlotId};
 use crate::slot::cluster::ClusterReport;
-use crate::timeline::Timeline;
 
 /// A cheap, read-only view of a shard.
 #[derive(Clone, Copy)]
@@ -40,13 +34,13 @@ impl<'a> ShardView<'a> {
             || (shard.is_flushed()
                 && !shard.channels.has_streams()
                 && shard.calls.is_empty()
-                && shard.ctx.outbound_requests.call_count() == 0
+                && shard.ctx.forwarded_call_count() == 0
                 && shard.feeds.is_shut_down()))
             && shard.shutdown_deadline.is_some()
             && (shard.conns.is_empty()
                 || shard
                     .shutdown_deadline
-                    .is_some_and(|deadline| shard.ctx.now.mono >= deadline + crate::limits::SHUTDOWN_CLOSE_TIMEOUT))
+                    .is_some_and(|deadline| shard.ctx.now.mono >= deadline + super::limits::SHUTDOWN_CLOSE_TIMEOUT))
             && shard.has_finished_writes()
             && shard.ctx.pending_outputs() == 0
     }
@@ -66,13 +60,6 @@ impl<'a> ShardView<'a> {
         self.shard.ctx.halted
     }
 
-    /// Returns whether this node's configuration conflicts with the stored cluster state. If so, the process must exit,
-    /// and [`Self::cluster`] gives the reason.
-    #[must_use]
-    pub fn has_cluster_mismatch(&self) -> bool {
-        self.shard.cluster.as_ref().is_some_and(|cluster| cluster.join_error().is_some())
-    }
-
     /// Returns the status of the cluster slot, which replicates the cluster's identity and settings. Returns `None` if
     /// this shard does not host that slot.
     #[must_use]
@@ -82,34 +69,8 @@ impl<'a> ShardView<'a> {
 
     /// Returns the status of the node's clock.
     #[must_use]
-    pub const fn clock(&self) -> ClockStatus {
+    pub fn clock(&self) -> ClockStatus {
         self.shard.ctx.clock.status
-    }
-
-    /// Returns the latency histograms and the refusal counts.
-    #[must_use]
-    pub const fn histograms(&self) -> &'a Histograms {
-        &self.shard.ctx.histograms
-    }
-
-    /// Returns the byte counts by frame type.
-    #[must_use]
-    pub const fn frame_bytes(&self) -> &'a FrameBytes {
-        &self.shard.ctx.frame_bytes
-    }
-
-    /// Returns the timeline, which records recent processing steps of messages and connections.
-    #[must_use]
-    pub const fn timeline(&self) -> &'a Timeline {
-        &self.shard.ctx.timeline
-    }
-
-    /// Returns a report for each slot that this shard leads.
-    pub fn slot_reports(&self) -> impl Iterator<Item = SlotReport> {
-        let shard = self.shard;
-        (0..shard.ctx.config.slots)
-            .map(SlotId)
-            .filter_map(|slot| shard.slots.report(&shard.ctx, slot, shard.transfers.target(slot)))
     }
 
     /// Returns the number of open client connections.
@@ -135,12 +96,6 @@ impl<'a> ShardView<'a> {
     #[must_use]
     pub fn output_buffer_bytes(&self) -> usize {
         self.shard.conns.output_buffer_bytes()
-    }
-
-    /// Returns the statistics of a connection, or `None` if it is unknown or not authenticated.
-    #[must_use]
-    pub fn connection(&self, id: ConnId) -> Option<ConnStats> {
-        self.shard.conns.stats(id)
     }
 
     /// Returns the number of users with at least one authenticated connection. Counts only the users whose slot this
@@ -177,16 +132,10 @@ impl<'a> ShardView<'a> {
         self.shard.channels.watermarks(key)
     }
 
-    /// Returns the generation of a channel, or `None` if the channel is not in memory.
-    #[must_use]
-    pub fn channel_generation(&self, key: &ChannelKey) -> Option<u64> {
-        self.shard.channels.generation(key)
-    }
-
     /// Returns the leader of each slot, as known to this shard.
     #[must_use]
     pub fn routes(&self) -> &'a crate::route::Routes {
-        &self.shard.ctx.routes
+        self.shard.ctx.routes()
     }
 
     /// Returns whether this shard's replica leads the channel.
@@ -199,18 +148,6 @@ impl<'a> ShardView<'a> {
     #[must_use]
     pub fn leads_slot(&self, slot: SlotId) -> Option<bool> {
         self.shard.slots.hosts(slot).then(|| self.shard.slots.leads(slot))
-    }
-
-    /// Returns the counters for shard messages exchanged with other nodes.
-    #[must_use]
-    pub fn shard_link_counters(&self) -> &'a ShardLinkCounters {
-        self.shard.ctx.shard_links.counters()
-    }
-
-    /// Returns the counters for Raft traffic exchanged with other nodes.
-    #[must_use]
-    pub fn link_counters(&self) -> &'a LinkCounters {
-        self.shard.ctx.links.counters()
     }
 
     /// Returns the shard's event counters, which accumulate from startup.

@@ -4,21 +4,22 @@
 //! This module also scans a slot for *dirty channels*, which may have unfinished work after a crash. The slot's leader
 //! runs this scan each time it starts serving.
 
+use super::SlotLoad;
+use super::limits;
 use super::slots::{ReadRetry, Slot, SlotPhase, SlotWaiter, Slots};
-use crate::ctx::{Ctx, LoadWaiter};
+use crate::ctx::Ctx;
 use crate::error::StoreFault;
 use crate::ids::{ChannelKey, Epoch, SlotId, StoreId};
-use crate::limits;
-use crate::mutants::Mutant;
 use crate::observation::Observation;
 use crate::raft::Log;
 use crate::raft::config::Config;
 use crate::raft::group::{GroupConfig, Input, Mode, RaftGroup, StoredState};
+use crate::router::Router;
 use crate::store::rows::{
     AppliedIndex, CommitHint, CorruptRow, Counter, EpochMarkerRow, HardState, Replica, RowFormat, SnapshotRow,
 };
 use crate::store::{Family, Query, QueryResult, keys};
-use crate::tables::command::Command;
+use crate::tables::Command;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -39,7 +40,7 @@ impl Slot {
             reverse,
         };
         ctx.load(
-            LoadWaiter::SlotBoot(self.id.0),
+            SlotLoad::Boot(self.id),
             [
                 get(Family::Raft, HARD_STATE),
                 get(Family::Raft, COMMIT_HINT),
@@ -55,7 +56,6 @@ impl Slot {
     /// Returns the slot's voters and learners. They come from the node's configuration and are not stored in the log.
     pub(super) fn membership(&self, ctx: &Ctx) -> Arc<Config> {
         let learners = ctx.config.learners(self.id);
-        let learners = ctx.mutate(Mutant::ClusterSlotSkipsLearners, learners, Vec::new());
         Arc::new(Config { learners, ..Config::with_voters(ctx.config.voters(self.id, ctx.store)) })
     }
 
@@ -128,7 +128,7 @@ impl Slot {
         self.entries_from = from;
         self.truncated = false;
         ctx.load(
-            LoadWaiter::SlotEntries(self.id.0, from),
+            SlotLoad::Entries { slot: self.id, from },
             [Query::Range {
                 family: Family::Raft,
                 from: keys::slot_entry(self.id, from),
@@ -168,7 +168,7 @@ impl Slot {
     /// Loads a page of the slot's dirty channels, which may have messages that were not pushed to their recipients yet.
     pub(super) fn start_dirty_scan(&self, ctx: &mut Ctx, after: Option<Bytes>) {
         let page = dirty_page_query(ctx, self.id, after.as_ref());
-        ctx.load(LoadWaiter::SlotDirty(self.id.0, after), [page]);
+        ctx.load(SlotLoad::Dirty { slot: self.id, after }, [page]);
     }
 }
 
@@ -188,7 +188,7 @@ pub fn dirty_page_query(ctx: &Ctx, slot: SlotId, after: Option<&Bytes>) -> Query
 
 impl Slots {
     /// Moves a fully loaded slot to [`SlotPhase::Running`]. A sole voter campaigns immediately.
-    fn start_running(&mut self, ctx: &mut Ctx, id: u16) {
+    fn start_running(&mut self, ctx: &mut Router, id: u16) {
         // A slot that stopped during a snapshot restore must stay stopped. Its Raft group has received no inputs since
         // the stop, so the group's state is outdated.
         if let Some(slot) = self.slots.get_mut(&id).filter(|slot| slot.phase != SlotPhase::Stopped) {
@@ -203,7 +203,7 @@ impl Slots {
     }
 
     /// Stops a slot whose stored state is corrupt.
-    pub(super) fn fail_boot(&mut self, ctx: &mut Ctx, id: u16) {
+    pub(super) fn fail_boot(&mut self, ctx: &mut Router, id: u16) {
         if let Some(slot) = self.slots.get_mut(&id) {
             slot.phase = SlotPhase::Stopped;
         }
@@ -215,7 +215,7 @@ impl Slots {
     }
 
     /// Recovers slot `id` from its loaded Raft state. A transient read error is retried, and corruption stops the slot.
-    pub fn on_boot_rows(&mut self, ctx: &mut Ctx, id: u16, results: Option<Vec<QueryResult>>) {
+    pub fn on_boot_rows(&mut self, ctx: &mut Router, id: u16, results: Option<Vec<QueryResult>>) {
         let Some(slot) = self.slots.get_mut(&id) else {
             return;
         };
@@ -230,7 +230,7 @@ impl Slots {
     }
 
     /// Loads the next page of unapplied entries, or starts running the slot if all of them are queued.
-    pub(super) fn continue_loading(&mut self, ctx: &mut Ctx, id: u16) {
+    pub(super) fn continue_loading(&mut self, ctx: &mut Router, id: u16) {
         let Some(slot) = self.slots.get_mut(&id) else { return };
         let next = slot.last_queued_index() + 1;
         if next <= slot.group.as_ref().map_or(0, |g| g.log().end().index) {
@@ -241,7 +241,7 @@ impl Slots {
     }
 
     /// Handles a loaded page of log entries that starts at index `from`. Ignores the result of an outdated load.
-    pub fn on_entries(&mut self, ctx: &mut Ctx, id: u16, from: u64, results: Option<Vec<QueryResult>>) {
+    pub fn on_entries(&mut self, ctx: &mut Router, id: u16, from: u64, results: Option<Vec<QueryResult>>) {
         let Some(slot) = self.slots.get_mut(&id) else {
             return;
         };
@@ -261,7 +261,7 @@ impl Slots {
     /// Also loads the next page, if there is one.
     pub fn on_dirty_page(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut Router,
         id: u16,
         after: Option<Bytes>,
         results: Option<Vec<QueryResult>>,
@@ -287,9 +287,6 @@ impl Slots {
         };
         if more && let (Some(slot), Some((last, _))) = (self.slots.get_mut(&id), rows.last()) {
             slot.start_dirty_scan(ctx, Some(last.clone()));
-        }
-        if ctx.has_mutant(Mutant::DirtyPageSkipsFirst) && more {
-            return rows.iter().skip(1).filter_map(|(key, _)| keys::parse_channel(key)).collect();
         }
         rows.iter().filter_map(|(key, _)| keys::parse_channel(key)).collect()
     }

@@ -5,19 +5,18 @@
 //! configuration against the state in its replica of the slot, at startup and after each change.
 
 use super::boot::unless_transient_error;
-use super::{SlotWaiter, Slots};
+use super::limits;
+use super::{SlotLoad, SlotTimer, SlotWaiter, Slots};
 use crate::bootstrap::ClusterJoinError;
-use crate::ctx::{Ctx, LoadWaiter, Timer};
+use crate::ctx::{Ctx, TimerState};
 use crate::error::StoreFault;
 use crate::ids::SlotId;
-use crate::limits;
-use crate::mutants::Mutant;
 use crate::observation::Observation;
+use crate::router::Router;
 use crate::store::cluster::ClusterState;
 use crate::store::rows::CorruptRow;
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::tables::Command;
-use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
@@ -40,7 +39,7 @@ pub struct ClusterSlot {
     reading: bool,
     /// Whether the stored state may have changed after the current load started.
     needs_reread: bool,
-    timer_at: Instant,
+    timer: TimerState,
 }
 
 impl ClusterSlot {
@@ -54,7 +53,7 @@ impl ClusterSlot {
             check_result: None,
             reading: false,
             needs_reread: false,
-            timer_at: Instant::NEVER,
+            timer: TimerState::default(),
         };
         slot.read(ctx);
         Some(slot)
@@ -71,11 +70,8 @@ impl ClusterSlot {
     /// The state is proposed even if it is unchanged. Each election adds an epoch marker to the log, and only
     /// compaction removes those markers. Compaction is triggered by the number of entries, so without new entries the
     /// markers would accumulate without limit.
-    pub fn on_leadership_won(&self, ctx: &mut Ctx, slots: &mut Slots) {
-        let mut local = Box::new(self.local.clone());
-        if ctx.has_mutant(Mutant::NewLeaderOverwritesSettings) && self.stored.is_some() {
-            local.revision += 1;
-        }
+    pub fn on_leadership_won(&self, ctx: &mut Router, slots: &mut Slots) {
+        let local = Box::new(self.local.clone());
         // The proposal fails only if leadership is lost again. The next leader then makes its own proposal.
         slots.propose(ctx, self.id, Command::Cluster(local), SlotWaiter::NoWaiter);
     }
@@ -85,7 +81,7 @@ impl ClusterSlot {
         self.needs_reread = core::mem::replace(&mut self.reading, true);
         if !self.needs_reread {
             let key = keys::singleton(self.id, keys::table::CLUSTER);
-            ctx.load(LoadWaiter::Cluster, [Query::Get { family: Family::Meta, key }]);
+            ctx.load(SlotLoad::Cluster, [Query::Get { family: Family::Meta, key }]);
         }
     }
 
@@ -97,7 +93,7 @@ impl ClusterSlot {
             return self.read(ctx);
         }
         match unless_transient_error(results).map(|mut results| QueryResult::decode_row(results.pop())) {
-            None => ctx.arm(Timer::Cluster, &mut self.timer_at, ctx.now.mono + limits::READ_RETRY_INTERVAL),
+            None => ctx.arm(SlotTimer::Cluster, &mut self.timer, ctx.now.mono + limits::READ_RETRY_INTERVAL),
             Some(Ok(stored)) => {
                 self.check_result = Some(stored.as_ref().map_or(Ok(false), |stored| self.local.check(stored)));
                 self.stored = stored;
@@ -112,7 +108,7 @@ impl ClusterSlot {
 
     /// Retries a failed load.
     pub fn on_timer(&mut self, ctx: &mut Ctx) {
-        self.timer_at = Instant::NEVER;
+        self.timer.mark_fired();
         self.read(ctx);
     }
 
@@ -135,7 +131,7 @@ impl ClusterSlot {
     /// Returns 1 if a load is in flight or waiting for a retry, and 0 otherwise.
     #[must_use]
     pub fn in_flight(&self) -> usize {
-        usize::from(self.reading || self.timer_at != Instant::NEVER)
+        usize::from(self.reading || self.timer.is_armed())
     }
 
     /// Returns this node's view of the cluster slot, for status output.

@@ -6,11 +6,11 @@
 //! share one round.
 
 use super::group::WaiterOutcomes;
+use super::limits;
 use super::slots::{Slot, SlotPhase, SlotWaiter, Slots};
-use crate::ctx::Ctx;
 use crate::ids::SlotId;
-use crate::limits;
 use crate::raft::group::Input;
+use crate::router::Router;
 use crate::tables::Outcome;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -85,10 +85,9 @@ impl Slots {
     /// - [`Outcome::Done`]: the shard was the leader at some time after this call, and all entries committed before the
     ///   call are applied and visible to loads. Confirmed waiters are reported in call order.
     /// - [`Outcome::Stale`]: the shard is not the leader, or no quorum confirmed it in time.
-    pub fn confirm(&mut self, ctx: &mut Ctx, id: SlotId, waiter: SlotWaiter) {
+    pub fn confirm(&mut self, id: SlotId, waiter: SlotWaiter) {
         match self.slots.get_mut(&id.0).filter(|slot| slot.phase == SlotPhase::Serving) {
             None => self.outcomes.push_back((waiter, Outcome::Stale)),
-            Some(_) if ctx.config.is_standalone() => self.outcomes.push_back((waiter, Outcome::Done)),
             Some(slot) => {
                 slot.confirmations.waiting.push(waiter);
                 self.confirm_round_due |= slot.confirmations.should_start_round();
@@ -104,7 +103,7 @@ impl Slots {
     }
 
     /// Starts a confirmation round for each slot that has new waiters, unless it has too many rounds in flight.
-    pub fn start_confirm_rounds(&mut self, ctx: &mut Ctx) {
+    pub fn start_confirm_rounds(&mut self, ctx: &mut Router) {
         if !core::mem::take(&mut self.confirm_round_due) {
             return;
         }
@@ -117,7 +116,7 @@ impl Slots {
             started.push((*id, confirmations.last_round));
         }
         for (id, number) in started {
-            ctx.counters.slot_confirmations += 1;
+            ctx.counters.slot.slot_confirmations += 1;
             self.step(ctx, id, Input::Read { ctx: number });
         }
     }

@@ -11,7 +11,6 @@
 //! one stopped.
 
 use crate::ids::{Epoch, Incarnation, Position};
-use crate::mutants::RaftMutant;
 use crate::raft::group::Report;
 use crate::store::rows::{Assignment, Replica};
 use crate::tables::assignment::AssignCommand;
@@ -71,9 +70,6 @@ pub enum DesiredState {
     Voters(Vec<Replica>),
     /// This voter leads the group, after a handover.
     Leader(Replica),
-    /// The channel is deleted. The controller first fences a quorum without electing a leader, so that the channel can
-    /// commit nothing after the deletion.
-    Deleted,
 }
 
 /// A state machine that drives one channel's Raft group toward its [`DesiredState`] and ensures that the group has a
@@ -100,17 +96,15 @@ pub struct Controller {
     /// Whether a proposal is in flight in the slot's log. A second proposal would be rejected as stale.
     proposed: bool,
     out: VecDeque<ControllerAction>,
-    mutant: Option<RaftMutant>,
 }
 
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 impl Controller {
-    /// Creates a controller for a channel whose assignment is committed and applied on this node. `mutant` is `None`
-    /// outside mutation tests.
+    /// Creates a controller for a channel whose assignment is committed and applied on this node.
     #[must_use]
-    pub fn new(now: Instant, assignment: Arc<Assignment>, mutant: Option<RaftMutant>) -> Self {
+    pub fn new(now: Instant, assignment: Arc<Assignment>) -> Self {
         let mut controller = Self {
             assignment: Arc::clone(&assignment),
             fence_responses: Vec::new(),
@@ -122,7 +116,6 @@ impl Controller {
             backoff: BACKOFF_MIN,
             proposed: false,
             out: VecDeque::new(),
-            mutant,
         };
         controller.on_assignment(now, assignment);
         controller
@@ -144,14 +137,6 @@ impl Controller {
     #[must_use]
     pub const fn deadline(&self) -> Instant {
         self.retry_at
-    }
-
-    fn has_mutant(&self, mutant: RaftMutant) -> bool {
-        cfg!(feature = "mutants") && self.mutant == Some(mutant)
-    }
-
-    fn mutate<T>(&self, mutant: RaftMutant, correct: T, mutated: T) -> T {
-        if self.has_mutant(mutant) { mutated } else { correct }
     }
 
     /// Handles the channel's latest committed assignment. Call this after the assignment has changed, or after a
@@ -289,10 +274,6 @@ impl Controller {
             self.schedule_retry(now);
             return;
         }
-        if self.desired == Some(DesiredState::Deleted) {
-            self.elect(now);
-            return self.schedule_retry(now);
-        }
         let leader = self.assignment.leader.map(|(r, _)| r);
         if self.assignment.voters_out.is_empty() && leader.is_some_and(|r| !self.assignment.voters.contains(&r)) {
             // A membership change has finished and has removed the leader from the voters, so a new leader is needed.
@@ -310,9 +291,6 @@ impl Controller {
 
     fn send_fences(&mut self) {
         let epoch = self.assignment.epoch;
-        if self.has_mutant(RaftMutant::FenceSkipped) {
-            return self.choose_leader_unfenced();
-        }
         for to in self.members() {
             if !self.fence_responses.iter().any(|existing| existing.from == to)
                 && !self.assignment.learners.contains(&to)
@@ -323,8 +301,7 @@ impl Controller {
         self.try_choose_leader();
     }
 
-    /// Proposes the voter with the most up-to-date log as leader once a quorum is fenced. Proposes the deletion instead
-    /// if that is the desired state.
+    /// Proposes the voter with the most up-to-date log as leader once a quorum is fenced.
     fn try_choose_leader(&mut self) {
         let a = &self.assignment;
         let has_responded =
@@ -332,18 +309,12 @@ impl Controller {
         let has_majority =
             |set: &[Replica]| set.is_empty() || set.iter().filter(|r| has_responded(r)).count() > set.len() / 2;
         let has_quorum = has_majority(&a.voters) && has_majority(&a.voters_out);
-        let has_quorum = self.mutate(
-            RaftMutant::FenceMinority,
-            has_quorum,
-            self.fence_responses.iter().any(|response| !response.corrupt),
-        );
         if self.proposed || !has_quorum {
             return;
         }
         let is_voter = |r: &Replica| a.voters.contains(r) || a.voters_out.contains(r);
         let rank = |response: &FenceResponse| {
             let pos = response.durable;
-            let pos = self.mutate(RaftMutant::ElectionByIndex, pos, Position { epoch: Epoch(0), ..pos });
             // On a tie, prefer a voter of the new configuration, then the preferred replica, then the lowest node id.
             (
                 pos,
@@ -359,27 +330,11 @@ impl Controller {
             .max_by_key(|response| rank(response));
         if let Some(best) = best {
             let (generation, epoch) = (a.generation, a.epoch);
-            let command = if self.desired == Some(DesiredState::Deleted) {
-                AssignCommand::Delete { generation, last_seq: best.durable.index }
-            } else {
-                AssignCommand::SetLeader { generation, epoch, leader: best.from, incarnation: best.incarnation }
-            };
+            let command =
+                AssignCommand::SetLeader { generation, epoch, leader: best.from, incarnation: best.incarnation };
             self.proposed = true;
             self.out.push_back(ControllerAction::Propose(command));
         }
-    }
-
-    /// Implements [`RaftMutant::FenceSkipped`]: picks an arbitrary leader without fencing any replica.
-    fn choose_leader_unfenced(&mut self) {
-        let a = &self.assignment;
-        let n = a.epoch.0 as usize % a.voters.len();
-        let command = AssignCommand::SetLeader {
-            generation: a.generation,
-            epoch: a.epoch,
-            leader: a.voters[n],
-            incarnation: Incarnation(1),
-        };
-        self.out.push_back(ControllerAction::Propose(command));
     }
 
     fn propose(&mut self, command: AssignCommand) {
@@ -392,13 +347,8 @@ impl Controller {
     fn step_toward_desired(&mut self) -> bool {
         let a = Arc::clone(&self.assignment);
         let (generation, epoch) = (a.generation, a.epoch);
-        if self.has_mutant(RaftMutant::LeaveJointEarly) && !a.voters_out.is_empty() {
-            self.propose(AssignCommand::LeaveJoint { generation, epoch });
-            return true;
-        }
         match self.desired.clone() {
             None => !a.voters_out.is_empty(),
-            Some(DesiredState::Deleted) => true,
             Some(DesiredState::Leader(target)) => {
                 let leader = a.leader.map(|(r, _)| r);
                 if leader == Some(target) || !a.voters.contains(&target) {

@@ -1,17 +1,18 @@
-//! The leader's side of cache leases (semantics 4.6.9). The holder's side is in `ctx/lease.rs`.
+//! The leader's side of cache leases (semantics 4.6.9). The holder's side is in `router/lease.rs`.
 //!
 //! A lease allows a node to use data that it has cached from the leader's slots. An API call that changes such data
 //! must wait before it responds. It waits until all shards of all nodes have invalidated their copies, or until all
 //! leases that were granted before the change have expired. For the shards of its own node, the call always waits for
 //! the acknowledgment.
 
-use super::Slots;
-use crate::ctx::{Ctx, Timer};
+use super::SlotTimer;
+use super::limits;
+use super::slots::{Slot, Slots};
+use crate::ctx::{Ctx, TimerState};
 use crate::ids::{Address, NodeId, ShardAddr, SlotId};
-use crate::limits;
 use crate::map::BTreeMap;
-use crate::mutants::Mutant;
 use crate::route::Route;
+use crate::router::Router;
 use crate::shard_msg::{Invalidation, ShardResponse};
 use crate::system;
 use crate::time::Instant;
@@ -32,8 +33,7 @@ impl PendingInvalidation {
     /// Returns the time at which the call may respond if no further acknowledgment arrives.
     fn ready_at(&self, ctx: &Ctx) -> Instant {
         match self.unacked.iter().any(|shard| ctx.is_local(*shard)) {
-            // Always wait for local shards: their acknowledgments are never lost, and a standalone node has no leases
-            // that could expire.
+            // Always wait for local shards: their acknowledgments are never lost.
             true => Instant::NEVER,
             false if self.unacked.is_empty() => self.unnotified_expire_at,
             false => self.all_expire_at,
@@ -42,19 +42,13 @@ impl PendingInvalidation {
 }
 
 /// Tracks the leases that this shard has granted, and the API calls that wait for a cache invalidation.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct LeaseGrants {
     /// The expiry time of the latest lease granted to each node.
     expires_at: BTreeMap<NodeId, Instant>,
     /// The pending invalidations by call number.
     invalidations: BTreeMap<u64, PendingInvalidation>,
-    timer_at: Instant,
-}
-
-impl Default for LeaseGrants {
-    fn default() -> Self {
-        Self { expires_at: BTreeMap::new(), invalidations: BTreeMap::new(), timer_at: Instant::NEVER }
-    }
+    timer: TimerState,
 }
 
 impl LeaseGrants {
@@ -68,9 +62,9 @@ impl LeaseGrants {
     ///
     /// If this shard may have been replaced as the leader of one of its slots, it does not respond, and the requester
     /// retries. The uncertainty is brief, because a leader soon either confirms its leadership or steps down.
-    pub fn on_lease_request(&mut self, ctx: &mut Ctx, slots: &Slots, reply_to: Address<u64>) {
+    pub fn on_lease_request(&mut self, ctx: &mut Router, slots: &Slots, reply_to: Address<u64>) {
         if slots.may_be_deposed(ctx) {
-            ctx.counters.leases_withheld += 1;
+            ctx.counters.slot.leases_withheld += 1;
             return;
         }
         self.expires_at.insert(reply_to.shard.node(), ctx.now.mono + limits::LEASE_EXPIRY);
@@ -83,22 +77,20 @@ impl LeaseGrants {
     /// stale copy can be in use, broadcasts nothing and returns `false`.
     pub fn start_invalidation(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut Router,
         slots: &Slots,
         call: u64,
         slot: SlotId,
         invalidation: &Invalidation,
     ) -> bool {
         let now = ctx.now.mono;
-        let former_expire_at = slots.former_leases_expire_at(ctx, slot);
-        let former_expire_at = ctx.mutate(Mutant::NewLeaderSkipsLeaseWait, former_expire_at, now);
+        let former_expire_at = slots.former_leases_expire_at(slot);
         // `FormerLeader` is for data that only the slot's leader caches. Only a former leader can have a stale copy, so
         // the leases that this shard has granted do not matter.
         let must_wait_for_leases = !matches!(invalidation, Invalidation::FormerLeader);
         if !must_wait_for_leases && former_expire_at <= now {
             return false;
         }
-        let must_wait_for_leases = ctx.mutate(Mutant::ChangeAckedBeforeLeaseExpiry, must_wait_for_leases, false);
         let expiry = |node| {
             self.expires_at
                 .get(&node)
@@ -130,8 +122,7 @@ impl LeaseGrants {
         pending.unacked.retain(|shard| *shard != from);
         let ready_at = pending.ready_at(ctx);
         if ready_at > ctx.now.mono {
-            let at = ready_at.min(self.timer_at);
-            ctx.arm(Timer::LeaseGrants, &mut self.timer_at, at);
+            ctx.arm_by(SlotTimer::LeaseGrants, &mut self.timer, ready_at);
             return false;
         }
         self.invalidations.remove(&call);
@@ -149,12 +140,12 @@ impl LeaseGrants {
 
     /// Removes and returns the calls that may respond because the relevant leases have expired.
     pub fn on_timer(&mut self, ctx: &mut Ctx) -> Vec<u64> {
-        self.timer_at = Instant::NEVER;
+        self.timer.mark_fired();
         let expired = self.invalidations.extract_if(.., |_, pending| pending.ready_at(ctx) <= ctx.now.mono);
         let calls: Vec<u64> = expired.map(|(call, _)| call).collect();
-        ctx.counters.lease_expiry_waits += calls.len() as u64;
+        ctx.counters.slot.lease_expiry_waits += calls.len() as u64;
         let next = self.invalidations.values().map(|pending| pending.ready_at(ctx)).min().unwrap_or(Instant::NEVER);
-        ctx.arm(Timer::LeaseGrants, &mut self.timer_at, next);
+        ctx.arm(SlotTimer::LeaseGrants, &mut self.timer, next);
         calls
     }
 }
@@ -166,19 +157,20 @@ impl Slots {
     ///
     /// Checking the Raft role is not enough. After a stall, a process reads old heartbeat acks from its sockets and
     /// still believes that it is the leader.
-    pub fn may_be_deposed(&self, ctx: &Ctx) -> bool {
-        self.slots.values().any(|slot| {
+    pub fn may_be_deposed(&self, ctx: &Router) -> bool {
+        let may_be_deposed = |slot: &Slot| {
             let (Some(epoch), Some(group)) = (self.leader_epoch(slot.id), &slot.group) else { return false };
             let is_confirmed =
                 group.confirmed_at().is_some_and(|at| ctx.now.mono.since(at) < limits::LEASE_QUORUM_TIMEOUT);
-            !is_confirmed || ctx.routes.get(slot.id) != Route { epoch, leader: ctx.me() }
-        })
+            !is_confirmed || ctx.routes().get(slot.id) != Route { epoch, leader: ctx.me() }
+        };
+        !self.is_sole_voter() && self.slots.values().any(may_be_deposed)
     }
 
     /// Returns the time by which all leases granted by former leaders of the slot will have expired. This includes the
-    /// leases that those leaders granted to themselves.
-    fn former_leases_expire_at(&self, ctx: &Ctx, id: SlotId) -> Instant {
-        let slot = self.slots.get(&id.0).filter(|_| !ctx.config.is_standalone());
+    /// leases that those leaders granted to themselves. The leases of a sole voter end with its process.
+    fn former_leases_expire_at(&self, id: SlotId) -> Instant {
+        let slot = self.slots.get(&id.0).filter(|_| !self.is_sole_voter());
         slot.map_or(Instant(0), |slot| slot.serving_since + limits::LEASE_EXPIRY_AFTER_ELECTION)
     }
 }

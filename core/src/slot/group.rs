@@ -1,18 +1,21 @@
 //! Drives the Raft group of a slot: feeds it inputs and executes its outputs, such as log writes, log reads and
 //! messages.
 
+use super::limits;
 use super::slots::{Slot, SlotPhase, SlotWaiter};
 use super::snapshot::SnapshotTask;
-use crate::ctx::{Ctx, LoadWaiter, PersistWaiter};
+use super::{SlotLoad, SlotPersist};
+use crate::ctx::Ctx;
 use crate::ids::{Epoch, NodeId, Position};
-use crate::limits;
 use crate::observation::Observation;
 use crate::output::PersistClass;
 use crate::raft::group::{Input, Op, Output};
 use crate::raft::message::{Body, Entry, Item};
+use crate::router::Router;
 use crate::store::rows::{CommitHint, EpochMarkerRow, HardState, RowFormat};
 use crate::store::{Family, Query, QueryResult, keys};
-use crate::tables::command::{Command, Outcome};
+use crate::tables::Command;
+use crate::tables::command::Outcome;
 use crate::time::Instant;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -61,13 +64,13 @@ impl Slot {
     }
 
     /// Passes an input to the Raft group and executes the resulting outputs.
-    pub(super) fn step(&mut self, ctx: &mut Ctx, outcomes: &mut WaiterOutcomes, input: Input) {
+    pub(super) fn step(&mut self, ctx: &mut Router, outcomes: &mut WaiterOutcomes, input: Input) {
         let mut out = core::mem::take(&mut ctx.raft_out);
         if let Some(group) = self.group.as_mut().filter(|_| self.phase != SlotPhase::Stopped) {
             if self.shutting_down {
                 group.stop_campaigning();
             }
-            group.set_paused_nodes(ctx.links.full_peers());
+            group.set_paused_nodes(ctx.links().full_peers());
             group.step_into(ctx.now.mono, input, &mut out);
         }
         for output in out.drain(..) {
@@ -80,7 +83,7 @@ impl Slot {
     /// Appends a command to the log. Returns `false` if the Raft group rejects the proposal.
     pub(super) fn propose(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut Router,
         outcomes: &mut WaiterOutcomes,
         command: Command,
         waiter: SlotWaiter,
@@ -95,14 +98,14 @@ impl Slot {
         self.proposing.take().is_none()
     }
 
-    fn handle_output(&mut self, ctx: &mut Ctx, outcomes: &mut WaiterOutcomes, output: Output) {
+    fn handle_output(&mut self, ctx: &mut Router, outcomes: &mut WaiterOutcomes, output: Output) {
         match output {
             Output::Send(envelope) => ctx.send_raft(self.id, None, envelope),
             Output::Persist { token, ops } => {
                 for op in ops {
                     self.write_op(ctx, outcomes, op);
                 }
-                ctx.persist(PersistWaiter::SlotGroup(self.id.0, token), PersistClass::Sync);
+                ctx.persist(SlotPersist::Group { slot: self.id, token }, PersistClass::Sync);
             }
             Output::ReadLog { request, from, to, max_bytes } => self.read_log(ctx, request, from, to, max_bytes),
             Output::Committed { .. } => self.apply(ctx, outcomes),
@@ -217,13 +220,13 @@ impl Slot {
             bytes_max: max_bytes.min(limits::APPEND_BYTES_MAX) as u32,
             reverse: false,
         };
-        ctx.load(LoadWaiter::SlotLog(self.id.0, request), [page]);
+        ctx.load(SlotLoad::Log { slot: self.id, request }, [page]);
     }
 
     /// Passes the entries that were loaded for a lagging follower to the Raft group. `None` means that the load failed.
     pub(super) fn on_log_read(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut Router,
         outcomes: &mut WaiterOutcomes,
         request: u64,
         results: Option<Vec<QueryResult>>,

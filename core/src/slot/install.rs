@@ -11,16 +11,17 @@
 
 use super::boot::unless_transient_error;
 use super::group::WaiterOutcomes;
+use super::limits;
 use super::slots::{ReadRetry, Slot, SlotPhase, Slots};
 use super::snapshot::{SnapshotTask, decode_chunk};
-use crate::ctx::{Ctx, LoadWaiter, PersistWaiter};
+use super::{SlotLoad, SlotPersist};
+use crate::ctx::Ctx;
 use crate::ids::{Epoch, Position, SlotId};
-use crate::limits;
-use crate::mutants::Mutant;
 use crate::observation::Observation;
 use crate::output::PersistClass;
 use crate::raft::group::Input;
 use crate::raft::message::Snapshot;
+use crate::router::Router;
 use crate::store::rows::{AppliedIndex, CommitHint, RowFormat, SnapshotRow};
 use crate::store::{Family, Query, QueryResult, keys};
 use alloc::vec::Vec;
@@ -51,16 +52,13 @@ enum RestorePhase {
 impl Slot {
     /// Writes the rows of a received chunk to the staging table.
     pub(super) fn stage_chunk(&mut self, ctx: &mut Ctx, snapshot: &Snapshot, offset: u64, chunk: &Bytes, last: bool) {
-        let Ok(mut rows) = decode_chunk(chunk) else {
+        let Ok(rows) = decode_chunk(chunk) else {
             return self.snapshot_tasks.push_back(SnapshotTask::ChunkHandled { id: snapshot.id, outcome: Err(()) });
         };
         if rows.is_empty() && offset > 0 && !last {
             // The chunk is empty because the leader read only rows that were created after the snapshot's base. Skip
             // the write, because an empty write batch never reports completion.
             return self.snapshot_tasks.push_back(SnapshotTask::ChunkHandled { id: snapshot.id, outcome: Ok(false) });
-        }
-        if ctx.has_mutant(Mutant::SnapshotFirstChunkOnly) && offset > 0 {
-            rows.clear();
         }
         if offset == 0 {
             self.delete_staged(ctx);
@@ -73,7 +71,7 @@ impl Slot {
             let key = keys::singleton(self.id, keys::table::SNAPSHOT);
             ctx.batch().put_with(Family::Raft, &key, |out| snapshot_row.encode(out));
         }
-        ctx.persist(PersistWaiter::SlotChunk(self.id.0, snapshot.id, last), PersistClass::Sync);
+        ctx.persist(SlotPersist::Chunk { slot: self.id, snapshot_id: snapshot.id, last }, PersistClass::Sync);
     }
 
     /// Deletes the staged rows and the `SNAPSHOT` row that marks them as complete. Their tables have adjacent ids.
@@ -141,7 +139,7 @@ impl Slot {
             bytes_max: limits::SNAPSHOT_CHUNK_BYTES as u32,
             reverse: false,
         };
-        ctx.load(LoadWaiter::SlotStagedRows(self.id.0), [page]);
+        ctx.load(SlotLoad::StagedRows(self.id), [page]);
     }
 
     /// Copies a page of staged rows to the slot's tables. With the last page, also writes the applied index and clears
@@ -161,19 +159,19 @@ impl Slot {
             ctx.batch().put_with(Family::Meta, &key, |out| applied.encode(out));
             self.delete_staged(ctx);
         }
-        ctx.persist(PersistWaiter::SlotRestored(self.id.0), PersistClass::Sync);
+        ctx.persist(SlotPersist::Restored(self.id), PersistClass::Sync);
     }
 }
 
 impl Slots {
     /// Notifies the Raft group that a staged chunk is durable. `last` is `true` for the snapshot's final chunk.
-    pub fn on_chunk_persisted(&mut self, ctx: &mut Ctx, id: u16, snapshot: u64, last: bool) {
+    pub fn on_chunk_persisted(&mut self, ctx: &mut Router, id: u16, snapshot: u64, last: bool) {
         self.step(ctx, id, Input::SnapshotWritten { id: snapshot, outcome: Ok(last) });
     }
 
     /// Copies a loaded page of staged rows to the slot's tables. A transient read error is retried, and corruption
     /// stops the slot.
-    pub fn on_staged_rows(&mut self, ctx: &mut Ctx, id: u16, results: Option<Vec<QueryResult>>) {
+    pub fn on_staged_rows(&mut self, ctx: &mut Router, id: u16, results: Option<Vec<QueryResult>>) {
         let Some(slot) = self.slots.get_mut(&id) else { return };
         let Some(results) = unless_transient_error(results) else {
             return slot.schedule_retry(ctx, ReadRetry::StagedRows);
@@ -185,7 +183,7 @@ impl Slots {
     }
 
     /// Continues a restore after a page of copied rows is durable: loads the next page, or completes the restore.
-    pub fn on_restore_page_persisted(&mut self, ctx: &mut Ctx, id: u16) {
+    pub fn on_restore_page_persisted(&mut self, ctx: &mut Router, id: u16) {
         let Some(slot) = self.slots.get_mut(&id) else { return };
         if slot.restoring.as_ref().is_some_and(|restore| restore.more) {
             return slot.load_staged(ctx);
@@ -193,7 +191,7 @@ impl Slots {
         let Some(restored) = slot.restoring.take() else { return };
         let at_boot = slot.group.is_none();
         ctx.observe(Observation::SlotRestored { slot: SlotId(id), applied: restored.base, at_boot });
-        ctx.counters.snapshots_restored += 1;
+        ctx.counters.slot.snapshots_restored += 1;
         self.restored.push(SlotId(id));
         if at_boot {
             return slot.start_boot(ctx);

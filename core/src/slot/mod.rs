@@ -8,9 +8,11 @@ pub mod boot;
 pub mod cluster;
 mod confirm;
 pub mod control;
+mod counters;
 pub mod grants;
 mod group;
 mod install;
+pub(crate) mod limits;
 pub mod outbox;
 pub mod overlay;
 mod report;
@@ -19,6 +21,10 @@ mod snapshot;
 pub mod sweep;
 mod transfer;
 mod truncate;
+mod waiters;
+
+pub(crate) use counters::SlotCounters;
+pub(crate) use waiters::{SlotEnv, SlotLoad, SlotPersist, SlotTimer};
 
 pub use report::SlotReport;
 pub use slots::{SlotWaiter, Slots};

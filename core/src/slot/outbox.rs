@@ -9,17 +9,18 @@
 //! idempotent. The version is the log index of the list change. Only the leader of the channel's slot processes the
 //! entries.
 
+use super::limits;
 use super::slots::{SlotWaiter, Slots};
-use crate::ctx::{Ctx, LoadWaiter, Timer};
+use super::{SlotLoad, SlotTimer};
+use crate::ctx::{Ctx, TimerState};
 use crate::error::StoreFault;
 use crate::ids::{Address, ChannelKey, SlotId, channel, channel_type, slot_of};
-use crate::limits;
 use crate::map::BTreeMap;
-use crate::mutants::Mutant;
 use crate::observation::Observation;
 use crate::reclaim::mark_unscanned;
+use crate::router::Router;
 use crate::shard_msg::{MembershipsRequest, OutboxPartId, ShardRequest, ShardResponse};
-use crate::store::lists::{MembershipChange, OutboxEntry};
+use crate::store::lists::OutboxEntry;
 use crate::store::rows::RowFormat;
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::tables::lists::ListCommand;
@@ -61,7 +62,7 @@ struct PendingEntry {
 }
 
 /// The pending outbox entries of the slots that this shard leads.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Outbox {
     /// The entries, keyed by slot and by the log index of the command that created them.
     entries: BTreeMap<(SlotId, u64), PendingEntry>,
@@ -71,26 +72,12 @@ pub struct Outbox {
     last_slot: SlotId,
     /// The slots whose stored entries are not all loaded, each with the log index at which loading resumes.
     load_cursors: BTreeMap<SlotId, u64>,
-    timer_at: Instant,
+    timer: TimerState,
     /// Whether the process is shutting down. During shutdown, completing an entry does not start the next one, so that
     /// the outbox does not keep the disk busy continuously. The remaining entries stay on disk for the next process.
     shutting_down: bool,
     /// The API calls whose wait has ended. The shard drains this list and resumes them.
     pub finished_calls: Vec<u64>,
-}
-
-impl Default for Outbox {
-    fn default() -> Self {
-        Self {
-            entries: BTreeMap::new(),
-            active: 0,
-            last_slot: SlotId(0),
-            load_cursors: BTreeMap::new(),
-            timer_at: Instant::NEVER,
-            shutting_down: false,
-            finished_calls: Vec::new(),
-        }
-    }
 }
 
 impl Outbox {
@@ -113,7 +100,7 @@ impl Outbox {
     }
 
     /// Adds the entry that the command at log `index` created. Does nothing if this shard does not lead `slot`.
-    pub fn add(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId, index: u64, outbox_entry: Box<OutboxEntry>) {
+    pub fn add(&mut self, ctx: &mut Router, slots: &Slots, slot: SlotId, index: u64, outbox_entry: Box<OutboxEntry>) {
         if !slots.leads(slot) {
             return;
         }
@@ -144,7 +131,7 @@ impl Outbox {
             bytes_max: limits::OUTBOX_PAGE_BYTES,
             reverse: false,
         };
-        ctx.load(LoadWaiter::SlotOutbox(slot.0), [range]);
+        ctx.load(SlotLoad::Outbox(slot), [range]);
     }
 
     /// Loads the next page of stored entries for each slot that has completed all entries before that page. Pending
@@ -167,16 +154,13 @@ impl Outbox {
     }
 
     /// Adds a loaded page of stored entries. `None` means that the load failed, in which case the timer retries it.
-    pub fn on_page(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId, results: Option<Vec<QueryResult>>) {
+    pub fn on_page(&mut self, ctx: &mut Router, slots: &Slots, slot: SlotId, results: Option<Vec<QueryResult>>) {
         let Ok((rows, more)) = QueryResult::page(results) else {
             self.load_cursors.insert(slot, 0);
             return self.start_entries(ctx);
         };
         if more && let Some(last) = rows.last().and_then(|(key, _)| keys::parse_numbered(key)) {
             mark_unscanned(&mut self.load_cursors, slot, last + 1);
-        }
-        if ctx.has_mutant(Mutant::OutboxFirstPageOnly) {
-            self.load_cursors.remove(&slot);
         }
         for (key, row) in rows {
             // Report a corrupt row and skip it, so that the other rows of the page are still processed.
@@ -213,7 +197,7 @@ impl Outbox {
     }
 
     /// Starts entries up to the concurrency limit, and arms the timer if work remains.
-    fn start_entries(&mut self, ctx: &mut Ctx) {
+    fn start_entries(&mut self, ctx: &mut Router) {
         while self.active < ctx.config.page_sizes.outbox_in_flight as usize
             && let Some((slot, index)) = self.next_round_robin()
         {
@@ -224,15 +208,15 @@ impl Outbox {
                 send_part(ctx, slot, index, entry, part);
             }
         }
-        if self.timer_at == Instant::NEVER && !(self.entries.is_empty() && self.load_cursors.is_empty()) {
+        if !self.timer.is_armed() && !(self.entries.is_empty() && self.load_cursors.is_empty()) {
             let at = ctx.now.mono + limits::OUTBOX_RETRY_INTERVAL;
-            ctx.arm(Timer::Outbox, &mut self.timer_at, at);
+            ctx.arm(SlotTimer::Outbox, &mut self.timer, at);
         }
     }
 
     /// Retries failed parts and loads, and releases the calls whose wait has timed out.
-    pub fn on_timer(&mut self, ctx: &mut Ctx) {
-        self.timer_at = Instant::NEVER;
+    pub fn on_timer(&mut self, ctx: &mut Router) {
+        self.timer.mark_fired();
         self.read_next_pages(ctx, 0);
         let now = ctx.now.mono;
         for ((slot, index), entry) in &mut self.entries {
@@ -250,7 +234,7 @@ impl Outbox {
 
     /// Handles a target slot's response for one part. `recorded` is `false` if the target slot may not have committed
     /// the part, in which case the timer sends the part again.
-    pub fn on_response(&mut self, ctx: &mut Ctx, slots: &mut Slots, part_id: OutboxPartId, recorded: bool) {
+    pub fn on_response(&mut self, ctx: &mut Router, slots: &mut Slots, part_id: OutboxPartId, recorded: bool) {
         let OutboxPartId { slot, index, part } = part_id;
         let Some(entry) = self.entries.get_mut(&(slot, index)) else { return };
         // An unstarted entry has no parts. A response for such an entry belongs to a request that this shard sent as
@@ -268,7 +252,7 @@ impl Outbox {
                 return self.finished_calls.append(&mut entry.waiting_calls);
             }
             self.remove_entry(slot, index);
-            ctx.counters.outbox_completed += 1;
+            ctx.counters.slot.outbox_completed += 1;
             if !self.shutting_down {
                 // A slot whose load failed resumes at index 0. Pass 1 to skip such slots, so that only the timer
                 // retries failed loads.
@@ -306,7 +290,7 @@ fn split_by_slot(ctx: &Ctx, outbox_entry: &OutboxEntry) -> Vec<OutboxPart> {
     by_slot.into_iter().map(part).collect()
 }
 
-fn send_part(ctx: &mut Ctx, slot: SlotId, index: u64, entry: &mut PendingEntry, part: usize) {
+fn send_part(ctx: &mut Router, slot: SlotId, index: u64, entry: &mut PendingEntry, part: usize) {
     let p = &mut entry.parts[part];
     p.state = PartState::Sent;
     let request = MembershipsRequest {
@@ -321,13 +305,9 @@ fn send_part(ctx: &mut Ctx, slot: SlotId, index: u64, entry: &mut PendingEntry, 
 
 /// Handles an outbox part at the target slot by proposing the membership update. Responds with a failure immediately if
 /// the slot rejects the proposal.
-pub fn on_memberships_request(ctx: &mut Ctx, slots: &mut Slots, request: MembershipsRequest) {
+pub fn on_memberships_request(ctx: &mut Router, slots: &mut Slots, request: MembershipsRequest) {
     let MembershipsRequest { reply_to, slot, channel, join, uids } = request;
     let now_ms = ctx.now.wall.0;
-    if ctx.has_mutant(Mutant::OutboxCompletedBeforeCommit) {
-        respond_to_outbox(ctx, reply_to, &Outcome::Done);
-    }
-    let join = ctx.mutate(Mutant::JoinIgnoresLastSeq, join, MembershipChange { last_seq: 0, ..join });
     let command =
         UserCommand::UpdateMemberships { channel, version: reply_to.id.index, membership_change: join, now_ms, uids };
     if !slots.propose(ctx, slot, Command::User(command), SlotWaiter::OutboxPart(reply_to)) {
@@ -337,7 +317,7 @@ pub fn on_memberships_request(ctx: &mut Ctx, slots: &mut Slots, request: Members
 
 /// Reports the outcome of a membership update to the outbox that requested it. Only [`Outcome::Done`] counts as
 /// committed.
-pub fn respond_to_outbox(ctx: &mut Ctx, reply_to: Address<OutboxPartId>, outcome: &Outcome) {
+pub fn respond_to_outbox(ctx: &mut Router, reply_to: Address<OutboxPartId>, outcome: &Outcome) {
     ctx.respond(
         reply_to.shard,
         ShardResponse::Memberships { part_id: reply_to.id, recorded: *outcome == Outcome::Done },

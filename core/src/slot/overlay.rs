@@ -7,7 +7,7 @@
 //! The result of a command never depends on which rows are cached (decisions A4). Dirty and pinned rows must not be
 //! evicted, because an operation could then get an older version from disk. Keeping idle rows is only an optimization.
 
-use crate::limits;
+use super::limits;
 use crate::map::BTreeMap;
 use alloc::collections::VecDeque;
 use bytes::Bytes;
@@ -30,22 +30,13 @@ pub struct Overlay {
     idle: VecDeque<Bytes>,
     /// The maximum length of `idle`.
     rows_max: usize,
-    /// Enables a mutant (a deliberate bug for tests) that evicts pinned rows. A load in flight may then replace a row
-    /// with an older version.
-    evicts_pinned: bool,
 }
 
 impl Overlay {
     /// Creates an empty overlay that keeps at most `rows_max` idle rows.
     #[must_use]
     pub const fn new(rows_max: usize) -> Self {
-        Self { rows: BTreeMap::new(), idle: VecDeque::new(), rows_max, evicts_pinned: false }
-    }
-
-    /// Creates an overlay with a deliberate bug for mutation tests: it evicts pinned rows.
-    #[must_use]
-    pub fn new_evicting_pinned(rows_max: usize) -> Self {
-        Self { evicts_pinned: true, ..Self::new(rows_max) }
+        Self { rows: BTreeMap::new(), idle: VecDeque::new(), rows_max }
     }
 
     /// Returns the cached row. `None` means that it is not cached, and `Some(None)` that the row does not exist.
@@ -68,9 +59,6 @@ impl Overlay {
     /// Panics if the row is not pinned.
     pub fn on_loaded(&mut self, key: &Bytes, value: Option<Bytes>) {
         let row = self.rows.get_mut(key).filter(|row| row.pins > 0).expect("a row must stay pinned while it is loaded");
-        if self.evicts_pinned && row.dirty == 0 {
-            row.value = None;
-        }
         if row.value.is_none() {
             row.value = Some(value);
         }
@@ -117,15 +105,6 @@ impl Overlay {
         let Some(row) = self.rows.get_mut(key) else {
             return;
         };
-        if self.evicts_pinned && row.dirty == 0 && row.value.is_some() {
-            // Mutant: drop the newer row even though a load in flight will return the older one.
-            if row.pins == 0 {
-                self.rows.remove(key);
-            } else {
-                row.value = None;
-            }
-            return;
-        }
         if row.pins == 0 && row.dirty == 0 {
             if row.value.iter().flatten().any(|v| v.len() > limits::OVERLAY_ROW_BYTES_MAX) {
                 self.rows.remove(key);

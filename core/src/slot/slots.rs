@@ -12,24 +12,26 @@
 
 use super::confirm::Confirmations;
 use super::install::SnapshotRestore;
+use super::limits;
 use super::overlay::Overlay;
 use super::snapshot::{OutgoingSnapshot, SnapshotTask};
-use crate::ctx::{Ctx, LoadWaiter, PersistWaiter, Timer};
+use super::{SlotLoad, SlotPersist, SlotTimer};
+use crate::ctx::{Ctx, TimerState};
 use crate::error::StoreFault;
 use crate::ids::{Address, ChannelKey, ConnRef, Epoch, PeerProcess, SlotId};
-use crate::limits;
 use crate::map::BTreeMap;
-use crate::mutants::Mutant;
 use crate::observation::Observation;
 use crate::output::PersistClass;
 use crate::raft::config::Replica;
 use crate::raft::group::{Input, RaftGroup};
 use crate::raft::journal::WriteToken;
 use crate::raft::message::Envelope;
+use crate::router::Router;
 use crate::shard_msg::{ChannelRef, OutboxPartId};
 use crate::store::rows::{self, Counter, RowFormat};
 use crate::store::{Family, Query, QueryResult, keys};
-use crate::tables::command::{AppliedChange, ApplyResult, Command, Outcome};
+use crate::tables::Command;
+use crate::tables::command::{AppliedChange, ApplyResult, Outcome};
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -211,7 +213,7 @@ pub(super) struct Slot {
     /// Failed loads, which are retried at `retry_at`.
     pub(super) read_retries: Vec<ReadRetry>,
     retry_at: Instant,
-    timer_at: Instant,
+    timer: TimerState,
     /// Snapshot work that the Raft group requested. It runs after the current step.
     pub(super) snapshot_tasks: VecDeque<SnapshotTask>,
     /// The snapshot that is being sent to a follower, if any.
@@ -263,6 +265,8 @@ pub struct Slots {
     pub(super) booting_count: usize,
     /// Whether any slot needs to start a round of leadership confirmation.
     pub(super) confirm_round_due: bool,
+    /// Whether this node is the only voter of its slots.
+    is_sole_voter: bool,
 }
 
 impl Slots {
@@ -274,8 +278,6 @@ impl Slots {
             let has_keys = id.0 < ctx.config.slots;
             if ctx.config.hosts(id) {
                 let overlay = Overlay::new(rows_max);
-                let overlay =
-                    ctx.mutate(Mutant::StaleLoadAfterEviction, overlay, Overlay::new_evicting_pinned(rows_max));
                 let slot = Slot {
                     id,
                     has_keys,
@@ -299,7 +301,7 @@ impl Slots {
                     next_load: 0,
                     read_retries: Vec::new(),
                     retry_at: Instant::NEVER,
-                    timer_at: Instant::NEVER,
+                    timer: TimerState::default(),
                     snapshot_tasks: VecDeque::new(),
                     outgoing_snapshot: None,
                     snapshot_followers: Vec::new(),
@@ -321,6 +323,7 @@ impl Slots {
             restored_followers: Vec::new(),
             booting_count,
             confirm_round_due: false,
+            is_sole_voter: ctx.config.is_standalone(),
         }
     }
 
@@ -359,6 +362,23 @@ impl Slots {
         self.slots.get(&id.0).filter(|s| s.phase == SlotPhase::Serving && s.has_keys)?.group.as_ref().map(|g| g.epoch())
     }
 
+    /// Returns `true` if this node alone is a quorum, so that no other replica can be elected.
+    #[must_use]
+    pub const fn is_sole_voter(&self) -> bool {
+        self.is_sole_voter
+    }
+
+    /// Returns the epoch in which the slot's requests and pushes are routed to this shard, or `None` if they are not.
+    ///
+    /// This is [`Self::leader_epoch`], except that a sole voter keeps a slot that has stopped, because no other replica
+    /// can take over. Requests for that slot then fail at once, and pushes to its users do not hold up their channels.
+    #[must_use]
+    pub fn authority_epoch(&self, id: SlotId) -> Option<Epoch> {
+        let slot = self.slots.get(&id.0).filter(|s| s.has_keys)?;
+        let is_authority = slot.phase == SlotPhase::Serving || self.is_sole_voter && slot.phase == SlotPhase::Stopped;
+        is_authority.then(|| slot.group.as_ref().map_or(Epoch(0), |g| g.epoch()))
+    }
+
     /// Returns the slot's leader as known to the local replica, or `None` if it is unknown.
     #[must_use]
     pub fn leader(&self, id: SlotId) -> Option<Replica> {
@@ -384,7 +404,9 @@ impl Slots {
         self.slots.contains_key(&id.0)
     }
 
-    pub(super) fn has_stopped(&self, id: SlotId) -> bool {
+    /// Returns `true` if this shard hosts the slot and the slot has stopped permanently.
+    #[must_use]
+    pub fn has_stopped(&self, id: SlotId) -> bool {
         self.slots.get(&id.0).is_some_and(|s| s.phase == SlotPhase::Stopped)
     }
 
@@ -399,11 +421,11 @@ impl Slots {
     ///
     /// Returns `false` if the slot is not serving or its Raft group rejects the proposal. `waiter` is then not
     /// notified.
-    pub fn propose(&mut self, ctx: &mut Ctx, id: SlotId, command: Command, waiter: SlotWaiter) -> bool {
+    pub fn propose(&mut self, ctx: &mut Router, id: SlotId, command: Command, waiter: SlotWaiter) -> bool {
         let Self { slots, outcomes, .. } = self;
         let Some(slot) = slots.get_mut(&id.0).filter(|s| s.phase == SlotPhase::Serving) else { return false };
         let accepted = slot.propose(ctx, outcomes, command, waiter);
-        ctx.counters.slot_entries += u64::from(accepted);
+        ctx.counters.slot.slot_entries += u64::from(accepted);
         self.after_step(ctx, id.0);
         accepted
     }
@@ -459,12 +481,12 @@ impl Slots {
     }
 
     /// Handles a Raft message from another replica of the slot.
-    pub fn on_peer_message(&mut self, ctx: &mut Ctx, id: SlotId, envelope: Envelope) {
+    pub fn on_peer_message(&mut self, ctx: &mut Router, id: SlotId, envelope: Envelope) {
         self.step(ctx, id.0, Input::Message(envelope));
     }
 
     /// Notifies the Raft groups of all slots that the link to `peer` is up.
-    pub fn on_peer_up(&mut self, ctx: &mut Ctx, peer: PeerProcess) {
+    pub fn on_peer_up(&mut self, ctx: &mut Router, peer: PeerProcess) {
         let replica = Replica { node: peer.node, store: peer.store };
         for id in self.slots.keys().copied().collect::<Vec<_>>() {
             self.step(ctx, id, Input::PeerUp(replica));
@@ -473,19 +495,19 @@ impl Slots {
 
     /// Ticks all Raft groups, so that leaders resume replication. Call this when a link to another node was full and
     /// has capacity again.
-    pub fn resume(&mut self, ctx: &mut Ctx) {
+    pub fn resume(&mut self, ctx: &mut Router) {
         for id in self.slots.keys().copied().collect::<Vec<_>>() {
             self.step(ctx, id, Input::Tick);
         }
     }
 
     /// Notifies the slot's Raft group that the write identified by `token` is durable.
-    pub fn on_group_persisted(&mut self, ctx: &mut Ctx, id: u16, token: WriteToken) {
+    pub fn on_group_persisted(&mut self, ctx: &mut Router, id: u16, token: WriteToken) {
         self.step(ctx, id, Input::Persisted(token));
     }
 
     /// Passes an input to a slot's Raft group, and then runs [`Self::after_step`].
-    pub(super) fn step(&mut self, ctx: &mut Ctx, id: u16, input: Input) {
+    pub(super) fn step(&mut self, ctx: &mut Router, id: u16, input: Input) {
         let Self { slots, outcomes, .. } = self;
         if let Some(slot) = slots.get_mut(&id) {
             slot.step(ctx, outcomes, input);
@@ -494,7 +516,7 @@ impl Slots {
     }
 
     /// Runs the follow-up work of a step: snapshot tasks, leadership changes, confirmation rounds and boot progress.
-    pub(super) fn after_step(&mut self, ctx: &mut Ctx, id: u16) {
+    pub(super) fn after_step(&mut self, ctx: &mut Router, id: u16) {
         self.run_snapshot_tasks(ctx, id);
         let Some(slot) = self.slots.get_mut(&id) else { return };
         slot.try_start_restore(ctx);
@@ -506,13 +528,11 @@ impl Slots {
                 self.leadership_won.push(slot.id);
                 slot.announced = true;
             }
-            // The slot has stopped serving. A slot in phase `Stopped` also counts as lost leadership, except on a
-            // standalone node, where no other replica can take over.
-            transition
-                if slot.announced
-                    && slot.phase != SlotPhase::Serving
-                    && (transition.is_some() || !ctx.config.is_standalone()) =>
-            {
+            // A sole voter keeps a stopped slot, even one that stopped before it served. See `authority_epoch`.
+            None if self.is_sole_voter && slot.has_keys && slot.phase == SlotPhase::Stopped => {
+                self.leadership_won.extend((!core::mem::replace(&mut slot.announced, true)).then_some(slot.id));
+            }
+            _ if slot.announced && slot.phase != SlotPhase::Serving => {
                 slot.announced = false;
                 self.leadership_lost.push(slot.id);
             }
@@ -527,7 +547,7 @@ impl Slots {
     }
 
     /// Handles the log entries that were loaded for a lagging follower. `None` means that the load failed.
-    pub fn on_log_read(&mut self, ctx: &mut Ctx, id: u16, request: u64, results: Option<Vec<QueryResult>>) {
+    pub fn on_log_read(&mut self, ctx: &mut Router, id: u16, request: u64, results: Option<Vec<QueryResult>>) {
         let Self { slots, outcomes, .. } = self;
         if let Some(slot) = slots.get_mut(&id) {
             slot.on_log_read(ctx, outcomes, request, results);
@@ -536,7 +556,7 @@ impl Slots {
     }
 
     /// Handles the completion of the slot's oldest write of applied rows, and compacts the log if it has grown enough.
-    pub fn on_applied_persisted(&mut self, ctx: &mut Ctx, id: u16) {
+    pub fn on_applied_persisted(&mut self, ctx: &mut Router, id: u16) {
         let Self { slots, outcomes, .. } = self;
         if let Some(slot) = slots.get_mut(&id) {
             slot.on_applied_persisted(ctx, outcomes);
@@ -546,7 +566,7 @@ impl Slots {
 
     /// Caches the rows that were loaded for queued commands, and applies the entries that are now ready. A transient
     /// read error is retried, and corruption stops the slot.
-    pub fn on_rows(&mut self, ctx: &mut Ctx, id: u16, load: u64, results: Option<Vec<QueryResult>>) {
+    pub fn on_rows(&mut self, ctx: &mut Router, id: u16, load: u64, results: Option<Vec<QueryResult>>) {
         let Self { slots, outcomes, .. } = self;
         let Some(slot) = slots.get_mut(&id) else {
             return;
@@ -580,9 +600,9 @@ impl Slots {
     /// # Panics
     ///
     /// Panics if this shard does not host the slot.
-    pub fn on_timer(&mut self, ctx: &mut Ctx, id: u16) {
+    pub fn on_timer(&mut self, ctx: &mut Router, id: u16) {
         let slot = self.slot(SlotId(id));
-        slot.timer_at = Instant::NEVER;
+        slot.timer.mark_fired();
         let mut should_continue = false;
         if slot.retry_at <= ctx.now.mono {
             slot.retry_at = Instant::NEVER;
@@ -656,7 +676,7 @@ impl Slot {
         // the new value could be evicted, and this load would then cache the old value.
         keys.iter().for_each(|key| _ = self.overlay.pin(key));
         let get = |key: &Bytes| Query::Get { family: Family::Meta, key: key.clone() };
-        ctx.load(LoadWaiter::SlotRows(self.id.0, load), keys.iter().map(get));
+        ctx.load(SlotLoad::Rows { slot: self.id, load_id: load }, keys.iter().map(get));
         self.loads.insert(load, keys);
     }
 
@@ -676,8 +696,8 @@ impl Slot {
     /// fire early, but never late.
     pub(super) fn arm(&mut self, ctx: &mut Ctx) {
         let at = self.deadline().min(self.retry_at);
-        if at < self.timer_at || self.timer_at <= ctx.now.mono {
-            ctx.arm(Timer::Slot(self.id.0), &mut self.timer_at, at);
+        if at < self.timer.deadline() || self.timer.deadline() <= ctx.now.mono {
+            ctx.arm(SlotTimer::Deadline(self.id), &mut self.timer, at);
         }
     }
 
@@ -702,9 +722,6 @@ impl Slot {
             }
             let entry = self.queue.pop_front().expect("the queue has a front entry");
             for (key, value) in puts {
-                if ctx.has_mutant(Mutant::EventsOutliveMessage) && value.is_none() && key[2] == keys::table::EVENTS {
-                    continue;
-                }
                 if let Some(outgoing) = self.outgoing_snapshot.as_mut() {
                     // Save the row's old value for the snapshot that is being sent. A command writes a row without
                     // reading it only if the row is new (see `Command::apply`), so its old value is `None`.
@@ -740,7 +757,7 @@ impl Slot {
         if self.applied > before {
             let row = rows::AppliedIndex { index: self.applied };
             ctx.batch().put_with(Family::Meta, &keys::singleton(self.id, keys::table::APPLIED), |out| row.encode(out));
-            ctx.persist(PersistWaiter::SlotApplied(self.id.0), PersistClass::Lazy);
+            ctx.persist(SlotPersist::Applied(self.id), PersistClass::Lazy);
             self.persists_in_flight.push_back((self.applied, written));
         }
     }
@@ -750,7 +767,7 @@ impl Slot {
         if self.persists_in_flight.is_empty() { self.applied } else { self.persisted_applied }
     }
 
-    fn on_applied_persisted(&mut self, ctx: &mut Ctx, outcomes: &mut VecDeque<(SlotWaiter, Outcome)>) {
+    fn on_applied_persisted(&mut self, ctx: &mut Router, outcomes: &mut VecDeque<(SlotWaiter, Outcome)>) {
         let (applied, written) =
             self.persists_in_flight.pop_front().expect("a write of applied rows completed, but none was in flight");
         self.persisted_applied = applied;

@@ -5,16 +5,17 @@
 //! an entry changes a row that may still have to be sent, the leader saves the old value as a *preimage* and later
 //! sends the preimage instead of the current value.
 
+use super::SlotLoad;
 use super::group::WaiterOutcomes;
+use super::limits;
 use super::slots::{Slot, Slots};
-use crate::ctx::{Ctx, LoadWaiter};
+use crate::ctx::Ctx;
 use crate::ids::Position;
-use crate::limits;
 use crate::map::BTreeMap;
-use crate::mutants::Mutant;
 use crate::raft::config::Replica;
 use crate::raft::group::Input;
 use crate::raft::message::Snapshot;
+use crate::router::Router;
 use crate::store::rows::{CorruptRow, RowReader, append_checksum};
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::time::Instant;
@@ -184,7 +185,7 @@ pub(super) fn decode_chunk(chunk: &Bytes) -> Result<Vec<(Bytes, Bytes)>, Corrupt
 
 impl Slots {
     /// Runs the snapshot tasks that earlier steps of the slot's Raft group queued.
-    pub(super) fn run_snapshot_tasks(&mut self, ctx: &mut Ctx, id: u16) {
+    pub(super) fn run_snapshot_tasks(&mut self, ctx: &mut Router, id: u16) {
         while let Some(task) = self.slots.get_mut(&id).and_then(|s| s.snapshot_tasks.pop_front()) {
             let now = ctx.now.mono;
             let is_sending = |s: &&Slot| {
@@ -201,7 +202,7 @@ impl Slots {
     /// group. Ignores failed and outdated loads.
     pub fn on_snapshot_page(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut Router,
         id: u16,
         snapshot: u64,
         offset: u64,
@@ -217,7 +218,13 @@ impl Slots {
 
 impl Slot {
     /// Runs one snapshot task. `at_limit` is `true` if other slots are already sending the maximum number of snapshots.
-    fn run_snapshot_task(&mut self, ctx: &mut Ctx, outcomes: &mut WaiterOutcomes, task: &SnapshotTask, at_limit: bool) {
+    fn run_snapshot_task(
+        &mut self,
+        ctx: &mut Router,
+        outcomes: &mut WaiterOutcomes,
+        task: &SnapshotTask,
+        at_limit: bool,
+    ) {
         let active = self.outgoing_snapshot.as_mut().filter(|sending| !sending.is_abandoned(ctx.now.mono));
         match *task {
             SnapshotTask::Start(to) => {
@@ -257,7 +264,7 @@ impl Slot {
     }
 
     /// Starts a snapshot at the current applied index, if this replica is the leader.
-    fn start_snapshot(&mut self, ctx: &mut Ctx, outcomes: &mut WaiterOutcomes, to: Replica) {
+    fn start_snapshot(&mut self, ctx: &mut Router, outcomes: &mut WaiterOutcomes, to: Replica) {
         let Some(group) = self.group.as_ref().filter(|g| g.is_leader()) else { return };
         let base = Position { epoch: group.log().epoch_of(self.applied), index: self.applied };
         let config = self.membership(ctx);
@@ -275,7 +282,7 @@ impl Slot {
         });
         self.snapshot_followers.retain(|(follower, _)| *follower != to);
         self.snapshot_followers.push((to, base.index));
-        ctx.counters.snapshots_started += 1;
+        ctx.counters.slot.snapshots_started += 1;
         // `keep: u64::MAX` prevents the Raft group from compacting its log for this snapshot.
         self.step(ctx, outcomes, Input::SnapshotTaken { snapshot, keep: u64::MAX });
     }
@@ -308,12 +315,15 @@ impl Slot {
             bytes_max: limits::SNAPSHOT_CHUNK_BYTES as u32,
             reverse: false,
         };
-        ctx.load(LoadWaiter::SlotSnapshot(self.id.0, sending.snapshot.id, sending.chunk.offset), [page]);
+        ctx.load(
+            SlotLoad::Snapshot { slot: self.id, snapshot_id: sending.snapshot.id, offset: sending.chunk.offset },
+            [page],
+        );
     }
 
     fn on_page(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut Router,
         outcomes: &mut WaiterOutcomes,
         id: u64,
         offset: u64,
@@ -325,9 +335,6 @@ impl Slot {
         let Ok((rows, more)) = QueryResult::page(results) else { return };
         let last = rows.last().map(|(k, _)| k.clone()).filter(|_| more);
         let end = last.map_or_else(|| keys::applied_rows_range(self.id).1, |k| keys::after(&k));
-        if ctx.has_mutant(Mutant::SnapshotNewerThanBase) {
-            sending.preimages.clear();
-        }
         let (bytes, reached_end) = sending.build_chunk(rows, &end, chunk_rows_max(ctx) as usize);
         let to = sending.to;
         let chunk = Some((bytes, reached_end && !more));
@@ -389,7 +396,7 @@ mod tests {
                 assert!(matches!(sending.seek(offset), SeekResult::Current));
                 let (chunk, reached_end) = sending.build_chunk(Vec::new(), &key("s2"), rows_max);
                 assert!(
-                    chunk.len() < limits::LINK_ITEM_MAX && reached_end == (remaining == 0),
+                    chunk.len() < crate::link::limits::LINK_ITEM_MAX && reached_end == (remaining == 0),
                     "{row_bytes}: {remaining} left"
                 );
                 received.extend(decode_chunk(&chunk).expect("the chunk is valid").iter().map(|(key, _)| key[0]));

@@ -6,13 +6,14 @@
 //! puts the channel in the user's conversation list. Members who are no longer denied get their conversation back, and
 //! former members lose theirs. After a crash, the page is processed again.
 
+use super::limits;
 use super::slots::{SlotWaiter, Slots};
-use crate::ctx::{Ctx, LoadWaiter, Timer};
+use super::{SlotLoad, SlotTimer};
+use crate::ctx::{Ctx, Timer};
 use crate::ids::{SlotId, channel_type};
-use crate::limits;
 use crate::map::BTreeMap;
-use crate::mutants::Mutant;
 use crate::reclaim::{self, Job, JobId, Reclaimer};
+use crate::router::Router;
 use crate::store::lists::{ChannelRecord, ListKind, MembershipChange, ObsoleteList};
 use crate::store::rows::RowFormat;
 use crate::store::{Family, Query, QueryResult, keys};
@@ -46,7 +47,7 @@ impl SweepJob {
 }
 
 impl Job for SweepJob {
-    const TIMER: Timer = Timer::Sweep;
+    const TIMER: Timer = Timer::Slot(SlotTimer::Sweep);
 
     fn id(&self) -> JobId {
         (self.slot, self.generation)
@@ -56,14 +57,17 @@ impl Job for SweepJob {
         let Self { slot, generation, obsolete, after } = self;
         let (from, to) = keys::list_range(*slot, &obsolete.channel, obsolete.list, *generation, after);
         let record = Query::Get { family: Family::Meta, key: keys::record(*slot, &obsolete.channel) };
-        ctx.load(LoadWaiter::ObsoleteListRows(slot.0, *generation), [page_query(ctx, from, to), record]);
+        ctx.load(
+            SlotLoad::ObsoleteListRows { slot: *slot, generation: *generation },
+            [page_query(ctx, from, to), record],
+        );
     }
 
     /// Loads a page of the slot's table of obsolete lists, starting at generation `from`. This table is the reclaimer's
     /// job list.
     fn read_list(ctx: &mut Ctx, slot: SlotId, from: u64) {
         let (from, to) = (keys::obsolete_list(slot, from), keys::table_end(slot, keys::table::OBSOLETE_LIST));
-        ctx.load(LoadWaiter::ObsoleteLists(slot.0), [page_query(ctx, from, to)]);
+        ctx.load(SlotLoad::ObsoleteLists(slot), [page_query(ctx, from, to)]);
     }
 
     fn from_list_row(id: JobId, row: &Bytes) -> Option<Self> {
@@ -142,7 +146,7 @@ impl ListSweeper {
     /// page.
     pub fn on_rows(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut Router,
         slots: &mut Slots,
         slot: SlotId,
         generation: u64,
@@ -153,11 +157,6 @@ impl ListSweeper {
         let obsolete = job.obsolete.clone();
         let uids: Vec<Text> = rows.iter().filter_map(|(k, _)| keys::parse_list_entry(k, &obsolete.channel)).collect();
         let memberships_updated = core::mem::take(&mut self.memberships_updated) || !job.affects_memberships();
-        let memberships_updated = ctx.mutate(
-            Mutant::FormerMembersRead,
-            memberships_updated,
-            memberships_updated || obsolete.list == ListKind::Members,
-        );
         let mut last_uid = None;
         let (command, waiter) = if memberships_updated || uids.is_empty() {
             last_uid = uids.last().map(Text::detached);
@@ -202,7 +201,7 @@ impl ListSweeper {
     }
 
     /// Loads further obsolete lists, and retries failed loads and proposals.
-    pub fn on_timer(&mut self, ctx: &mut Ctx) {
+    pub fn on_timer(&mut self, ctx: &mut Router) {
         for (slot, from) in core::mem::take(&mut self.load_cursors) {
             SweepJob::read_list(ctx, slot, from);
         }

@@ -1,12 +1,13 @@
 //! Slot failover and leadership transfer (cluster-and-raft 4.23). `shard/transfer.rs` decides when to transfer a slot.
 
 use super::Slots;
+use super::limits;
 use crate::ctx::Ctx;
 use crate::ids::SlotId;
-use crate::limits;
 use crate::raft::config::Replica;
 use crate::raft::fast_election::CampaignOrder;
 use crate::raft::group::Input;
+use crate::router::Router;
 use alloc::vec::Vec;
 
 /// Returns the order in which the voters campaign when the slot's leader fails.
@@ -22,7 +23,7 @@ fn campaign_order(ctx: &Ctx, id: SlotId) -> CampaignOrder {
 impl Slots {
     /// Notifies all slots that the link to `peer` is down. The slots that `peer` led hold an election without waiting
     /// for the election timeout.
-    pub fn on_peer_down(&mut self, ctx: &mut Ctx, peer: Replica) {
+    pub fn on_peer_down(&mut self, ctx: &mut Router, peer: Replica) {
         for id in self.slots.keys().copied().collect::<Vec<_>>() {
             let order = campaign_order(ctx, SlotId(id));
             self.step(ctx, id, Input::PeerDown { peer, order });
@@ -79,7 +80,7 @@ impl Slots {
 
     /// Starts a leadership transfer. The slot rejects new proposals, and `target` campaigns once it has the complete
     /// log.
-    pub fn start_transfer(&mut self, ctx: &mut Ctx, id: SlotId, target: Replica) {
+    pub fn start_transfer(&mut self, ctx: &mut Router, id: SlotId, target: Replica) {
         // The Raft group reports the result under this `ctx` number. 0 cannot be confused with a proposal, because
         // proposals are numbered from 1.
         self.step(ctx, id.0, Input::Transfer { ctx: 0, target });
@@ -87,7 +88,7 @@ impl Slots {
 
     /// Ends a completed or failed transfer. If this shard is still the leader, the slot accepts proposals and SENDs
     /// again.
-    pub fn finish_transfer(&mut self, ctx: &mut Ctx, id: SlotId) {
+    pub fn finish_transfer(&mut self, ctx: &mut Router, id: SlotId) {
         let Some(slot) = self.slots.get_mut(&id.0) else { return };
         slot.redirects_sends = false;
         if let Some(group) = slot.group.as_mut().filter(|group| group.is_transferring()) {

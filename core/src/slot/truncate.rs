@@ -4,10 +4,11 @@
 //! lagging replicas, so on a quiet server deleted text could stay in the log indefinitely.
 
 use super::slots::{SlotPhase, Slots};
-use crate::ctx::{Ctx, PersistWaiter};
+use crate::ctx::PersistWaiter;
 use crate::ids::SlotId;
 use crate::output::PersistClass;
 use crate::raft::group::Input;
+use crate::router::Router;
 
 impl Slots {
     /// Returns the index of the last entry that this replica has applied, or 0 if the shard does not host the slot.
@@ -21,7 +22,7 @@ impl Slots {
     ///
     /// Does nothing while the replica sends or receives a snapshot. A replica that needs the removed entries receives a
     /// snapshot later.
-    pub fn truncate_log(&mut self, ctx: &mut Ctx, id: SlotId, up_to: u64) -> bool {
+    pub fn truncate_log(&mut self, ctx: &mut Router, id: SlotId, up_to: u64) -> bool {
         let Some(slot) = self.slots.get_mut(&id.0) else { return true };
         slot.outgoing_snapshot.take_if(|outgoing| outgoing.is_abandoned(ctx.now.mono));
         let is_running = matches!(slot.phase, SlotPhase::Running | SlotPhase::Serving);

@@ -11,19 +11,20 @@
 //! Each CONNECT is checked independently, so a failed login does not affect the sessions or other logins of the same
 //! user.
 
-use super::{Users, send_verdict};
+use super::limits;
+use super::{UserLoad, Users, send_verdict};
 use crate::api::hooks::TokenCheck;
-use crate::ctx::{Ctx, LoadWaiter};
+use crate::ctx::{Ctx, Handler, Queue};
 use crate::error::LoginError;
 use crate::ids::channel::person_key;
 use crate::ids::{ConnId, ConnRef, ShardAddr, SlotId, kind, slot_of};
-use crate::limits;
-use crate::mutants::Mutant;
+use crate::router::Router;
 use crate::shard_msg::{ConnectEvent, ConnectVerdict, ShardRequest, WorkClass};
 use crate::slot::{SlotWaiter, Slots};
 use crate::store::lists::{ChannelFlags, ChannelRecord};
 use crate::store::rows::{Device, RowFormat};
 use crate::store::{Family, Query, QueryResult, keys};
+use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -51,16 +52,15 @@ pub(super) struct PendingLogin {
     /// `true` if the result must be discarded, for example because the connection closed, the link to its owner failed,
     /// or this shard lost the slot's leadership.
     abandoned: bool,
+    /// The time at which the load or the token check started.
+    started_at: Instant,
 }
 
 impl Users {
-    /// Handles a CONNECT forwarded by the owner shard `from`. In a cluster, a quorum must first confirm that this shard
-    /// still leads the user's slot, so that the token is not checked against stale rows.
-    pub fn on_connect(&mut self, ctx: &mut Ctx, slots: &mut Slots, from: ShardAddr, event: Box<ConnectEvent>) {
+    /// Handles a CONNECT forwarded by the owner shard `from`. A quorum must first confirm that this shard still leads
+    /// the user's slot, so that the token is not checked against stale rows.
+    pub fn on_connect(&mut self, ctx: &mut Router, slots: &mut Slots, from: ShardAddr, event: Box<ConnectEvent>) {
         ctx.finish_work(from, WorkClass::Admit);
-        if self.standalone {
-            return self.log_in(ctx, slots, event);
-        }
         let (slot, conn) = (ctx.leader_for_key(&event.uid).slot, event.conn);
         // An owner forwards logins only after its presence resync, in which it sends its open connections to the slot's
         // leader. If the owner has not resynced with this leader, the CONNECT was sent in an earlier epoch. Dropping it
@@ -68,24 +68,24 @@ impl Users {
         if !self.is_owner_synced(slot, conn.shard) {
             return;
         }
-        if ctx.has_mutant(Mutant::UnconfirmedToken) {
-            return self.log_in(ctx, slots, event);
-        }
+        ctx.record_queue(Queue::Logins, self.awaiting_quorum.len(), None);
         if self.awaiting_quorum.len() >= limits::LOGINS_MAX {
+            ctx.count_error(Handler::LoginQuorumWait);
             return send_verdict(ctx, conn, ConnectVerdict::Unavailable);
         }
         let login_id = self.next_login_id;
         self.next_login_id += 1;
-        self.awaiting_quorum.insert(conn, (login_id, event));
-        slots.confirm(ctx, slot, SlotWaiter::Login { conn, login_id });
+        self.awaiting_quorum.insert(conn, (login_id, ctx.now.mono, event));
+        slots.confirm(slot, SlotWaiter::Login { conn, login_id });
     }
 
     /// Continues a login after the leadership confirmation. `confirmed` is `true` if a quorum has confirmed that the
     /// local rows are current. Otherwise the login fails as unavailable.
-    pub fn on_confirmed(&mut self, ctx: &mut Ctx, slots: &mut Slots, conn: ConnRef, login_id: u64, confirmed: bool) {
-        if self.awaiting_quorum.get(&conn).is_some_and(|(id, _)| *id == login_id)
-            && let Some((_, event)) = self.awaiting_quorum.remove(&conn)
+    pub fn on_confirmed(&mut self, ctx: &mut Router, slots: &mut Slots, conn: ConnRef, login_id: u64, confirmed: bool) {
+        if self.awaiting_quorum.get(&conn).is_some_and(|(id, ..)| *id == login_id)
+            && let Some((_, arrived_at, event)) = self.awaiting_quorum.remove(&conn)
         {
+            ctx.record_wait(Handler::LoginQuorumWait, arrived_at, !confirmed);
             if confirmed {
                 self.log_in(ctx, slots, event);
             } else {
@@ -94,37 +94,53 @@ impl Users {
         }
     }
 
+    /// Starts the login, or rejects it if that needs no load.
+    fn log_in(&mut self, ctx: &mut Router, slots: &mut Slots, event: Box<ConnectEvent>) {
+        let (conn, call) = (event.conn, ctx.start_handler(Handler::LoginPrecheck));
+        if let Err(verdict) = self.precheck(ctx, slots, event) {
+            ctx.count_error(Handler::LoginPrecheck);
+            send_verdict(ctx, conn, verdict);
+        }
+        ctx.finish_handler(call);
+    }
+
     /// Checks a CONNECT. The manager uid is checked against the configured manager token. All other users are checked
     /// against their stored rows or by the backend.
-    fn log_in(&mut self, ctx: &mut Ctx, slots: &mut Slots, event: Box<ConnectEvent>) {
+    fn precheck(
+        &mut self,
+        ctx: &mut Router,
+        slots: &mut Slots,
+        event: Box<ConnectEvent>,
+    ) -> Result<(), ConnectVerdict> {
         if event.uid == ctx.config.manager_uid {
             let token = ctx.config.manager_token.as_ref();
             let valid = token.is_some_and(|t| token_matches(t, &event.token));
-            let valid = ctx.mutate(Mutant::ManagerNotAuthenticated, valid, true);
             if !valid {
                 let error = if event.token.is_empty() { LoginError::NoToken } else { LoginError::WrongToken };
-                return send_verdict(ctx, event.conn, ConnectVerdict::Refused(error));
+                return Err(ConnectVerdict::Refused(error));
             }
             let index = self.get_or_insert(&event.uid);
-            return self.register(ctx, index, &event, 0, None);
+            self.register(ctx, index, &event, 0, None);
+            return Ok(());
         }
         let slot = slot_of(&event.uid, ctx.config.slots);
         let check_token = ctx.config.token_auth && ctx.config.hooks.token_check.is_none();
         if !slots.leads(slot) {
-            return send_verdict(ctx, event.conn, ConnectVerdict::Unavailable);
+            return Err(ConnectVerdict::Unavailable);
         }
         let device = check_token.then(|| keys::device(slot, &event.uid, event.device_flag));
         // Reject from the cache when possible, so that repeated failed logins cause no disk reads.
         if let Some(row) = device.as_ref().and_then(|key| slots.cached_row(slot, key))
             && let Some(Err(error)) = check_device_token(row.as_ref(), &event)
         {
-            return send_verdict(
-                ctx,
-                event.conn,
-                ConnectVerdict::Refused(refine_login_error(slots, slot, &event, error)),
-            );
+            return Err(ConnectVerdict::Refused(refine_login_error(slots, slot, &event, error)));
+        }
+        ctx.record_queue(Queue::Logins, self.logins.len(), None);
+        if self.logins.len() >= limits::LOGINS_MAX {
+            return Err(ConnectVerdict::Unavailable);
         }
         self.load_rows(ctx, slots, event, device);
+        Ok(())
     }
 
     /// Starts loading the rows that decide a login: the user record and, if `device` is given, the device row with that
@@ -132,10 +148,7 @@ impl Users {
     ///
     /// If the backend checks tokens, this function only requests that check. [`Self::on_token_checked`] then loads the
     /// user record.
-    fn load_rows(&mut self, ctx: &mut Ctx, slots: &mut Slots, event: Box<ConnectEvent>, device: Option<Bytes>) {
-        if self.logins.len() >= limits::LOGINS_MAX {
-            return send_verdict(ctx, event.conn, ConnectVerdict::Unavailable);
-        }
+    fn load_rows(&mut self, ctx: &mut Router, slots: &mut Slots, event: Box<ConnectEvent>, device: Option<Bytes>) {
         let index = self.get_or_insert(&event.uid);
         let slot = slot_of(&event.uid, ctx.config.slots);
         let check_token = device.is_some();
@@ -158,7 +171,7 @@ impl Users {
             let check = Box::new(TokenCheck { uid, token, device_id, device_flag });
             ctx.send_request(ctx.me(), ShardRequest::Token { reply_to: ctx.local_address(login_id), check });
         } else {
-            ctx.load(LoadWaiter::UserAuth(login_id), queries);
+            ctx.load(UserLoad::Auth { login_id }, queries);
         }
         self.logins_by_user.insert((index, event.conn, login_id));
         self.logins.insert(
@@ -171,24 +184,26 @@ impl Users {
                 loads_device,
                 updated_flags: None,
                 abandoned: false,
+                started_at: ctx.now.mono,
             },
         );
     }
 
     /// Handles the result of the backend's token check. On success, `level` is the device level, and the user record is
     /// loaded next to check for a ban.
-    pub fn on_token_checked(&mut self, ctx: &mut Ctx, login_id: u64, level: Result<u8, ConnectVerdict>) {
+    pub fn on_token_checked(&mut self, ctx: &mut Router, login_id: u64, level: Result<u8, ConnectVerdict>) {
         let Some(login) = self.logins.get_mut(&login_id) else { return };
         let (index, conn, uid) = (login.user_index, login.event.conn, &login.event.uid);
         match level {
             Ok(level) => {
                 login.level = if kind::is_visitor(uid) { 0 } else { level };
                 let key = keys::record(ctx.leader_for_key(uid).slot, &person_key(uid));
-                return ctx.load(LoadWaiter::UserAuth(login_id), [Query::Get { family: Family::Meta, key }]);
+                return ctx.load(UserLoad::Auth { login_id }, [Query::Get { family: Family::Meta, key }]);
             }
             Err(_) if login.abandoned => {}
             Err(verdict) => send_verdict(ctx, conn, verdict),
         }
+        ctx.record_wait(Handler::LoginLoadWait, login.started_at, true);
         self.logins.remove(&login_id);
         self.logins_by_user.remove(&(index, conn, login_id));
         self.remove_if_unused(index);
@@ -197,7 +212,7 @@ impl Users {
     /// Completes a login after its rows have been loaded. `results` is `None` if the load failed.
     pub fn on_login_rows(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut Router,
         slots: &mut Slots,
         login_id: u64,
         results: Option<Vec<QueryResult>>,
@@ -207,7 +222,13 @@ impl Users {
         };
         let index = login.user_index;
         self.logins_by_user.remove(&(index, login.event.conn, login_id));
+        ctx.record_wait(Handler::LoginLoadWait, login.started_at, results.is_none());
+        let call = ctx.start_handler(Handler::LoginAuthenticate);
         let decision = decide_login(ctx, slots, &login, results);
+        ctx.finish_handler(call);
+        if decision.is_err() {
+            ctx.count_error(Handler::LoginAuthenticate);
+        }
         let event = &login.event;
         match decision {
             _ if login.abandoned => {}
@@ -232,7 +253,7 @@ impl Users {
 
     /// Abandons all logins in flight that match `predicate`. Their owners resend them.
     pub(super) fn abandon_logins_if(&mut self, predicate: impl Fn(&ConnectEvent) -> bool) {
-        self.awaiting_quorum.retain(|_, (_, event)| !predicate(event));
+        self.awaiting_quorum.retain(|_, (.., event)| !predicate(event));
         self.logins.values_mut().for_each(|login| login.abandoned |= predicate(&login.event));
     }
 
@@ -241,7 +262,7 @@ impl Users {
     ///
     /// Call this after those devices were signed out or got a new token, because the backend may have accepted the old
     /// token just before that change. The rejected clients reconnect, and the backend then checks their tokens again.
-    pub(super) fn cancel_token_checks(&mut self, ctx: &mut Ctx, uid: &Text, flags: &[u8]) {
+    pub(super) fn cancel_token_checks(&mut self, ctx: &mut Router, uid: &Text, flags: &[u8]) {
         let Some(index) = self.by_uid.get(uid).filter(|_| ctx.config.hooks.token_check.is_some()) else { return };
         for login_id in self.login_ids_of_user(*index).collect::<Vec<_>>() {
             if let Some(login) = self
@@ -282,9 +303,6 @@ fn decide_login(
     let mut level = login.level;
     if login.check_token {
         let slot = slot_of(&event.uid, ctx.config.slots);
-        if ctx.has_mutant(Mutant::UnreadableLoginRowLeak) && unreadable {
-            return Err(ConnectVerdict::Unavailable);
-        }
         // Call `finish_read` even if the load failed, because it also unpins the row.
         let row = slots.finish_read(slot, &keys::device(slot, &event.uid, event.device_flag), loaded);
         if unreadable {
@@ -293,7 +311,6 @@ fn decide_login(
         // The last query is made only for visitors. A visitor may log in without a token only if the visitor has no
         // device row at all.
         let has_any_device = results.next().and_then(|page| page.into_page().ok()).map(|(rows, _)| !rows.is_empty());
-        let has_any_device = ctx.mutate(Mutant::VisitorTokenOptional, has_any_device, has_any_device.map(|_| false));
         level = match (check_device_token(row.as_ref(), event), has_any_device) {
             (Some(result), _) => result.map_err(ConnectVerdict::Refused)?,
             (None, Some(false)) => 0,

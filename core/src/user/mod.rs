@@ -4,20 +4,26 @@
 //! connections on all nodes.
 
 pub mod ban;
+mod counters;
+mod limits;
 mod login;
 pub mod presence;
 pub mod rate_limit;
 mod register;
 mod slot_presence;
+mod waiters;
+
+pub(crate) use counters::UserCounters;
+pub(crate) use waiters::{UserLoad, UserRun, UserTimer};
 
 pub use register::Kick;
 
 use crate::config::UserLimits;
-use crate::ctx::Ctx;
-use crate::ctx::rate_limit::RateLimiter;
+use crate::ctx::TimerState;
 use crate::ids::{ConnRef, SlotId};
 use crate::map::{BTreeMap, BTreeSet, Map, hasher};
-use crate::mutants::Mutant;
+use crate::rate_limit::RateLimiter;
+use crate::router::Router;
 use crate::shard_msg::{ConnectEvent, ConnectVerdict, ShardResponse};
 use crate::time::Instant;
 use alloc::boxed::Box;
@@ -49,23 +55,19 @@ pub struct Users {
     /// An index of `logins`, as `(user index, connection, login ID)`.
     logins_by_user: BTreeSet<(u32, ConnRef, u64)>,
     /// Logins that are waiting for a quorum to confirm that this shard still leads the user's slot, with their login
-    /// IDs.
-    awaiting_quorum: BTreeMap<ConnRef, (u64, Box<ConnectEvent>)>,
-    /// The presence state of each slot that this shard leads. Empty on a standalone node, whose registry is always
-    /// complete.
+    /// IDs and arrival times.
+    awaiting_quorum: BTreeMap<ConnRef, (u64, Instant, Box<ConnectEvent>)>,
+    /// The presence state of each slot that this shard leads.
     presence_by_slot: BTreeMap<SlotId, SlotPresence>,
-    standalone: bool,
-    /// The time for which `Timer::SlotPresence` is armed.
-    timer_at: Instant,
+    timer: TimerState,
     next_login_id: u64,
     online_count: usize,
     limiter_cache: RateLimiterCache,
 }
 
 impl Users {
-    /// Creates an empty registry. `standalone` is `true` if the node is not part of a cluster. Such a node never has to
-    /// rebuild the registry after a leader change.
-    pub fn new(limits: UserLimits, standalone: bool, hash_seed: u64) -> Self {
+    /// Creates an empty registry.
+    pub fn new(limits: UserLimits, hash_seed: u64) -> Self {
         Self {
             by_uid: Map::with_hasher(hasher(hash_seed)),
             slab: Slab::new(),
@@ -73,8 +75,7 @@ impl Users {
             logins_by_user: BTreeSet::new(),
             awaiting_quorum: BTreeMap::new(),
             presence_by_slot: BTreeMap::new(),
-            standalone,
-            timer_at: Instant::NEVER,
+            timer: TimerState::default(),
             next_login_id: 0,
             online_count: 0,
             limiter_cache: RateLimiterCache::new(limits),
@@ -111,21 +112,16 @@ impl Users {
     }
 
     /// Removes a closed connection from the registry and abandons its login if one is in flight.
-    pub fn on_conn_closed(&mut self, ctx: &mut Ctx, conn: ConnRef, uid: &Text) {
+    pub fn on_conn_closed(&mut self, ctx: &mut Router, conn: ConnRef, uid: &Text) {
         self.awaiting_quorum.remove(&conn);
         self.remove_from_resync(ctx.leader_for_key(uid).slot, conn);
         let Some(index) = self.by_uid.get(uid).copied() else { return };
-        if ctx.has_mutant(Mutant::LoginCompletesAfterClose)
-            && self.login_ids_of_user(index).any(|login_id| self.logins[&login_id].event.conn == conn)
-        {
-            return;
-        }
         self.abandon_login(index, conn);
         self.unregister(ctx, index, conn);
         self.remove_if_unused(index);
     }
 }
 
-fn send_verdict(ctx: &mut Ctx, conn: ConnRef, verdict: ConnectVerdict) {
+fn send_verdict(ctx: &mut Router, conn: ConnRef, verdict: ConnectVerdict) {
     ctx.respond(conn.shard, ShardResponse::Connected { conn, verdict });
 }

@@ -5,12 +5,12 @@
 //! frames wait in its socket (see `conn/rate_limit.rs`).
 
 use super::Users;
+use super::limits;
 use crate::config::UserLimits;
-use crate::ctx::Ctx;
-use crate::ctx::rate_limit::{Quota, RateLimiter};
 use crate::ids::ConnRef;
-use crate::limits;
 use crate::map::{BTreeMap, BTreeSet};
+use crate::rate_limit::{Quota, RateLimiter, throttle};
+use crate::router::Router;
 use crate::time::Instant;
 use wukong_proto::Text;
 
@@ -73,31 +73,31 @@ impl Users {
 
     /// Charges a user for the SENDs that a connection has reported. Messages that the backend sends on behalf of the
     /// user are not charged.
-    pub fn on_usage_report(&mut self, ctx: &mut Ctx, uid: &Text, conn: ConnRef, messages: u32, bytes: u32) {
+    pub fn on_usage_report(&mut self, ctx: &mut Router, uid: &Text, conn: ConnRef, messages: u32, bytes: u32) {
         self.charge(ctx, uid, conn, |limiter, now, quota| limiter.add_messages(now, quota, messages, bytes));
     }
 
     /// Charges a user for a message that created a new channel.
-    pub fn on_new_chat(&mut self, ctx: &mut Ctx, uid: &Text, conn: ConnRef) {
+    pub fn on_new_chat(&mut self, ctx: &mut Router, uid: &Text, conn: ConnRef) {
         self.charge(ctx, uid, conn, RateLimiter::add_new_chat);
     }
 
     /// Charges a user for messages with a large fan-out. `count` is the number of online recipients times the number of
     /// messages.
-    pub fn on_fan_out(&mut self, ctx: &mut Ctx, uid: &Text, conn: ConnRef, count: u32) {
+    pub fn on_fan_out(&mut self, ctx: &mut Router, uid: &Text, conn: ConnRef, count: u32) {
         self.charge(ctx, uid, conn, |limiter, now, quota| limiter.add_recipients(now, quota, count));
     }
 
     /// Applies `add` to the user's limiter, and throttles `conn` if a limit is exceeded. Users without a registered
     /// connection are charged too, because a kicked connection can still send.
-    fn charge(&mut self, ctx: &mut Ctx, uid: &Text, conn: ConnRef, add: impl Fn(&mut RateLimiter, Instant, Quota)) {
+    fn charge(&mut self, ctx: &mut Router, uid: &Text, conn: ConnRef, add: impl Fn(&mut RateLimiter, Instant, Quota)) {
         let index = self.get_or_insert(uid);
         let now = ctx.now.mono;
         let user = &mut self.slab[index as usize];
         self.limiter_cache.last_charge_at = now;
         add(&mut user.limiter, now, self.limiter_cache.quota);
         if let Some(until) = user.limiter.throttled_until(now, self.limiter_cache.quota) {
-            ctx.throttle(&user.uid, conn, until);
+            throttle(ctx, &user.uid, conn, until);
         }
         self.remove_if_unused(index);
     }

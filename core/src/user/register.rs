@@ -1,20 +1,19 @@
-//! Operations on the presence registry, the in-memory list of each user's connections: registering connections, kicking
-//! them (semantics 3.4), and delivering messages to them.
+//! Operations on the presence registry, the in-memory list of each user's connections: registering connections and
+//! kicking them (semantics 3.4).
 //!
 //! The *owner* of a connection is the shard that holds its socket. To *kick* a connection is to tell its owner to close
 //! it. An owner on another node confirms the kick by reporting that the connection has closed.
 
+use super::limits;
 use super::presence::PresenceEntry;
-use super::{User, Users, send_verdict};
+use super::{User, UserRun, Users, send_verdict};
 use crate::api::OnlineDevice;
-use crate::ctx::{Ctx, RunKey};
+use crate::ctx::Handler;
 use crate::error::CloseReason;
-use crate::ids::{ConnRef, Epoch, FeedKind, ShardAddr, SlotId};
-use crate::limits;
-use crate::mutants::Mutant;
-use crate::shard_msg::{ConnectEvent, ConnectVerdict, Delivery, Notification, Work, WorkClass};
+use crate::ids::{ConnRef, FeedKind};
+use crate::router::Router;
+use crate::shard_msg::{ConnectEvent, ConnectVerdict, Notification};
 use crate::store::lists::ChannelFlags;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 use smallvec::SmallVec;
@@ -50,12 +49,13 @@ impl Users {
     /// whether the user is banned from sending, and is `None` if the user's flags were not loaded.
     pub(super) fn register(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut Router,
         index: u32,
         event: &ConnectEvent,
         level: u8,
         send_ban: Option<bool>,
     ) {
+        let call = ctx.start_handler(Handler::LoginRegister);
         let ConnectEvent { conn, device_flag, .. } = *event;
         // Report the new connection as online before kicking the connections that it replaces, so that the user does
         // not appear offline in between.
@@ -67,11 +67,12 @@ impl Users {
         );
         let login_seq = self.next_login_seq(ctx.leader_for_key(&event.uid).slot);
         send_verdict(ctx, conn, ConnectVerdict::Accepted { level, login_seq, send_ban });
+        ctx.finish_handler(call);
     }
 
     /// Adds a user's newest connection. Kicks the connections that it replaces, and one more if the user is at the
     /// connection limit.
-    pub(super) fn add_conn(&mut self, ctx: &mut Ctx, index: u32, mut new_entry: PresenceEntry) {
+    pub(super) fn add_conn(&mut self, ctx: &mut Router, index: u32, mut new_entry: PresenceEntry) {
         let user = &mut self.slab[index as usize];
         self.online_count += usize::from(user.conns.is_empty());
         kick_replaced(ctx, user, &new_entry);
@@ -85,14 +86,14 @@ impl Users {
         user.conns.push(new_entry);
     }
 
-    pub(super) fn unregister(&mut self, ctx: &mut Ctx, index: u32, conn: ConnRef) {
+    pub(super) fn unregister(&mut self, ctx: &mut Router, index: u32, conn: ConnRef) {
         let user = &mut self.slab[index as usize];
         let before = user.conns.len();
         if let Some(at) = user.conns.iter().position(|p| p.conn == conn) {
             let removed = user.conns.remove(at);
             if removed.kicked {
                 // The owner has confirmed the kick. An API call may be waiting for this confirmation.
-                ctx.run_queue.push_back(RunKey::SlotPresence);
+                ctx.run_queue.push_back(UserRun::SlotPresence);
             } else {
                 report_status(ctx, &user.uid, conn, removed.device_flag, false);
             }
@@ -134,7 +135,7 @@ impl Users {
 
     /// Handles a change of the user's stored flags, and passes the new flags to the user's logins in flight. If the
     /// user is now banned, kicks all of the user's connections.
-    pub fn on_record_changed(&mut self, ctx: &mut Ctx, uid: &Text, flags: ChannelFlags) {
+    pub fn on_record_changed(&mut self, ctx: &mut Router, uid: &Text, flags: ChannelFlags) {
         if let Some(index) = self.by_uid.get(uid) {
             for login_id in self.login_ids_of_user(*index).collect::<SmallVec<[u64; 4]>>() {
                 if let Some(login) = self.logins.get_mut(&login_id) {
@@ -147,7 +148,7 @@ impl Users {
         }
     }
 
-    pub(super) fn kick(&mut self, ctx: &mut Ctx, uid: &Text, kick: &Kick) {
+    pub(super) fn kick(&mut self, ctx: &mut Router, uid: &Text, kick: &Kick) {
         let Some(index) = self.by_uid.get(uid).copied() else {
             return;
         };
@@ -160,39 +161,10 @@ impl Users {
         }
         self.remove_if_unused(index);
     }
-
-    /// Sends a delivery to every connection of a user, except the connection that sent the message. Only a standalone
-    /// node uses this function.
-    ///
-    /// If this shard lacks credit to send to one of the owners, sends nothing and returns that owner's address.
-    /// Otherwise returns `None`.
-    pub fn deliver(&self, ctx: &mut Ctx, uid: &Text, delivery: &Arc<Delivery>) -> Option<ShardAddr> {
-        let index = self.by_uid.get(uid).copied()?;
-        let user = &self.slab[index as usize];
-        let conns_on_shard = |shard: ShardAddr| user.conns.iter().filter(|p| p.conn.shard == shard).count();
-        if let Some(p) =
-            user.conns.iter().find(|p| ctx.credit(p.conn.shard, WorkClass::Deliver) < conns_on_shard(p.conn.shard))
-        {
-            return Some(p.conn.shard);
-        }
-        for p in &user.conns {
-            let is_origin = delivery.origin == Some(p.conn);
-            let is_origin = ctx.mutate(Mutant::RecvToOrigin, is_origin, false);
-            if !is_origin {
-                ctx.send_work(
-                    p.conn.shard,
-                    // The owner uses the slot and the epoch only to detect deliveries from a former leader. A
-                    // standalone node has no former leader, so both are 0.
-                    Work::Deliver { conn: p.conn, delivery: delivery.clone(), slot: SlotId(0), epoch: Epoch(0) },
-                );
-            }
-        }
-        None
-    }
 }
 
 /// Reports to the status hook feed, if there is one, that a connection went online or offline (semantics 3.5).
-fn report_status(ctx: &mut Ctx, uid: &Text, conn: ConnRef, device_flag: u8, online: bool) {
+fn report_status(ctx: &mut Router, uid: &Text, conn: ConnRef, device_flag: u8, online: bool) {
     if ctx.config.hooks.has_feed(FeedKind::Status) {
         ctx.notify(ctx.me(), Notification::Status { conn, uid: uid.clone(), device_flag, online });
     }
@@ -204,7 +176,7 @@ fn report_status(ctx: &mut Ctx, uid: &Text, conn: ConnRef, device_flag: u8, onli
 /// Returns `true` if the entry must stay in the registry until the owner confirms the kick (see
 /// [`PresenceEntry::kicked`]). A local owner need not confirm, because messages to a local shard are never lost.
 fn send_kick(
-    ctx: &mut Ctx,
+    ctx: &mut Router,
     uid: &Text,
     p: &mut PresenceEntry,
     disconnect: Option<&'static str>,
@@ -225,18 +197,17 @@ fn send_kick(
 /// Only connections with the same device flag are affected. If the new connection has the device level master (1), it
 /// replaces all of them. If it has the level slave (0), it replaces only those with the same device ID. The levels of
 /// the existing connections do not matter.
-fn kick_replaced(ctx: &mut Ctx, user: &mut User, new_entry: &PresenceEntry) {
+fn kick_replaced(ctx: &mut Router, user: &mut User, new_entry: &PresenceEntry) {
     user.conns.retain(|p| {
         let same_device = p.device_id == new_entry.device_id;
         let same_flag = p.device_flag == new_entry.device_flag;
-        let same_flag = ctx.mutate(Mutant::KickIgnoresDeviceFlag, same_flag, true);
         let replaced = same_flag && (new_entry.level == 1 || same_device);
         !replaced || send_kick(ctx, &user.uid, p, (!same_device).then_some(KICKED_TEXT), ctx.config.timeouts.kick_close)
     });
 }
 
 /// Kicks the user's oldest connection with the device level slave, or the oldest master if there is no slave.
-fn kick_for_conn_limit(ctx: &mut Ctx, user: &mut User) {
+fn kick_for_conn_limit(ctx: &mut Router, user: &mut User) {
     let oldest = user.online_conns().min_by_key(|p| p.level).map(|p| p.conn);
     user.conns.retain(|p| Some(p.conn) != oldest || send_kick(ctx, &user.uid, p, None, ctx.config.timeouts.kick_close));
 }

@@ -1,9 +1,8 @@
-//! The slot leader's side of presence in a cluster (semantics 3.8). The other side is the *owner*, the shard that holds
-//! a connection's socket. The owner's side is implemented in `conn/presence.rs`.
+//! The slot leader's side of presence (semantics 3.8). The other side is the *owner*, the shard that holds a
+//! connection's socket. The owner's side is implemented in `conn/presence.rs`.
 //!
 //! A slot's *registry* lists the connections of the slot's users, and exists only in the leader's memory. A new leader
-//! rebuilds the registry by a *presence resync*, in which every owner sends a list of its connections. A standalone
-//! node needs no resync.
+//! rebuilds the registry by a *presence resync*, in which every owner sends a list of its connections.
 //!
 //! An owner that loses its link to the leader cannot tell whether the leader has failed or is continuing without that
 //! owner. A leader therefore commits [`PresenceWatermarks`] to the slot before it continues without an owner. Logins
@@ -13,19 +12,21 @@
 //!
 //! A slot is *synced* when its registry is rebuilt and no watermark update is pending.
 
-use super::Users;
+use super::limits;
 use super::presence::PresenceEntry;
 use super::register::Kick;
-use crate::ctx::{Ctx, RunKey, Timer};
+use super::{UserRun, UserTimer, Users};
+use crate::ctx::Ctx;
 use crate::ids::{ConnId, ConnRef, Epoch, ShardAddr, SlotId};
-use crate::limits;
 use crate::map::{BTreeMap, BTreeSet};
-use crate::mutants::Mutant;
+use crate::router::Router;
 use crate::shard_msg::{Notification, PresenceResync, ResyncEntry};
 use crate::slot::{SlotWaiter, Slots};
 use crate::store::presence::{LoginSeq, PresenceWatermarks};
+use crate::tables::singletons::UpdatePresenceWatermarks;
 use crate::tables::{Command, Outcome};
 use crate::time::Instant;
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wukong_proto::Text;
 
@@ -74,7 +75,7 @@ impl SlotPresence {
 
     /// Proposes a watermark update if `propose_at` has been reached. A new leader first waits until all owners have
     /// resynced or `resync_deadline` has passed. Returns the time at which to call this function again.
-    fn propose_watermarks_if_due(&mut self, ctx: &mut Ctx, slots: &mut Slots, slot: SlotId) -> Instant {
+    fn propose_watermarks_if_due(&mut self, ctx: &mut Router, slots: &mut Slots, slot: SlotId) -> Instant {
         let now = ctx.now.mono;
         if let Some(deadline) = self.resync_deadline {
             let complete: BTreeSet<_> =
@@ -82,23 +83,26 @@ impl SlotPresence {
             if now < deadline && !ctx.all_shards().iter().all(|shard| complete.contains(shard)) {
                 return deadline;
             }
-            ctx.counters.presence_resyncs_timed_out += u64::from(now >= deadline);
+            ctx.counters.user.presence_resyncs_timed_out += u64::from(now >= deadline);
             (self.live_owners, self.resync_deadline, self.propose_at) = (complete, None, Some(now));
         }
-        if self.proposing || !slots.leads(slot) {
+        if self.proposing || slots.authority_epoch(slot).is_none() {
             return Instant::NEVER;
         }
         if self.propose_at.is_some_and(|due| due <= now) {
-            let command = Command::UpdatePresenceWatermarks {
+            let command = Command::Presence(UpdatePresenceWatermarks {
                 owners: self.live_owners.iter().copied().collect(),
                 next: self.next_login_seq,
+            });
+            let waiter = SlotWaiter::PresenceWatermarks { slot, epoch: self.next_login_seq.epoch };
+            self.proposing = if slots.has_stopped(slot) {
+                // A stopped slot commits nothing, but its users must still get their pushes. It needs no watermarks,
+                // because only a sole voter keeps a stopped slot, and such a node has no remote owners.
+                slots.outcomes.push_back((waiter, Outcome::PresenceWatermarks(Box::default())));
+                true
+            } else {
+                slots.propose(ctx, slot, command, waiter)
             };
-            self.proposing = slots.propose(
-                ctx,
-                slot,
-                command,
-                SlotWaiter::PresenceWatermarks { slot, epoch: self.next_login_seq.epoch },
-            );
             self.propose_at = (!self.proposing).then_some(now + limits::PRESENCE_WATERMARKS_BACKOFF);
         }
         self.propose_at.unwrap_or(Instant::NEVER)
@@ -110,14 +114,14 @@ impl Users {
     /// to be closed.
     #[must_use]
     pub fn is_synced(&self, slot: SlotId) -> bool {
-        self.standalone || self.presence_by_slot.get(&slot).is_some_and(SlotPresence::is_synced)
+        self.presence_by_slot.get(&slot).is_some_and(SlotPresence::is_synced)
     }
 
     /// Returns `true` if the slot has been synced at least once under the current leadership, so its registry shows
     /// which users are online.
     #[must_use]
     pub fn is_rebuilt(&self, slot: SlotId) -> bool {
-        self.standalone || self.presence_by_slot.get(&slot).is_some_and(|presence| presence.watermarks.is_some())
+        self.presence_by_slot.get(&slot).is_some_and(|presence| presence.watermarks.is_some())
     }
 
     /// Returns `true` if `owner` has completed its resync for the slot and may forward logins.
@@ -127,7 +131,7 @@ impl Users {
             .is_some_and(|presence| presence.watermarks.is_some() && presence.live_owners.contains(&owner))
     }
 
-    /// Allocates the next login sequence number of a slot. Returns the default value on a standalone node.
+    /// Allocates the next login sequence number of a slot. Returns the default value if this shard does not lead it.
     pub(super) fn next_login_seq(&mut self, slot: SlotId) -> LoginSeq {
         let Some(presence) = self.presence_by_slot.get_mut(&slot) else { return LoginSeq::default() };
         let login_seq = presence.next_login_seq;
@@ -138,8 +142,7 @@ impl Users {
     /// Starts rebuilding the registry of a slot that this shard now leads. Owners send their resyncs as soon as they
     /// learn of the new leader.
     pub fn on_leadership_won(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId) {
-        // Skip the cluster slot, whose id is not below `config.slots`. It has no users.
-        if let Some(epoch) = slots.leader_epoch(slot).filter(|_| !self.standalone && slot.0 < ctx.config.slots) {
+        if let Some(epoch) = slots.authority_epoch(slot) {
             let resync_deadline = Some(ctx.now.mono + limits::PRESENCE_RESYNC_TIMEOUT);
             self.presence_by_slot.insert(
                 slot,
@@ -149,13 +152,13 @@ impl Users {
                     ..SlotPresence::default()
                 },
             );
-            ctx.run_queue.push_back(RunKey::SlotPresence);
+            ctx.run_queue.push_back(UserRun::SlotPresence);
         }
     }
 
     /// Drops the registry of a slot that this shard no longer leads. The connections stay open and are not notified,
     /// because their owners resync with the next leader.
-    pub fn on_leadership_lost(&mut self, ctx: &Ctx, slots: &mut Slots, slot: SlotId) {
+    pub fn on_leadership_lost(&mut self, ctx: &Router, slots: &mut Slots, slot: SlotId) {
         let Some(presence) = self.presence_by_slot.remove(&slot) else { return };
         slots
             .outcomes
@@ -173,7 +176,7 @@ impl Users {
     /// Handles the loss of the link to the process that contains the shard `process`. Removes the connections of that
     /// process from the registry. Each slot that loses a connection becomes unsynced until new watermarks are
     /// committed.
-    pub fn on_link_down(&mut self, ctx: &mut Ctx, process: ShardAddr) {
+    pub fn on_link_down(&mut self, ctx: &mut Router, process: ShardAddr) {
         let now = ctx.now.mono;
         self.abandon_logins_if(|event| event.conn.shard.is_same_process(process));
         for presence in self.presence_by_slot.values_mut() {
@@ -196,12 +199,12 @@ impl Users {
             self.unregister(ctx, index as u32, conn);
             self.remove_if_unused(index as u32);
         }
-        ctx.run_queue.push_back(RunKey::SlotPresence);
+        ctx.run_queue.push_back(UserRun::SlotPresence);
     }
 
     /// Handles one page of an owner's resync. Ignores a page for another epoch, because the owner resyncs again when it
     /// learns of the leader change.
-    pub fn on_presence_resync(&mut self, ctx: &mut Ctx, owner: ShardAddr, page: PresenceResync) {
+    pub fn on_presence_resync(&mut self, ctx: &mut Router, owner: ShardAddr, page: PresenceResync) {
         let PresenceResync { slot, epoch, conns, last } = page;
         let Some(presence) =
             self.presence_by_slot.get_mut(&slot).filter(|presence| presence.next_login_seq.epoch == epoch)
@@ -215,7 +218,7 @@ impl Users {
         if last && presence.is_synced() {
             self.complete_resyncs(ctx, slot);
         } else if last {
-            ctx.run_queue.push_back(RunKey::SlotPresence);
+            ctx.run_queue.push_back(UserRun::SlotPresence);
         }
     }
 
@@ -229,7 +232,7 @@ impl Users {
     }
 
     /// Proposes the watermark updates that are due, and completes the API calls whose kicks have been confirmed.
-    pub fn run_slot_presence(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
+    pub fn run_slot_presence(&mut self, ctx: &mut Router, slots: &mut Slots) {
         let mut next = Instant::NEVER;
         let has_unacked_kick =
             |uid: &Text| self.by_uid.get(uid).is_some_and(|i| self.slab[*i as usize].conns.iter().any(|p| p.kicked));
@@ -240,24 +243,24 @@ impl Users {
                 slots.outcomes.extend(done.map(|(_, call)| (SlotWaiter::Call(call), Outcome::Done)));
             }
         }
-        ctx.arm(Timer::SlotPresence, &mut self.timer_at, next);
+        ctx.arm(UserTimer::SlotPresence, &mut self.timer, next);
     }
 
     /// Handles the outcome of a watermark proposal made in `epoch`. Returns `true` if the slot is now synced.
-    pub fn on_watermarks_outcome(&mut self, ctx: &mut Ctx, slot: SlotId, epoch: Epoch, outcome: Outcome) -> bool {
+    pub fn on_watermarks_outcome(&mut self, ctx: &mut Router, slot: SlotId, epoch: Epoch, outcome: Outcome) -> bool {
         let Some(presence) =
             self.presence_by_slot.get_mut(&slot).filter(|presence| presence.next_login_seq.epoch == epoch)
         else {
             return false;
         };
         presence.proposing = false;
-        ctx.run_queue.push_back(RunKey::SlotPresence);
+        ctx.run_queue.push_back(UserRun::SlotPresence);
         // Propose again if the proposal failed, or if another update became necessary while it was in flight.
         let (Outcome::PresenceWatermarks(watermarks), None) = (outcome, presence.propose_at) else {
             presence.propose_at.get_or_insert(ctx.now.mono + limits::PRESENCE_WATERMARKS_BACKOFF);
             return false;
         };
-        ctx.counters.registries_rebuilt += u64::from(presence.watermarks.replace(*watermarks).is_none());
+        ctx.counters.user.registries_rebuilt += u64::from(presence.watermarks.replace(*watermarks).is_none());
         let deferred_kicks = core::mem::take(&mut presence.deferred_kicks);
         self.complete_resyncs(ctx, slot);
         for (uid, kick) in deferred_kicks {
@@ -268,7 +271,7 @@ impl Users {
 
     /// Acknowledges all fully received resyncs. Registers the connections that cannot have missed a push or a kick, in
     /// login order. Tells the owners to close the other connections.
-    fn complete_resyncs(&mut self, ctx: &mut Ctx, slot: SlotId) {
+    fn complete_resyncs(&mut self, ctx: &mut Router, slot: SlotId) {
         let Some(SlotPresence { next_login_seq, resyncs, live_owners, watermarks: Some(watermarks), .. }) =
             self.presence_by_slot.get_mut(&slot)
         else {
@@ -281,7 +284,6 @@ impl Users {
                 continue;
             }
             let watermark = watermarks.watermark(owner);
-            let watermark = ctx.mutate(Mutant::PresenceWatermarksIgnored, watermark, LoginSeq::default());
             let missed =
                 resync.conns.values().filter(|entry| entry.login_seq < watermark).map(|entry| entry.conn).collect();
             entries.extend(
@@ -291,10 +293,7 @@ impl Users {
             ctx.notify(owner, Notification::Registered { slot, epoch: next_login_seq.epoch, missed });
         }
         entries.sort_by_key(|(_, entry)| entry.login_seq);
-        if ctx.has_mutant(Mutant::OlderLoginWins) {
-            entries.reverse();
-        }
-        ctx.counters.connections_reregistered += entries.len() as u64;
+        ctx.counters.user.connections_reregistered += entries.len() as u64;
         for (shard, ResyncEntry { conn, uid, device_id, device_flag, level, .. }) in entries {
             let (index, conn) = (self.get_or_insert(&uid), ConnRef { shard, id: conn });
             self.add_conn(ctx, index, PresenceEntry { conn, device_flag, device_id, level, kicked: false });
@@ -308,18 +307,16 @@ impl Users {
     /// - `Done` once no resync can restore the kicked connections. That is the case when their owners have confirmed
     ///   the kick, or when the committed watermarks have invalidated the connections.
     /// - `Unknown` if this shard does not lead the slot, or loses the leadership first.
-    pub fn kick_for_call(&mut self, ctx: &mut Ctx, slots: &mut Slots, call: u64, uid: Text, kick: Kick) {
+    pub fn kick_for_call(&mut self, ctx: &mut Router, slots: &mut Slots, call: u64, uid: Text, kick: Kick) {
         self.cancel_token_checks(ctx, &uid, kick.flags.as_deref().unwrap_or_default());
         self.kick(ctx, &uid, &kick);
         let Some(presence) = self.presence_by_slot.get_mut(&ctx.leader_for_key(&uid).slot) else {
-            return slots
-                .outcomes
-                .push_back((SlotWaiter::Call(call), if self.standalone { Outcome::Done } else { Outcome::Unknown }));
+            return slots.outcomes.push_back((SlotWaiter::Call(call), Outcome::Unknown));
         };
         if presence.watermarks.is_none() {
             presence.deferred_kicks.push((uid.clone(), kick));
         }
         presence.waiting_calls.push((uid, call));
-        ctx.run_queue.push_back(RunKey::SlotPresence);
+        ctx.run_queue.push_back(UserRun::SlotPresence);
     }
 }

@@ -90,7 +90,7 @@ const DELETE_RANGE: u8 = 2;
 const HEADER_BYTES: usize = 10;
 
 /// An ordered list of writes that become durable atomically.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct WriteBatch {
     buf: Vec<u8>,
     count: u32,

@@ -16,14 +16,12 @@
 //! A store promises only once, and the store of a bootstrap node writes only one identity. Therefore no store ever
 //! belongs to two cluster identities, even if nodes crash or lose their disks.
 
+use crate::limits;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{NodeId, StoreId};
-use wukong_base::limits;
 use wukong_base::map::BTreeMap;
-use wukong_base::mutants::Mutant;
 use wukong_base::time::Instant;
 
 /// A cluster member: a node together with its data directory.
@@ -184,22 +182,54 @@ impl NodeInfo {
 }
 
 /// The reason why this node cannot join the cluster. The `Display` output gives the cause and the remedy.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClusterJoinError {
     /// The cluster has this many nodes, and this node is not one of them.
+    #[error(
+        "the cluster is limited to its {0} nodes, and adding nodes is not supported yet. If this node is meant to be \
+         one of them, correct its --node-id."
+    )]
     ClusterFull(usize),
     /// Another node has the same node id as this node, and the bootstrap node discovered that node first.
+    #[error(
+        "node id {node} is already in use at {addr}. Give each node its own --node-id and an empty data directory. \
+         If the other node was just stopped, try again in {secs} s.",
+        node = .0.node, addr = .0.addr, secs = limits::BOOTSTRAP_NODE_TIMEOUT.as_secs()
+    )]
     DuplicateNodeId(Member),
     /// The cluster identity lists this node's id with a different store. The value is the listed member.
+    #[error(
+        "the cluster was bootstrapped with another data directory as node {node} (store {store:032x}). Start this \
+         node with that directory. If the directory is lost, leave this node stopped: replacing a node is not \
+         supported yet, and the other nodes keep serving as long as they form a majority.",
+        node = .0.node, store = .0.store.0
+    )]
     StoreMismatch(Member),
     /// The bootstrap node with this id has a plan that conflicts with this node's plan.
+    #[error(
+        "the bootstrap node {0} is configured with a different set of nodes than this node. Give all nodes the same \
+         --peer list, or start one node with --nodes and the others with --join."
+    )]
     PlanMismatch(NodeId),
     /// The cluster identity lists these node ids, which do not match this node's plan.
+    #[error(
+        "the cluster was bootstrapped with nodes {0:?}, and changing its members is not supported yet. Set --peer or \
+         --nodes to match these nodes."
+    )]
     MembersMismatch(Vec<u16>),
     /// The node with this id has already promised to join a different bootstrap node, so the current bootstrap cannot
     /// complete.
+    #[error(
+        "node {0} has already promised to join a bootstrap that another data directory started. Start the bootstrap \
+         node with that directory. If the directory is lost and no node has ever served requests, empty the data \
+         directories of all nodes and start again."
+    )]
     PromisedElsewhere(NodeId),
     /// A shared setting differs between this node and another node.
+    #[error(
+        "{key} must be equal on all nodes, but is {local} on this node and {remote} on node {node}. Correct the \
+         setting. To change it for the whole cluster, stop all nodes first and increase --settings-revision."
+    )]
     SettingMismatch {
         /// The id of the other node.
         node: NodeId,
@@ -213,6 +243,11 @@ pub enum ClusterJoinError {
     /// A shared setting differs from the value in the cluster slot, although the settings revisions
     /// (`--settings-revision`) are equal. The cluster slot is the Raft group that stores the
     /// [`ClusterState`](crate::cluster::ClusterState).
+    #[error(
+        "{key} is {local} on this node, but the cluster has stored {stored}. Correct the setting{hint}. To change it \
+         for the whole cluster, stop all nodes and start them with the new value and --settings-revision {next}.",
+        hint = secret_hint(.local), next = .revision.saturating_add(1)
+    )]
     StoredSettingMismatch {
         /// The config key of the setting.
         key: String,
@@ -224,11 +259,23 @@ pub enum ClusterJoinError {
         revision: u64,
     },
     /// The cluster slot stores this settings revision, which is newer than this node's.
+    #[error(
+        "the cluster's settings have been revised. Start this node with the same settings as the other nodes and \
+         with --settings-revision {0}."
+    )]
     OldRevision(u64),
     /// The cluster slot stores a different cluster identity than the `IDENTITY` file. The value is the stored cluster
     /// id.
+    #[error(
+        "the database belongs to cluster {0:032x}, but the IDENTITY file in the data directory lists a different \
+         cluster or different members. Start this node with its own, complete data directory."
+    )]
     IdentityMismatch(u128),
     /// The cluster slot stores a feature level that this version does not support.
+    #[error(
+        "the cluster uses feature level {stored}, but this version supports only level {supported}. Start this node \
+         with a newer version."
+    )]
     UnsupportedLevel {
         /// The highest feature level that this version supports.
         supported: u16,
@@ -237,78 +284,9 @@ pub enum ClusterJoinError {
     },
 }
 
-impl fmt::Display for ClusterJoinError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::ClusterFull(size) => write!(
-                f,
-                "the cluster is limited to its {size} nodes, and adding nodes is not supported yet. If this node is \
-                 meant to be one of them, correct its --node-id."
-            ),
-            Self::DuplicateNodeId(Member { node, addr, .. }) => write!(
-                f,
-                "node id {node} is already in use at {addr}. Give each node its own --node-id and an empty data \
-                 directory. If the other node was just stopped, try again in {} s.",
-                limits::BOOTSTRAP_NODE_TIMEOUT.as_secs()
-            ),
-            Self::StoreMismatch(Member { node, store, .. }) => write!(
-                f,
-                "the cluster was bootstrapped with another data directory as node {node} (store {:032x}). Start this \
-                 node with that directory. If the directory is lost, leave this node stopped: replacing a node is not \
-                 supported yet, and the other nodes keep serving as long as they form a majority.",
-                store.0
-            ),
-            Self::PlanMismatch(node) => write!(
-                f,
-                "the bootstrap node {node} is configured with a different set of nodes than this node. Give all nodes \
-                 the same --peer list, or start one node with --nodes and the others with --join."
-            ),
-            Self::MembersMismatch(nodes) => write!(
-                f,
-                "the cluster was bootstrapped with nodes {nodes:?}, and changing its members is not supported yet. \
-                 Set --peer or --nodes to match these nodes."
-            ),
-            Self::PromisedElsewhere(node) => write!(
-                f,
-                "node {node} has already promised to join a bootstrap that another data directory started. Start the \
-                 bootstrap node with that directory. If the directory is lost and no node has ever served requests, \
-                 empty the data directories of all nodes and start again."
-            ),
-            Self::SettingMismatch { node, key, local, remote } => write!(
-                f,
-                "{key} must be equal on all nodes, but is {local} on this node and {remote} on node {node}. Correct \
-                 the setting. To change it for the whole cluster, stop all nodes first and increase \
-                 --settings-revision."
-            ),
-            Self::StoredSettingMismatch { key, local, stored, revision } => write!(
-                f,
-                "{key} is {local} on this node, but the cluster has stored {stored}. Correct the setting{}. To change \
-                 it for the whole cluster, stop all nodes and start them with the new value and \
-                 --settings-revision {}.",
-                if local.contains("fingerprint") {
-                    " or the cluster secret, from which the fingerprint is derived"
-                } else {
-                    ""
-                },
-                revision.saturating_add(1)
-            ),
-            Self::OldRevision(stored) => write!(
-                f,
-                "the cluster's settings have been revised. Start this node with the same settings as the other nodes \
-                 and with --settings-revision {stored}."
-            ),
-            Self::IdentityMismatch(cluster) => write!(
-                f,
-                "the database belongs to cluster {cluster:032x}, but the IDENTITY file in the data directory lists a \
-                 different cluster or different members. Start this node with its own, complete data directory."
-            ),
-            Self::UnsupportedLevel { supported, stored } => write!(
-                f,
-                "the cluster uses feature level {stored}, but this version supports only level {supported}. Start \
-                 this node with a newer version."
-            ),
-        }
-    }
+/// Returns the part of an error message that names the cluster secret, if the setting's value is derived from it.
+fn secret_hint(value: &str) -> &'static str {
+    if value.contains("fingerprint") { " or the cluster secret, from which the fingerprint is derived" } else { "" }
 }
 
 /// The bootstrap node's view of another node that it has discovered.
@@ -329,9 +307,6 @@ pub struct Bootstrap {
     /// The cluster id to use if this node is the bootstrap node.
     cluster: u128,
     joining_nodes: BTreeMap<NodeId, JoiningNode>,
-    /// The mutant (a deliberate bug) that a test has enabled, if any.
-    #[cfg(feature = "mutants")]
-    pub mutant: Option<Mutant>,
 }
 
 impl Bootstrap {
@@ -348,13 +323,7 @@ impl Bootstrap {
             }
             _ => {}
         }
-        let mut bootstrap = Self {
-            info,
-            cluster,
-            joining_nodes: BTreeMap::new(),
-            #[cfg(feature = "mutants")]
-            mutant: None,
-        };
+        let mut bootstrap = Self { info, cluster, joining_nodes: BTreeMap::new() };
         bootstrap.tick(Instant(0));
         Ok(bootstrap)
     }
@@ -457,7 +426,6 @@ impl Bootstrap {
         if !has_promised && other.state != BootstrapState::Free {
             return Err(ClusterJoinError::PromisedElsewhere(other.member.node));
         }
-        let has_promised = self.mutate(Mutant::BootstrapWithoutJoinPromise, has_promised, true);
         self.joining_nodes
             .insert(other.member.node, JoiningNode { member: other.member.clone(), has_promised, last_seen: now });
         self.tick(now);
@@ -468,16 +436,5 @@ impl Bootstrap {
                 members: self.info.discovered.clone(),
             })
         }))
-    }
-
-    /// Returns `mutated` if a test has enabled `mutant`, otherwise `correct`.
-    #[cfg(feature = "mutants")]
-    fn mutate<T>(&self, mutant: Mutant, correct: T, mutated: T) -> T {
-        if self.mutant == Some(mutant) { mutated } else { correct }
-    }
-
-    #[cfg(not(feature = "mutants"))]
-    fn mutate<T>(&self, _: Mutant, correct: T, _: T) -> T {
-        correct
     }
 }

@@ -22,109 +22,18 @@ use wukong_proto::Text;
 /// The pseudo slot id for rows that belong to the node rather than to a slot.
 pub const NODE_SLOT: SlotId = SlotId(u16::MAX);
 
-/// Table ids: the key byte that follows the slot id.
-///
-/// An id is unique only within its column family. The comment of each constant starts with the name of that family.
-pub mod table {
-    /// `meta`: the index of the last entry that the slot's state machine applied.
-    pub const APPLIED: u8 = 0x01;
-    /// `meta`: the token and level of each device of a user.
-    pub const DEVICE: u8 = 0x10;
-    /// `meta`: the leader and replicas of each channel.
-    pub const ASSIGNMENT: u8 = 0x20;
-    /// `meta`: the internal flags of each channel ([`ChannelMeta`](crate::rows::ChannelMeta)).
-    pub const CHANNEL_META: u8 = 0x21;
-    /// `meta`: the [`ChannelRecord`](crate::lists::ChannelRecord) of each channel, which holds its flags and the
-    /// metadata of its member, deny and allow lists.
-    pub const RECORD: u8 = 0x22;
-    /// `meta`: the entries of member lists.
-    pub const MEMBERS: u8 = 0x23;
-    /// `meta`: the entries of deny lists.
-    pub const DENIED: u8 = 0x24;
-    /// `meta`: the entries of allow lists.
-    pub const ALLOWED: u8 = 0x25;
-    /// `meta`: pending updates of membership rows in the users' slots.
-    pub const OUTBOX: u8 = 0x26;
-    /// `meta`: the system accounts, which are users who may send to every channel. Only slot 0 has this table.
-    pub const SYSTEM: u8 = 0x27;
-    /// `meta`: replaced member, deny and allow lists whose entries are being deleted.
-    pub const OBSOLETE_LIST: u8 = 0x28;
-    /// `meta`: the state of the lanes (streams of updates) of each message that has events.
-    pub const EVENTS: u8 = 0x29;
-    /// `meta`: the sender of each stream message in a person or agent channel. The row's slot is computed from the
-    /// channel id as the sender wrote it, which can differ from the stored channel id.
-    pub const STREAM: u8 = 0x2a;
-    /// `meta`: the deleted messages of each channel log.
-    pub const DELETIONS: u8 = 0x2b;
-    /// `meta`: the retention rules of channels and channel types, and the global rule.
-    pub const RETENTION_RULE: u8 = 0x2c;
-    /// `meta`: the erased messages of each channel log, whose `client_msg_no` values may be used again.
-    pub const ERASED: u8 = 0x2f;
-    /// `meta`: the membership and read position of each user in each channel.
-    pub const MEMBERSHIP: u8 = 0x30;
-    /// `meta`: the seq up to which each user has acknowledged the command messages of each channel.
-    pub const COMMAND_CURSOR: u8 = 0x31;
-    /// `meta`: for each user, the command messages that the user's last sync request returned.
-    pub const UNACKED_COMMANDS: u8 = 0x32;
-    /// `meta`: the presence watermarks of the slot.
-    pub const PRESENCE_WATERMARKS: u8 = 0x33;
-    /// `meta`: pending hook deliveries.
-    pub const HOOK_TASK: u8 = 0x40;
-    /// `meta`: the highest seq of each channel that was enqueued for each feed.
-    pub const FEED_CURSOR: u8 = 0x41;
-    /// `meta`: abandoned hook deliveries.
-    pub const DEAD_LETTER: u8 = 0x42;
-    /// `meta`: the connections of each user that were reported as online to each feed.
-    pub const REPORTED_CONNS: u8 = 0x43;
-    /// `meta`: the cluster state. Only the cluster slot has this table.
-    pub const CLUSTER: u8 = 0x50;
-    /// `raft`: the hard state of the slot's Raft group.
-    pub const HARD_STATE: u8 = 0x01;
-    /// `raft`: the epoch markers of the slot log.
-    pub const EPOCH_MARKER: u8 = 0x02;
-    /// `raft`: the entries of the slot log.
-    pub const ENTRY: u8 = 0x03;
-    /// `raft`: the last known commit index and the start position of the slot log.
-    pub const COMMIT_HINT: u8 = 0x04;
-    /// `raft`: the counter from which this replica allocates channel numbers.
-    pub const NEXT_CHANNEL_NO: u8 = 0x05;
-    /// `raft`: a marker that is written when all rows of a received snapshot have been staged in [`SNAPSHOT_ROW`].
-    pub const SNAPSHOT: u8 = 0x06;
-    /// `raft`: the rows of a staged snapshot. Each key is a `meta` key with this byte inserted after the slot id.
-    pub const SNAPSHOT_ROW: u8 = 0x07;
-    /// `raft`: the head row of each channel, which summarizes the channel's log on this replica.
-    pub const HEAD: u8 = 0x10;
-    /// `raft`: markers for channels whose head row may be behind their log.
-    pub const DIRTY: u8 = 0x11;
-    /// `raft`: the channel numbers of obsolete channel logs, whose rows are being deleted.
-    pub const OBSOLETE_LOG: u8 = 0x12;
-    /// `raft`: for each channel log, the deleted messages whose rows this replica has already removed.
-    pub const PRUNED: u8 = 0x13;
-    /// `raft`, in [`NODE_SLOT`](super::NODE_SLOT): for each shard, the end of the block of message ids that it has
-    /// reserved.
-    pub const ID_BLOCK: u8 = 0x20;
-    /// `raft`, in [`NODE_SLOT`](super::NODE_SLOT): the steady clock of a process. Only older versions use this table.
-    pub const STEADY_TIME: u8 = 0x21;
-    /// `raft`, in [`NODE_SLOT`](super::NODE_SLOT): the node's last trusted time and its leases of message ids.
-    pub const CLOCK: u8 = 0x22;
-    /// `index`: maps a channel, a `client_msg_no` and a sender to a message.
-    pub const DEDUP: u8 = 0x01;
-    /// `index`: maps a message id to a channel number and a seq.
-    pub const MESSAGE_ID: u8 = 0x02;
-    /// `index`: the seq of each sender's last message in each channel.
-    pub const SENDER: u8 = 0x03;
-    /// `index`: the viewers of each message that has an audience (a restricted set of viewers).
-    pub const AUDIENCE: u8 = 0x04;
-}
+pub use crate::tables::table;
 
-fn prefix(slot: SlotId, table: u8, extra_capacity: usize) -> BytesMut {
+/// Starts a key with the slot id and the table id. The buffer has room for `extra_capacity` more bytes.
+pub(crate) fn prefix(slot: SlotId, table: u8, extra_capacity: usize) -> BytesMut {
     let mut k = BytesMut::with_capacity(3 + extra_capacity);
     k.put_u16(slot.0);
     k.put_u8(table);
     k
 }
 
-fn put_text16(k: &mut BytesMut, s: impl AsRef<[u8]>) {
+/// Appends a string that is preceded by its `u16` length.
+pub(crate) fn put_text16(k: &mut BytesMut, s: impl AsRef<[u8]>) {
     let s = s.as_ref();
     // The `limits` module bounds ids far below this length, so a longer id is a bug.
     assert!(s.len() <= usize::from(u16::MAX), "key component is longer than 64 KiB");
@@ -133,7 +42,7 @@ fn put_text16(k: &mut BytesMut, s: impl AsRef<[u8]>) {
 }
 
 /// Returns a key with the layout `u16 slot | u8 table | u16 id length | channel id | u8 channel type`.
-fn channel(slot: SlotId, table: u8, key: &ChannelKey) -> Bytes {
+pub(crate) fn channel(slot: SlotId, table: u8, key: &ChannelKey) -> Bytes {
     let mut k = prefix(slot, table, 3 + key.id.len());
     put_text16(&mut k, &key.id);
     k.put_u8(key.kind);
@@ -233,25 +142,19 @@ pub fn dirty(slot: SlotId, key: &ChannelKey) -> Bytes {
 /// Returns the key of the empty row that marks the log with this channel number as obsolete.
 #[must_use]
 pub fn obsolete_log(slot: SlotId, channel: ChannelNo) -> Bytes {
-    let mut k = prefix(slot, table::OBSOLETE_LOG, 8);
-    k.put_u64(channel.0);
-    k.freeze()
+    numbered(slot, table::OBSOLETE_LOG, channel.0)
 }
 
 /// Returns the channel number in an [`obsolete_log`] key, or `None` if the key is too short.
 #[must_use]
 pub fn parse_obsolete_log(key: &Bytes) -> Option<ChannelNo> {
-    Some(ChannelNo(u64::from_be_bytes(key.get(3..11)?.try_into().ok()?)))
+    parse_numbered(key).map(ChannelNo)
 }
 
 /// Returns the key range of a channel's rows in [`table::DEDUP`], [`table::SENDER`] or [`table::AUDIENCE`].
 #[must_use]
 pub fn index_range(slot: SlotId, table: u8, channel: ChannelNo) -> (Bytes, Bytes) {
-    let bound = |no: u64| {
-        let mut k = prefix(slot, table, 8);
-        k.put_u64(no);
-        k.freeze()
-    };
+    let bound = |no| numbered(slot, table, no);
     let to = channel.0.checked_add(1).map_or_else(|| table_end(slot, table), bound);
     (bound(channel.0), to)
 }
@@ -331,7 +234,8 @@ pub fn outbox_entry(slot: SlotId, index: u64) -> Bytes {
     numbered(slot, table::OUTBOX, index)
 }
 
-fn numbered(slot: SlotId, table: u8, number: u64) -> Bytes {
+/// Returns a key with the layout `u16 slot | u8 table | u64 number`.
+pub(crate) fn numbered(slot: SlotId, table: u8, number: u64) -> Bytes {
     let mut k = prefix(slot, table, 8);
     k.put_u64(number);
     k.freeze()
@@ -516,17 +420,13 @@ pub fn parse_membership(key: &Bytes, uid: &str) -> Option<ChannelKey> {
 /// Returns the `raft` key of the marker that records where `epoch` starts in the slot log.
 #[must_use]
 pub fn slot_epoch_marker(slot: SlotId, epoch: Epoch) -> Bytes {
-    let mut k = prefix(slot, table::EPOCH_MARKER, 8);
-    k.put_u64(epoch.0);
-    k.freeze()
+    numbered(slot, table::EPOCH_MARKER, epoch.0)
 }
 
 /// Returns the `raft` key of the slot log entry at `index`.
 #[must_use]
 pub fn slot_entry(slot: SlotId, index: u64) -> Bytes {
-    let mut k = prefix(slot, table::ENTRY, 8);
-    k.put_u64(index);
-    k.freeze()
+    numbered(slot, table::ENTRY, index)
 }
 
 /// Returns the `raft` key of the row that holds the end of the block of message ids that `shard` has reserved.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use wukong_base::error::StoreFault;
 
 /// A single read whose result has a bounded size.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Query {
     /// Reads the value of one key. The result is a [`QueryResult::Point`].
     Get {
@@ -41,7 +41,7 @@ pub enum Query {
 ///
 /// The snapshot includes every write (`Persist`) that the same shard started before the load, unless
 /// [`Load::needs_only_durable`] returns `true`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Load {
     /// The queries. The results are returned in the same order.
     pub queries: Vec<Query>,

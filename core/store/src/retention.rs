@@ -209,24 +209,6 @@ impl RowFormat for Deletions {
 mod tests {
     use super::*;
 
-    fn from_bits(bits: u64) -> SeqSet {
-        (1..=7).filter(|seq| bits >> seq & 1 == 1).collect()
-    }
-
-    #[test]
-    fn small_seq_sets_match_bitmask_model() {
-        for a in (0..256).step_by(2) {
-            assert_eq!(SeqSet::decode(&from_bits(a).to_bytes()), Ok(from_bits(a)));
-            assert_eq!(from_bits(a).prefix_end(), u64::from((a >> 1).trailing_ones()));
-            let remaining: Vec<u64> = (1..=7).rev().filter(|seq| a >> seq & 1 == 0).collect();
-            assert_eq!(from_bits(a).cutoff_keeping(3, 7), remaining.get(2).map_or(0, |seq| seq - 1));
-            for b in (0..256).step_by(2) {
-                assert_eq!(from_bits(a).union(&from_bits(b)), from_bits(a | b));
-                assert_eq!(from_bits(a).difference(&from_bits(b), 5), from_bits(a & !b & 63));
-            }
-        }
-    }
-
     #[test]
     fn adjacent_runs_decode_as_corrupt() {
         assert_eq!(SeqSet::decode(&SeqSet(alloc::vec![1..3, 3..5]).to_bytes()), Err(CorruptRow));

@@ -4,17 +4,18 @@
 //! big-endian. A row that fails validation is never served. The encoding is canonical: a decoded row re-encodes to the
 //! same bytes, and any other representation is treated as corruption.
 
+use crate::limits::ID_LEASES;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::ids::{ChannelKey, ChannelNo, Epoch, Incarnation, NodeId, Position, StoreId};
-use wukong_base::limits::ID_LEASES;
 use wukong_base::time::SteadyClock;
 use wukong_proto::Text;
 
 pub use wukong_base::replica::{Assignment, Replica};
 
 /// The error for a row that has a wrong checksum or an unknown format, is truncated, or contains an invalid value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the row is corrupt or has an unknown format")]
 pub struct CorruptRow;
 
 /// A cursor that reads the fields of a row's body in order.

@@ -4,7 +4,7 @@
 use crate::support::Disk;
 use bytes::{Bytes, BytesMut};
 use std::collections::{BTreeMap, VecDeque};
-use wukong_core::api::{ApiRequest, ApiResponse, ConversationSync, MessageSync};
+use wukong_core::api::{ApiRequest, ApiResponse, ConversationSync, MessageSync, SetToken};
 use wukong_core::error::StoreFault;
 use wukong_core::ids::{CallId, ConnId, Incarnation, OpId, StoreId};
 use wukong_core::rng::Seed;
@@ -209,7 +209,7 @@ impl World {
     fn history(&mut self, uid: &str, peer: &str) -> Vec<(u64, String)> {
         let query =
             MessageSync { login_uid: uid.into(), channel_id: peer.into(), channel_type: 1, ..MessageSync::default() };
-        match self.call(ApiRequest::MessageSync(query)) {
+        match self.call(query.into()) {
             ApiResponse::Messages(page) => {
                 page.messages.iter().map(|m| (m.seq, String::from_utf8(m.payload.to_vec()).unwrap())).collect()
             }
@@ -358,6 +358,8 @@ fn pending_ack_times_out_and_is_not_sent_twice() {
     w.advance(2 * SECOND);
     assert_eq!(w.take_ack(1).0, ReasonCode::SYSTEM_ERROR);
     w.sync_all_writes();
+    // The requests for the membership rows have timed out too. The channel repeats them within a second.
+    w.advance(SECOND);
     assert!(w.take_frames(1).is_empty(), "the late commit must not cause a second ack");
     w.send(1, "bob", "n1", "hi");
     assert_eq!((w.take_ack(1).1, w.history("alice", "bob").len()), (1, 1), "the message must be stored once");
@@ -404,11 +406,8 @@ fn login_requires_token_and_new_master_token_kicks_client() {
     assert_eq!(w.connect_as(1, "alice", "d", "tok"), ReasonCode::AUTH_FAIL);
     w.advance(5 * SECOND);
     assert_eq!(w.closed[&1], CloseReason::ConnectRefused);
-    let set_token = |token: &str, device_level| ApiRequest::SetToken {
-        uid: "alice".into(),
-        token: token.into(),
-        device_flag: 0,
-        device_level,
+    let set_token = |token: &str, device_level| {
+        ApiRequest::SetToken(SetToken { uid: "alice".into(), token: token.into(), device_flag: 0, device_level })
     };
     assert_eq!(w.call(set_token("tok", 0)), ApiResponse::Done);
     assert_eq!(w.connect_as(2, "alice", "d", "tok"), ReasonCode::SUCCESS);

@@ -2,7 +2,7 @@
 
 use crate::support::*;
 use bytes::{Bytes, BytesMut};
-use wukong_core::limits;
+use wukong_core::conn::limits::REFUSED_CONNS_MAX;
 use wukong_core::{CloseReason, ShardConfig};
 use wukong_proto::{Event, Frame, ReasonCode, Send, Text, encode};
 
@@ -74,7 +74,7 @@ fn refused_client_gets_connack_immediately_and_is_closed_later() {
 fn refused_connections_are_bounded_and_evicted_first() {
     let mut n = Node::new(config(1));
     let first = 10;
-    let last = first + limits::REFUSED_CONNS_MAX as u64;
+    let last = first + REFUSED_CONNS_MAX as u64;
     n.open(0, 1);
     for conn in first..=last {
         n.open(0, conn);
@@ -100,6 +100,6 @@ fn refused_connections_are_bounded_and_evicted_first() {
     n.advance(4_900_000_000);
     n.send_bytes(1, &connect_frame("ann", "d", ""));
     n.advance(SECOND);
-    assert_eq!(n.closed.len(), limits::REFUSED_CONNS_MAX + 1, "{:?}", n.closed);
+    assert_eq!(n.closed.len(), REFUSED_CONNS_MAX + 1, "{:?}", n.closed);
     assert_eq!(oldest_unauthenticated(&n), None);
 }

@@ -25,7 +25,7 @@ fn send_to_bob(n: &mut Node, from: &str) {
 
 fn conversation_ids(n: &mut Node, query: ConversationSync) -> Vec<String> {
     let query = ConversationSync { uid: "bob".into(), msg_count: 1, ..query };
-    match n.call(ApiRequest::ConversationSync(query)) {
+    match n.call(query) {
         ApiResponse::Conversations(list) => list.iter().map(|c| c.channel_id.to_string()).collect(),
         other => panic!("{other:?}"),
     }

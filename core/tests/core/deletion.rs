@@ -1,11 +1,14 @@
-//! Tests channel deletion on one node. The rows are removed page by page, and deleted messages never reappear.
+//! Tests a slot log that deletes a channel, on one node. The rows are removed page by page, and deleted messages never
+//! reappear.
 
 use crate::support::{Node, config};
-use wukong_core::api::retention::{Deletion, LogState, RetentionRequest, RetentionResponse, Selection};
-use wukong_core::api::{ApiRequest, ApiResponse, ListChange};
+use wukong_core::api::retention::{Deletion, LogState, ReadLogStates, Selection};
+use wukong_core::api::{ApiRequest, ApiResponse, ChangeList, ListChange};
+use wukong_core::call_limits::LOG_STATES_WITH_DELETIONS_MAX;
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, slot_of};
 use wukong_core::limits;
+use wukong_core::page_sizes::limits::SWEEP_ROWS;
 use wukong_core::store::lists::ListKind;
 use wukong_core::store::retention::SeqSet;
 use wukong_core::store::{Family, keys};
@@ -14,8 +17,8 @@ use wukong_proto::ReasonCode;
 /// A row count that needs several pages to delete.
 const MANY: u64 = 700;
 
-fn delete_request() -> ApiRequest {
-    ApiRequest::DeleteChannel { channel_id: compose("alice", "bob"), channel_type: 1 }
+fn chat() -> ChannelKey {
+    ChannelKey { id: compose("alice", "bob"), kind: 1 }
 }
 
 fn node_with_messages() -> Node {
@@ -43,8 +46,10 @@ fn channel_rows(n: &Node) -> usize {
 fn deleted_channel_has_no_rows_and_restarts_at_seq_1() {
     let mut n = node_with_messages();
     assert!(channel_rows(&n) > 3 * MANY as usize);
-    assert_eq!(n.call(delete_request()), ApiResponse::Done);
+    n.propose_channel_deletion(&chat());
     assert_eq!(channel_rows(&n), 0);
+    n = n.crash_and_restart();
+    n.log_in(0, 1, "alice");
     assert_eq!(n.history("bob", "alice"), []);
     // The `client_msg_no` of a deleted message is not treated as a duplicate.
     n.send(1, "bob", "m1", "new");
@@ -61,7 +66,7 @@ fn deleted_channel_has_no_rows_and_restarts_at_seq_1() {
 fn deletion_scans_each_page_only_once() {
     let mut n = node_with_messages();
     n.scanned_ranges.clear();
-    assert_eq!(n.call(delete_request()), ApiResponse::Done);
+    n.propose_channel_deletion(&chat());
     let pages = n.scanned_ranges.iter().filter(|(family, ..)| *family == Family::Log);
     let mut start_keys: Vec<_> = pages.map(|(_, from, _)| from.clone()).collect();
     let page_count = start_keys.len();
@@ -71,7 +76,8 @@ fn deletion_scans_each_page_only_once() {
     // The deletion of a replaced member, allow or deny list must not rescan pages either.
     let channel = ChannelKey { id: "g".into(), kind: 2 };
     for list in [ListKind::Members, ListKind::Allowed, ListKind::Denied] {
-        let set = |uids| ApiRequest::ChangeList { channel: channel.clone(), list, change: ListChange::Set(uids) };
+        let set =
+            |uids| ApiRequest::ChangeList(ChangeList { channel: channel.clone(), list, change: ListChange::Set(uids) });
         let many_uids = (0..MANY).map(|i| format!("u{i}").as_str().into()).collect();
         assert_eq!(n.call(set(many_uids)), ApiResponse::Done);
         n.scanned_ranges.clear();
@@ -82,7 +88,7 @@ fn deletion_scans_each_page_only_once() {
         // Each page of a member or deny list is read twice: first to update the membership rows of its users, and then
         // to delete it.
         let reads_per_page = if list == ListKind::Allowed { 1 } else { 2 };
-        assert_eq!(start_keys.len() as u64, reads_per_page * MANY.div_ceil(limits::SWEEP_ROWS.into()), "{list:?}");
+        assert_eq!(start_keys.len() as u64, reads_per_page * MANY.div_ceil(SWEEP_ROWS.into()), "{list:?}");
         assert!(start_keys.is_sorted(), "{list:?}: {start_keys:?}");
     }
 }
@@ -92,7 +98,7 @@ fn deletion_is_retried_after_read_error() {
     let retry_ns = limits::READ_RETRY_INTERVAL.as_nanos() as u64;
     let mut n = node_with_messages();
     n.unreadable_prefix = Some((Family::Log, Vec::new()));
-    assert_eq!(n.call(delete_request()), ApiResponse::Done);
+    n.propose_channel_deletion(&chat());
     n.advance(retry_ns);
     assert!(channel_rows(&n) > MANY as usize);
 
@@ -113,10 +119,12 @@ fn deletion_is_retried_after_read_error() {
         keys::list_range(slot_of("g", n.config.slots), &channel, ListKind::Allowed, 0, "").0[..3].to_vec();
     let remaining_rows =
         |n: &Node| n.disk.0.keys().filter(|(f, key)| *f == Family::Meta && key.starts_with(&list_prefix)).count();
-    let set = |uids| ApiRequest::ChangeList {
-        channel: channel.clone(),
-        list: ListKind::Allowed,
-        change: ListChange::Set(uids),
+    let set = |uids| {
+        ApiRequest::ChangeList(ChangeList {
+            channel: channel.clone(),
+            list: ListKind::Allowed,
+            change: ListChange::Set(uids),
+        })
     };
     assert_eq!(n.call(set((0..MANY).map(|i| format!("u{i}").as_str().into()).collect())), ApiResponse::Done);
     n.unreadable_prefix = Some((Family::Meta, list_prefix.clone()));
@@ -132,24 +140,24 @@ fn crash_at_any_write_does_not_restore_deleted_messages() {
     for synced_writes in 0..12 {
         let mut n = node_with_messages();
         n.hold_writes = true;
-        n.call_on_shard(0, delete_request());
+        n.propose_channel_deletion(&chat());
         for _ in 0..synced_writes {
             if n.held_writes.is_empty() {
                 break;
             }
             n.sync_next_write();
         }
-        let done = n.responses.pop() == Some(ApiResponse::Done);
         n.hold_writes = false;
         n = n.crash_and_restart();
         let history = n.history("bob", "alice");
         assert!(
-            history.is_empty() || (!done && history.len() as u64 == MANY),
+            history.is_empty() || history.len() as u64 == MANY,
             "{synced_writes} synced writes: {} messages remain",
             history.len()
         );
-        assert_eq!(n.call(delete_request()), ApiResponse::Done);
+        n.propose_channel_deletion(&chat());
         assert_eq!(channel_rows(&n), 0, "{synced_writes}");
+        n = n.crash_and_restart();
         n.log_in(0, 2, "alice");
         n.send(2, "bob", "m1", "new");
         n.run_until_idle();
@@ -158,50 +166,29 @@ fn crash_at_any_write_does_not_restore_deleted_messages() {
     }
 }
 
-#[test]
-fn deletion_of_invalid_channel_id_is_rejected() {
-    let mut n = Node::new(config(1));
-    let mut delete = |id: &str, kind| n.call(ApiRequest::DeleteChannel { channel_id: id.into(), channel_type: kind });
-    assert!(matches!(delete("alice", 1), ApiResponse::Refused(_)));
-    assert!(matches!(delete("alice@bob", 2), ApiResponse::Refused(_)));
-    assert!(matches!(delete(&format!("a@{}", "x".repeat(70_000)), 1), ApiResponse::Refused(_)));
-    assert_eq!(delete("bob@alice", 1), ApiResponse::Done, "deleting a channel that never existed must succeed");
-}
-
-fn call_retention(n: &mut Node, request: RetentionRequest) -> RetentionResponse {
-    match n.call(ApiRequest::Retention(Box::new(request))) {
-        ApiResponse::Retention(response) => *response,
-        other => panic!("expected a retention response, got {other:?}"),
-    }
-}
-
 /// The search index relies on these states to hide and remove deleted messages.
 #[test]
 fn log_state_reports_deleted_seqs_of_current_generation_only() {
     let mut n = node_with_messages();
-    let channel = ChannelKey { id: compose("alice", "bob"), kind: 1 };
+    let channel = chat();
     let states = |n: &mut Node, count| {
-        let request = RetentionRequest::LogStates {
-            slot: slot_of(&channel.id, config(1).slots),
-            channels: vec![channel.clone(); count],
-        };
-        let RetentionResponse::LogStates(states) = call_retention(n, request) else { panic!("expected log states") };
-        states
+        let request =
+            ReadLogStates { slot: slot_of(&channel.id, config(1).slots), channels: vec![channel.clone(); count] };
+        n.request(request)
     };
     assert_eq!(states(&mut n, limits::LOG_STATES_MAX).len(), limits::LOG_STATES_MAX);
     let mut deletion = Deletion::new(channel.clone(), Selection::Range { from: 3, to: 5 });
     while !deletion.is_done() {
-        let RetentionResponse::Delete(next) = call_retention(&mut n, RetentionRequest::Delete(deletion)) else {
-            panic!("expected the state of the deletion")
-        };
-        deletion = next;
+        deletion = n.request(deletion);
     }
     let old = states(&mut n, limits::LOG_STATES_MAX);
-    assert_eq!(old.len(), limits::LOG_STATES_WITH_DELETIONS_MAX);
+    assert_eq!(old.len(), LOG_STATES_WITH_DELETIONS_MAX);
     assert!(old.iter().all(|state| state.generation > 0 && state.deleted == SeqSet::from_iter(3..=5_u64)), "{old:?}");
 
-    assert_eq!(n.call(delete_request()), ApiResponse::Done);
+    n.propose_channel_deletion(&chat());
     assert_eq!(states(&mut n, 1), [LogState::default()]);
+    n = n.crash_and_restart();
+    n.log_in(0, 1, "alice");
     n.send(1, "bob", "m1", "new");
     n.run_until_idle();
     let new = states(&mut n, 1).remove(0);

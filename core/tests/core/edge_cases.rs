@@ -2,7 +2,7 @@
 
 use crate::support::{Disk, Node, SECOND, START_WALL_MS, config, send_frame};
 use bytes::BytesMut;
-use wukong_core::api::{ApiRequest, ApiResponse, ConversationSync, MessageSync};
+use wukong_core::api::{ApiRequest, ApiResponse, ConversationSync, MessageSync, SetToken};
 use wukong_core::ids::{ChannelKey, ConnId, NodeId, ShardId, slot_of};
 use wukong_core::store::{Family, keys};
 use wukong_core::{Input, ShardConfig};
@@ -149,7 +149,7 @@ fn message_sync_rejects_oversized_login_uid() {
         channel_type: 1,
         ..MessageSync::default()
     };
-    assert!(matches!(n.call(ApiRequest::MessageSync(query)), ApiResponse::Refused(_)));
+    assert!(matches!(n.call(query), ApiResponse::Refused(_)));
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn conversation_sync_rejects_oversized_uid() {
     let mut n = Node::new(config(1));
     let query =
         ConversationSync { uid: "x".repeat(70_000).as_str().into(), msg_count: 1, ..ConversationSync::default() };
-    assert!(matches!(n.call(ApiRequest::ConversationSync(query)), ApiResponse::Refused(_)));
+    assert!(matches!(n.call(query), ApiResponse::Refused(_)));
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn conversation_sync_ignores_client_seq_of_u64_max() {
         last_seqs: vec![("alice".into(), 1, u64::MAX)],
         ..ConversationSync::default()
     };
-    let ApiResponse::Conversations(list) = n.call(ApiRequest::ConversationSync(query)) else { panic!("no list") };
+    let ApiResponse::Conversations(list) = n.call(query) else { panic!("no list") };
     assert_eq!(list.iter().map(|conversation| conversation.recents.len()).collect::<Vec<_>>(), [1]);
 }
 
@@ -190,9 +190,7 @@ fn message_sync_at_u64_max_returns_empty_page() {
             limit: 10_000,
             pull_up,
         };
-        let ApiResponse::Messages(page) = n.call(ApiRequest::MessageSync(query)) else {
-            panic!("expected a Messages response")
-        };
+        let ApiResponse::Messages(page) = n.call(query) else { panic!("expected a Messages response") };
         assert!(page.messages.is_empty() && !page.more);
     }
 }
@@ -211,9 +209,10 @@ fn request_to_late_starting_shard_is_retried_soon() {
     n.boot(0);
     n.hold_writes = true;
     n.boot(1);
-    // Shard 0 is ready. Shard 1 is still booting and drops requests that it cannot handle yet.
-    n.hold_writes = false;
-    let held = core::mem::take(&mut n.held_writes);
+    // Only shard 0 gets its writes. Shard 1 is still booting and leads no slot yet.
+    let held;
+    (held, n.held_writes) = core::mem::take(&mut n.held_writes).into_iter().partition(|(shard, ..)| *shard == 1);
+    n.release_writes();
     n.log_in(0, 1, &alice);
     n.send(1, &bob, "n1", "x");
     assert!(n.take_frames(1).is_empty(), "the SEND must wait for the recipient's membership row");
@@ -229,7 +228,8 @@ fn unreadable_table_row_at_boot_stops_slot_but_not_shard() {
     let mut n = Node::new(config(1));
     // Create an entry that is durable but not applied.
     n.hold_writes = true;
-    let token = ApiRequest::SetToken { uid: "alice".into(), token: "t".into(), device_flag: 0, device_level: 0 };
+    let token =
+        ApiRequest::SetToken(SetToken { uid: "alice".into(), token: "t".into(), device_flag: 0, device_level: 0 });
     n.call_on_shard(0, token);
     n.sync_next_write();
     assert_eq!(n.responses.len(), 1);
@@ -247,12 +247,12 @@ fn slot_entries_are_not_skipped_after_read_error_at_boot() {
     // Write more entries than the boot sequence reads in one page.
     n.hold_writes = true;
     for i in 0..1_100 {
-        let token = ApiRequest::SetToken {
+        let token = ApiRequest::SetToken(SetToken {
             uid: "alice".into(),
             token: format!("t{i}").as_str().into(),
             device_flag: 0,
             device_level: 0,
-        };
+        });
         n.call_on_shard(0, token);
     }
     for (_, _, batch) in core::mem::take(&mut n.held_writes) {
@@ -267,7 +267,8 @@ fn slot_entries_are_not_skipped_after_read_error_at_boot() {
     restarted.boot_all();
     restarted.unreadable_prefix = None;
     // The slot must not accept new writes as if its log were empty.
-    let token = ApiRequest::SetToken { uid: "alice".into(), token: "later".into(), device_flag: 1, device_level: 0 };
+    let token =
+        ApiRequest::SetToken(SetToken { uid: "alice".into(), token: "later".into(), device_flag: 1, device_level: 0 });
     restarted.call_on_shard(0, token);
     let device = restarted.disk.0.get(&(Family::Meta, keys::device(slot, "alice", 0).to_vec()));
     let applied = restarted.disk.0.get(&(Family::Meta, keys::singleton(slot, keys::table::APPLIED).to_vec()));
@@ -387,7 +388,7 @@ fn graceful_shutdown_sends_pending_acks_on_all_shards() {
     }
     // The shutdown skips channels that are still pushing their last messages to the recipients. It stores the state of
     // these channels after `SHUTDOWN_FLUSH_INTERVAL`.
-    n.advance(wukong_core::limits::SHUTDOWN_FLUSH_INTERVAL.as_nanos() as u64);
+    n.advance(wukong_core::shard::limits::SHUTDOWN_FLUSH_INTERVAL.as_nanos() as u64);
     assert!(n.shards.iter().flatten().all(|s| s.view().is_stopped()));
 }
 
@@ -457,9 +458,7 @@ fn pagination_continues_past_pages_of_expired_messages() {
             pull_up: true,
             ..MessageSync::default()
         };
-        let ApiResponse::Messages(page) = n.call(ApiRequest::MessageSync(query)) else {
-            panic!("expected a Messages response")
-        };
+        let ApiResponse::Messages(page) = n.call(query) else { panic!("expected a Messages response") };
         seqs.extend(page.messages.iter().map(|m| m.seq));
         if !page.more {
             break;
@@ -486,9 +485,7 @@ fn message_sync_pages_respect_bounds_in_both_directions() {
             limit,
             pull_up,
         };
-        let ApiResponse::Messages(page) = n.call(ApiRequest::MessageSync(query)) else {
-            panic!("expected a Messages response")
-        };
+        let ApiResponse::Messages(page) = n.call(query) else { panic!("expected a Messages response") };
         let seqs: Vec<u64> = page.messages.iter().map(|m| m.seq).collect();
         (seqs, page.more)
     };
@@ -508,11 +505,13 @@ fn message_sync_pages_respect_bounds_in_both_directions() {
 #[test]
 fn long_slot_log_is_truncated_and_recovered_after_crash() {
     let mut n = Node::new(config(1));
-    let set_token = |i: u32, device_flag| ApiRequest::SetToken {
-        uid: "alice".into(),
-        token: format!("t{i}").as_str().into(),
-        device_flag,
-        device_level: 0,
+    let set_token = |i: u32, device_flag| {
+        ApiRequest::SetToken(SetToken {
+            uid: "alice".into(),
+            token: format!("t{i}").as_str().into(),
+            device_flag,
+            device_level: 0,
+        })
     };
     for round in 0..7_u32 {
         for i in 0..4_000 {

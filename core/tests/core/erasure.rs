@@ -2,9 +2,12 @@
 //! (docs/operations/retention.md). `tests/e2e/erasure.rs` checks the files.
 
 use crate::support::{Node, SECOND, config, expiring_send};
-use wukong_core::api::hooks::{HookItem, HookPayload, HookRequest, HookResult};
-use wukong_core::api::retention::{Deletion, RetentionRequest, RetentionResponse, Selection};
-use wukong_core::api::{ApiRequest, ApiResponse, ConversationSync, CursorMove, ListChange, SendRequest};
+use wukong_core::api::hooks::{HookItem, HookPayload, HookResult, ReplayChannel};
+use wukong_core::api::retention::{Deletion, ReadAppliedIndex, RemoveStreamText, Selection, TruncateLog};
+use wukong_core::api::{
+    ApiRequest, ApiResponse, ChangeList, CommandPage, CommandSync, ConversationSync, CursorMove, ListChange,
+    MoveCursor, SendRequest,
+};
 use wukong_core::config::{FeedConfig, HookConfig};
 use wukong_core::ids::channel::{command_id, compose};
 use wukong_core::ids::{ChannelKey, DeadLetterId, Feed, FeedKind, Receiver, slot_of};
@@ -36,13 +39,6 @@ fn config_with_feed(kind: FeedKind) -> ShardConfig {
     ShardConfig { hooks, ..config(2) }
 }
 
-fn retention(n: &mut Node, request: RetentionRequest) -> RetentionResponse {
-    match n.call(ApiRequest::Retention(Box::new(request))) {
-        ApiResponse::Retention(response) => *response,
-        other => panic!("{other:?}"),
-    }
-}
-
 /// Runs all steps of a deletion in the chat of Alice and Bob.
 pub(crate) fn delete(n: &mut Node, selection: Selection, erase: bool) -> Deletion {
     run_deletion(n, Deletion { erase, ..Deletion::new(chat(), selection) })
@@ -50,8 +46,7 @@ pub(crate) fn delete(n: &mut Node, selection: Selection, erase: bool) -> Deletio
 
 fn run_deletion(n: &mut Node, mut deletion: Deletion) -> Deletion {
     while !deletion.is_done() {
-        let RetentionResponse::Delete(next) = retention(n, RetentionRequest::Delete(deletion)) else { panic!() };
-        deletion = next;
+        deletion = n.request(deletion);
     }
     deletion
 }
@@ -67,7 +62,7 @@ fn send(n: &mut Node, msg_no: &str, expire: u32) -> u64 {
 /// Returns the unread count of Bob's only conversation, and the seq of its newest message.
 fn unread_and_preview(n: &mut Node) -> (u64, u64) {
     let query = ConversationSync { uid: "bob".into(), msg_count: 1, ..ConversationSync::default() };
-    let ApiResponse::Conversations(list) = n.call(ApiRequest::ConversationSync(query)) else { panic!() };
+    let ApiResponse::Conversations(list) = n.call(query) else { panic!() };
     assert_eq!(list[0].recents.len(), 1);
     (list[0].unread, list[0].recents[0].seq)
 }
@@ -175,7 +170,7 @@ fn expired_messages_are_neither_unread_nor_previews() {
     assert_eq!(unread_and_preview(&mut n), (3, 6));
     for count in [0, 1, 2, 3] {
         let (uid, channel_id, to) = ("bob".into(), "alice".into(), CursorMove::Unread(count));
-        assert_eq!(n.call(ApiRequest::MoveCursor { uid, channel_id, channel_type: 1, to }), ApiResponse::Done);
+        assert_eq!(n.call(MoveCursor { uid, channel_id, channel_type: 1, to }), ApiResponse::Done);
         assert_eq!(unread_and_preview(&mut n), (count, 6));
     }
 }
@@ -206,15 +201,17 @@ fn unread_count_reads_no_extra_rows_after_expired_messages_are_deleted() {
 fn command_sync_omits_deleted_expired_and_erased_commands() {
     let mut n = Node::new(config(2));
     let (channel, change) = (ChannelKey { id: "team".into(), kind: 2 }, ListChange::Add(vec!["bob".into()]));
-    assert_eq!(n.call(ApiRequest::ChangeList { channel, list: ListKind::Members, change }), ApiResponse::Done);
+    assert_eq!(n.call(ChangeList { channel, list: ListKind::Members, change }), ApiResponse::Done);
     let send_command = |n: &mut Node, expire: u32| {
         let command = SendRequest { flags: Flags::SYNC_ONCE, expire, wait: true, ..SendRequest::default() };
         let request = SendRequest { channel_id: "team".into(), channel_type: 2, payload: "x".into(), ..command };
         let response = n.call(ApiRequest::Send(request.into()));
         assert!(matches!(response, ApiResponse::Sent(sent) if sent.reason == ReasonCode::SUCCESS));
     };
-    let sync = |n: &mut Node, limit: u32| match n.call(ApiRequest::CommandSync { uid: "bob".into(), limit }) {
-        ApiResponse::Commands(commands, _) => commands.iter().map(|(_, record)| record.seq).collect::<Vec<_>>(),
+    let sync = |n: &mut Node, limit: u32| match n.call(CommandSync { uid: "bob".into(), limit }) {
+        ApiResponse::Commands(CommandPage { commands, .. }) => {
+            commands.iter().map(|(_, record)| record.seq).collect::<Vec<_>>()
+        }
         other => panic!("{other:?}"),
     };
     let commands = ChannelKey { id: command_id("team"), kind: 2 };
@@ -233,7 +230,7 @@ fn command_sync_omits_deleted_expired_and_erased_commands() {
 #[test]
 fn replay_omits_deleted_expired_and_erased_messages() {
     let mut n = node_with_alice(config_with_feed(FeedKind::Stored));
-    let replay = ApiRequest::Hooks(HookRequest::Replay { to: Receiver::WEBHOOK, channel: chat() });
+    let replay = ApiRequest::ReplayChannel(ReplayChannel { to: Receiver::WEBHOOK, channel: chat() });
     [("a", 0), ("b", 0), ("c", 5), ("d", 0)].into_iter().for_each(|(msg_no, expire)| _ = send(&mut n, msg_no, expire));
     assert_eq!(run_receiver(&mut n, 6, &HookResult::Accepted), [1, 2, 3, 4]);
     delete(&mut n, Selection::Range { from: 2, to: 2 }, false);
@@ -287,12 +284,10 @@ fn truncated_slot_log_has_no_entries_and_survives_restart() {
     let prefix = keys::singleton(slot, keys::table::ENTRY);
     let entries = |n: &Node| n.disk.0.keys().filter(|(f, key)| *f == Family::Raft && key.starts_with(&prefix)).count();
     assert!(entries(&n) > 0);
-    let RetentionResponse::AppliedIndex(up_to) = retention(&mut n, RetentionRequest::AppliedIndex { slot }) else {
-        panic!("expected an index")
-    };
+    let up_to = n.request(ReadAppliedIndex { slot });
     for (up_to, is_done) in [(up_to + 1, false), (up_to, true)] {
-        let response = retention(&mut n, RetentionRequest::TruncateLog { slot, up_to });
-        assert_eq!((response, entries(&n)), (RetentionResponse::TruncateLog { is_done }, 0));
+        let response = n.request(TruncateLog { slot, up_to });
+        assert_eq!((response, entries(&n)), (is_done, 0));
     }
     let mut n = n.crash_and_restart();
     n.log_in(0, ALICE, "alice");
@@ -327,10 +322,10 @@ fn stream_text_in_hook_rows_of_older_version_is_removed() {
     ];
     n.disk.0.extend(rows.iter().map(|(key, row)| ((Family::Meta, key.to_vec()), row.to_vec())));
     let mut n = n.crash_and_restart();
-    let mut request = Some(RetentionRequest::RemoveStreamText { slot, after: None });
+    let mut request = Some(RemoveStreamText { slot, after: None });
     while let Some(step) = request {
-        let RetentionResponse::RemoveStreamText { next } = retention(&mut n, step) else { panic!() };
-        request = next.map(|after| RetentionRequest::RemoveStreamText { slot, after: Some(after) });
+        let next = n.request(step);
+        request = next.map(|after| RemoveStreamText { slot, after: Some(after) });
     }
     for (key, old) in rows {
         assert_eq!(n.disk.0[&(Family::Meta, key.to_vec())].len(), old.len() - "walnut".len());

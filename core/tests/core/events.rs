@@ -6,7 +6,8 @@
 use crate::support::{Node, config};
 use bytes::Bytes;
 use wukong_core::api::{
-    ApiRequest, ApiResponse, ConversationSync, EventRequest, EventResponse, EventSync, MessageSync, SendRequest,
+    ApiRequest, ApiResponse, ConversationSync, EventRequest, EventResponse, EventSync, LanePage, MessageSync,
+    SendRequest,
 };
 use wukong_core::error::Refusal;
 use wukong_core::limits;
@@ -73,11 +74,9 @@ impl Producer for Node {
             channel_type: 1,
             ..MessageSync::default()
         };
-        let ApiResponse::Messages(page) = self.call(ApiRequest::MessageSync(query)) else {
-            panic!("expected a Messages response")
-        };
+        let ApiResponse::Messages(page) = self.call(query) else { panic!("expected a Messages response") };
         let conversation_query = ConversationSync { uid: "alice".into(), msg_count: 1, ..ConversationSync::default() };
-        let ApiResponse::Conversations(rows) = self.call(ApiRequest::ConversationSync(conversation_query)) else {
+        let ApiResponse::Conversations(rows) = self.call(conversation_query) else {
             panic!("expected a Conversations response")
         };
         assert_eq!(rows[0].events, page.events);
@@ -93,7 +92,7 @@ impl Producer for Node {
             ..query
         };
         match self.call(ApiRequest::EventSync(query.into())) {
-            ApiResponse::Events(lanes, more) => (lanes, more),
+            ApiResponse::Events(LanePage { lanes, more }) => (lanes, more),
             other => panic!("{other:?}"),
         }
     }

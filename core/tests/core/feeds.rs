@@ -6,9 +6,12 @@
 //! a *poison candidate* and is retried separately. A *dead letter* stores items that are no longer retried.
 
 use crate::support::{Node, SECOND, config, connect_frame_with_flag, transient_send};
-use wukong_core::api::hooks::{HookItem, HookPayload, HookReport, HookRequest, HookResult};
-use wukong_core::api::{ApiRequest, ApiResponse, ListChange, SendRequest};
+use wukong_core::api::hooks::{
+    DeadLetterItems, HookItem, HookPayload, HookResult, ListDeadLetters, ReadDeadLetter, ReadHookState, RetryDeadLetter,
+};
+use wukong_core::api::{ApiRequest, ApiResponse, ChangeList, ListChange, SendRequest};
 use wukong_core::config::{FeedConfig, HookConfig};
+use wukong_core::hook_limits::HOOK_PARTIAL_BATCH_DELAY;
 use wukong_core::ids::{ChannelKey, DeadLetterId, FeedKind, Receiver, ShardId, SlotId};
 use wukong_core::store::Family;
 use wukong_core::store::hooks::{DeadLetter, DeadLetterCause};
@@ -62,25 +65,14 @@ fn run_receiver(n: &mut Node, seconds: u64, receiver: fn(&[HookItem]) -> HookRes
     accepted
 }
 
-fn hook_report(n: &mut Node, request: HookRequest) -> HookReport {
-    let ApiResponse::Hooks(report) = n.call(ApiRequest::Hooks(request)) else { panic!("expected a Hooks response") };
-    *report
-}
-
 fn dead_letters(n: &mut Node) -> Vec<(DeadLetterId, DeadLetter)> {
-    let slot_dead_letters = |slot| match hook_report(n, HookRequest::DeadLetters { slot: SlotId(slot), after: None }) {
-        HookReport::DeadLetters(dead_letters) => dead_letters,
-        other => panic!("{other:?}"),
-    };
+    let slot_dead_letters = |slot| n.request(ListDeadLetters { slot: SlotId(slot), after: None });
     (0..SLOTS).flat_map(slot_dead_letters).collect()
 }
 
 /// Returns the number of items that the feed has dropped, summed over both shards.
 fn lost_count(n: &mut Node) -> u64 {
-    let shard_lost_count = |shard| match hook_report(n, HookRequest::State { shard: ShardId(shard) }) {
-        HookReport::State { feeds, .. } => feeds[0].counts.lost,
-        other => panic!("{other:?}"),
-    };
+    let shard_lost_count = |shard| n.request(ReadHookState { shard: ShardId(shard) }).feeds[0].counts.lost;
     (0..2).map(shard_lost_count).sum()
 }
 
@@ -98,7 +90,7 @@ fn outage_creates_retryable_dead_letters_only_after_one_day() {
     assert_eq!(run_receiver(&mut n, 2, accept_all), []);
     for (id, dead_letter) in dead_letters(&mut n) {
         assert_eq!(dead_letter.cause, DeadLetterCause::MaxRetryAge);
-        assert_eq!(n.call(ApiRequest::Hooks(HookRequest::Retry(id))), ApiResponse::Done);
+        assert_eq!(n.call(RetryDeadLetter { id }), ApiResponse::Done);
     }
     assert_eq!(run_receiver(&mut n, 2, accept_all).len(), 30);
     assert_eq!(dead_letters(&mut n), []);
@@ -139,9 +131,7 @@ fn success_on_another_shard_confirms_poison_message() {
     }
     assert_eq!(delivered.iter().filter(|item| item_payload(item) == b"after").count(), 1);
     let [(id, _)] = dead_letters(&mut n)[..] else { panic!("expected exactly one dead letter") };
-    let HookReport::DeadLetter(dead_letter, items) = hook_report(&mut n, HookRequest::DeadLetter(id)) else {
-        panic!("expected a DeadLetter report")
-    };
+    let DeadLetterItems { dead_letter, items } = n.request(ReadDeadLetter { id });
     assert_eq!(
         (dead_letter.cause, items.iter().map(item_payload).collect::<Vec<_>>()),
         (DeadLetterCause::Rejected, vec![&b"bad"[..]])
@@ -170,7 +160,7 @@ fn offline_members_of_large_group_are_reported_once_across_crash() {
     let mut n = node_with_feed(FeedKind::Offline);
     let mut members: Vec<Text> = (0..10_000).map(|i| format!("u{i}").into()).collect();
     let (channel, change) = (ChannelKey { id: "g".into(), kind: 2 }, ListChange::Add(members.clone()));
-    assert_eq!(n.call(ApiRequest::ChangeList { channel, list: ListKind::Members, change }), ApiResponse::Done);
+    assert_eq!(n.call(ChangeList { channel, list: ListKind::Members, change }), ApiResponse::Done);
     send_to_group(&mut n, "g", "x");
     n.advance(SECOND / 10);
     let mut reported = Vec::new();
@@ -226,7 +216,7 @@ fn retried_status_dead_letter_omits_users_now_offline() {
     n.close(1);
     assert_eq!(run_receiver(&mut n, 2, accept_all).len(), 1);
     for (id, _) in dead_letters(&mut n) {
-        assert_eq!(n.call(ApiRequest::Hooks(HookRequest::Retry(id))), ApiResponse::Done);
+        assert_eq!(n.call(RetryDeadLetter { id }), ApiResponse::Done);
     }
     let items = run_receiver(&mut n, 2, accept_all);
     assert!(matches!(&items[..], [HookItem::Status { uid, line }] if *uid == "bob" && line.online));
@@ -295,9 +285,8 @@ fn channel_with_backlog_skips_batch_delay() {
     let single_message = |name: &str| [name.to_owned()];
     let calls =
         hook_calls_for(single_message("a").into_iter().chain(vec!["hot".to_owned(); 2_000]).chain(single_message("z")));
-    let waits = calls
-        .windows(2)
-        .filter(|pair| pair[1].0 - pair[0].0 >= limits::HOOK_PARTIAL_BATCH_DELAY.as_millis() as u64 / 2);
+    let waits =
+        calls.windows(2).filter(|pair| pair[1].0 - pair[0].0 >= HOOK_PARTIAL_BATCH_DELAY.as_millis() as u64 / 2);
     assert!(waits.count() <= 1, "only the last call may wait: {calls:?}");
     assert_eq!(calls.iter().map(|(_, size)| size).sum::<usize>(), 2_002);
 }

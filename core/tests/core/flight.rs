@@ -4,7 +4,9 @@
 use crate::support::{Disk, connect_frame, send_frame_with_seq};
 use bytes::Bytes;
 use std::collections::VecDeque;
-use wukong_core::api::{ApiRequest, ConversationSync, EventRequest, EventSync, MessageSync};
+use wukong_core::api::{
+    ApiRequest, CloseConn, ConversationSync, EventRequest, EventSync, MessageSync, ReadChannel, SetToken, UserChannels,
+};
 use wukong_core::error::StoreFault;
 use wukong_core::flight::{
     Encoder, Header, ItemReader, OutputHash, RecordedInput, RecorderKey, Recording, RecordingError, RecordingItem,
@@ -281,8 +283,16 @@ fn sample_inputs() -> Vec<Input> {
             QueryResult::Point(Some(Bytes::new())),
             QueryResult::Page { rows: vec![row(1), row(2)], more: true },
         ])),
-        call(ApiRequest::SetToken { uid: Text::from("群"), token: Text::EMPTY, device_flag: 255, device_level: 1 }),
-        call(ApiRequest::CloseConn { conn: ConnRef { shard: ShardAddr(15), id: ConnId(u64::MAX) }, kick: true }),
+        call(ApiRequest::SetToken(SetToken {
+            uid: Text::from("群"),
+            token: Text::EMPTY,
+            device_flag: 255,
+            device_level: 1,
+        })),
+        call(ApiRequest::CloseConn(CloseConn {
+            conn: ConnRef { shard: ShardAddr(15), id: ConnId(u64::MAX) },
+            kick: true,
+        })),
         call(ApiRequest::MessageSync(MessageSync {
             login_uid: Text::from("a"),
             channel_id: Text::from("b"),
@@ -302,10 +312,9 @@ fn sample_inputs() -> Vec<Input> {
             page: 1,
             page_size: 2,
         })),
-        call(ApiRequest::DeleteChannel { channel_id: Text::from("b@a"), channel_type: 1 }),
-        call(ApiRequest::ReadChannel { channel: channel.clone() }),
-        call(ApiRequest::UserChannels { uid: Text::from("a"), after: None, limit: 1 }),
-        call(ApiRequest::UserChannels { uid: Text::from("a"), after: Some(channel), limit: u32::MAX }),
+        call(ApiRequest::ReadChannel(ReadChannel { channel: channel.clone() })),
+        call(ApiRequest::UserChannels(UserChannels { uid: Text::from("a"), after: None, limit: 1 })),
+        call(ApiRequest::UserChannels(UserChannels { uid: Text::from("a"), after: Some(channel), limit: u32::MAX })),
         call(ApiRequest::AppendEvent(Box::new(EventRequest {
             channel_id: Text::from("a"),
             channel_type: 1,

@@ -6,8 +6,10 @@
 
 use crate::support::{Node, SECOND, config};
 use wukong_core::api::{
-    ApiRequest, ApiResponse, ChannelLocator, Conversation, ConversationSync, CursorMove, ListChange, MessageSync,
-    SendRequest, SendResult,
+    ApiRequest, ApiResponse, ChangeList, ChangeSystemUids, ChannelLocator, CommandAck, CommandPage, CommandSync,
+    Conversation, ConversationChannels, ConversationSync, CursorMove, Disband, FindMessages, LastMessage, ListChange,
+    ListPage, MessageSync, MoveCursor, OnlineStatus, QuitDevices, ReadList, SendBatch, SendRequest, SendResult,
+    SetChannel, SetToken, SyncByChannels, SystemUids,
 };
 use wukong_core::ids::{ChannelKey, slot_of};
 use wukong_core::limits;
@@ -38,11 +40,11 @@ trait NodeExt {
 
 impl NodeExt for Node {
     fn change_list(&mut self, id: &str, kind: u8, list: ListKind, change: ListChange) -> ApiResponse {
-        self.call(ApiRequest::ChangeList { channel: channel_key(id, kind), list, change })
+        self.call(ChangeList { channel: channel_key(id, kind), list, change })
     }
 
     fn set_flags(&mut self, id: &str, kind: u8, flags: ChannelFlags) {
-        assert_eq!(self.call(ApiRequest::SetChannel { channel: channel_key(id, kind), flags }), ApiResponse::Done);
+        assert_eq!(self.call(SetChannel { channel: channel_key(id, kind), flags }), ApiResponse::Done);
     }
 
     /// Sends a message on `conn` and returns the reason code and seq of its ack.
@@ -76,15 +78,17 @@ impl NodeExt for Node {
 
     fn conversations(&mut self, uid: &str) -> Vec<Conversation> {
         let query = ConversationSync { uid: uid.into(), msg_count: 10, ..ConversationSync::default() };
-        match self.call(ApiRequest::ConversationSync(query)) {
+        match self.call(query) {
             ApiResponse::Conversations(list) => list,
             other => panic!("{other:?}"),
         }
     }
 
     fn commands(&mut self, uid: &str) -> Vec<(String, u64)> {
-        match self.call(ApiRequest::CommandSync { uid: uid.into(), limit: 0 }) {
-            ApiResponse::Commands(list, _) => list.into_iter().map(|(c, r)| (c.id.to_string(), r.seq)).collect(),
+        match self.call(CommandSync { uid: uid.into(), limit: 0 }) {
+            ApiResponse::Commands(CommandPage { commands: list, .. }) => {
+                list.into_iter().map(|(c, r)| (c.id.to_string(), r.seq)).collect()
+            }
             other => panic!("{other:?}"),
         }
     }
@@ -171,7 +175,7 @@ fn permission_checks_return_reason_codes_in_priority_order() {
         ..SendRequest::default()
     };
     assert_eq!(n.api_send(system.clone()).reason, ReasonCode::BAN);
-    assert_eq!(n.call(ApiRequest::Disband { channel: channel_key("g", GROUP) }), ApiResponse::Done);
+    assert_eq!(n.call(Disband { channel: channel_key("g", GROUP) }), ApiResponse::Done);
     n.set_flags("g", GROUP, flags_with(|f| f.disband = true));
     assert_eq!(n.send_acked(1, "g", GROUP, "8", NO_FLAGS).0, ReasonCode::DISBAND);
     assert_eq!(n.api_send(system.clone()).reason, ReasonCode::DISBAND);
@@ -200,10 +204,10 @@ fn user_deny_and_allow_lists_restrict_senders() {
         assert_eq!(n.send_acked(1, "bob", 1, "4", NO_FLAGS).0, ReasonCode::SUCCESS);
         // Deny lists do not apply to a system uid.
         n.change_list("bob", 1, ListKind::Denied, ListChange::Set(texts(&["alice"])));
-        n.call(ApiRequest::ChangeSystemUids { uids: texts(&["alice"]), add: true });
+        n.call(ChangeSystemUids { uids: texts(&["alice"]), add: true });
         assert_eq!(n.send_acked(1, "bob", 1, "5", NO_FLAGS).0, ReasonCode::SUCCESS);
-        assert_eq!(n.call(ApiRequest::SystemUids), ApiResponse::Uids(texts(&["alice"])));
-        n.call(ApiRequest::ChangeSystemUids { uids: texts(&["alice"]), add: false });
+        assert_eq!(n.call(SystemUids), ApiResponse::Uids(texts(&["alice"])));
+        n.call(ChangeSystemUids { uids: texts(&["alice"]), add: false });
         assert_eq!(n.send_acked(1, "bob", 1, "6", NO_FLAGS).0, ReasonCode::IN_BLACKLIST);
     }
     let mut strict = Node::new(wukong_core::ShardConfig { person_whitelist: true, ..config(2) });
@@ -230,7 +234,7 @@ fn group_conversation_has_unread_count_per_member() {
     assert_eq!((unread(&mut n, "carol"), unread(&mut n, "bob")), (vec![0], vec![3]));
     let move_cursor = |n: &mut Node, to| {
         let (uid, channel_id) = ("bob".into(), "g".into());
-        assert_eq!(n.call(ApiRequest::MoveCursor { uid, channel_id, channel_type: GROUP, to }), ApiResponse::Done);
+        assert_eq!(n.call(MoveCursor { uid, channel_id, channel_type: GROUP, to }), ApiResponse::Done);
     };
     move_cursor(&mut n, CursorMove::Clear);
     assert_eq!(unread(&mut n, "bob"), [0]);
@@ -248,14 +252,14 @@ fn group_conversation_has_unread_count_per_member() {
     assert_eq!(unread(&mut n, "bob"), [0_u64; 0]);
     n.change_list("g", GROUP, ListKind::Members, ListChange::Add(texts(&["bob"])));
     assert_eq!(
-        n.call(ApiRequest::ConversationChannels { uid: "bob".into() }),
+        n.call(ConversationChannels { uid: "bob".into() }),
         ApiResponse::Channels(vec![channel_key("g", GROUP)])
     );
-    let sync_by_channels = ApiRequest::SyncByChannels {
+    let sync_by_channels = ApiRequest::SyncByChannels(SyncByChannels {
         uid: "bob".into(),
         channels: vec![("nix".into(), GROUP), ("g".into(), GROUP)],
         msg_count: 0,
-    };
+    });
     let ApiResponse::Conversations(list) = n.call(sync_by_channels) else { panic!() };
     assert_eq!(
         list.iter().map(|c| (c.channel_id.to_string(), c.recents.len())).collect::<Vec<_>>(),
@@ -292,7 +296,7 @@ fn returning_member_regains_conversation_and_pending_commands() {
         }
         n.send_acked(1, "g", GROUP, "cmd1", Flags::SYNC_ONCE);
         let to = CursorMove::Clear;
-        n.call(ApiRequest::MoveCursor { uid: "bob".into(), channel_id: "g".into(), channel_type: GROUP, to });
+        n.call(MoveCursor { uid: "bob".into(), channel_id: "g".into(), channel_type: GROUP, to });
         n.change_list("g", GROUP, list, remove_access);
         n.send_acked(1, "g", GROUP, "4", NO_FLAGS);
         assert!(
@@ -368,7 +372,7 @@ fn membership_rows_interrupted_by_crash_are_written_after_restart() {
             shard,
             wukong_core::Input::Call {
                 call: wukong_core::ids::CallId(77),
-                request: ApiRequest::ChangeList { channel: channel_key("g", GROUP), list, change },
+                request: ApiRequest::ChangeList(ChangeList { channel: channel_key("g", GROUP), list, change }),
             },
         );
         // Commit the list change, but not the new member's membership row, which is written afterwards to the member's
@@ -377,13 +381,13 @@ fn membership_rows_interrupted_by_crash_are_written_after_restart() {
         n = n.crash_and_restart();
         n.advance(3 * SECOND);
         let is_member = {
-            let list = n.call(ApiRequest::ReadList {
+            let list = n.call(ReadList {
                 channel: channel_key("g", GROUP),
                 list: ListKind::Members,
                 after: Text::default(),
                 limit: 100,
             });
-            let ApiResponse::List { entries, .. } = list else { panic!() };
+            let ApiResponse::List(ListPage { entries, .. }) = list else { panic!() };
             entries.iter().any(|e| *e.uid == *uid)
         };
         assert_eq!(n.conversations(uid).len(), usize::from(is_member), "{uid}");
@@ -406,7 +410,7 @@ fn commands_use_separate_log_and_are_kept_until_acked() {
     n = n.crash_and_restart();
     n.log_in(1, 1, "alice");
     n.log_in(0, 2, "bob");
-    assert_eq!(n.call(ApiRequest::CommandAck { uid: "bob".into() }), ApiResponse::Done);
+    assert_eq!(n.call(CommandAck { uid: "bob".into() }), ApiResponse::Done);
     assert_eq!(n.commands("bob"), []);
     n.send_acked(1, "g", GROUP, "cmd3", Flags::SYNC_ONCE);
     n = n.crash_and_restart();
@@ -436,12 +440,12 @@ fn backend_sends_to_channels_users_and_subscriber_lists() {
     assert_eq!(sent.seq, 1);
     n.take_frames(2);
     assert_eq!(n.take_messages(1).last(), Some(&("____system".to_owned(), String::new(), 1)));
-    let batch = ApiRequest::SendBatch {
+    let batch = ApiRequest::SendBatch(SendBatch {
         from_uid: "carol".into(),
         subscribers: texts(&["alice", "b@d", "bob"]),
         flags: NO_FLAGS,
         payload: "all".into(),
-    };
+    });
     assert_eq!(n.call(batch), ApiResponse::SentBatch(vec![("b@d".into(), ReasonCode::CHANNEL_ID_ERROR)]));
     assert_eq!(n.take_messages(2), [("carol".to_owned(), "carol".to_owned(), 1)]);
     n.take_frames(1);
@@ -474,23 +478,23 @@ fn messages_are_found_by_seq_id_and_client_msg_no() {
     n.send_acked(2, "g", GROUP, "two", NO_FLAGS);
     let locator = ChannelLocator { login_uid: "alice".into(), channel_id: "g".into(), channel_type: GROUP };
     let mut find = |seqs: &[u64], ids: &[i64], msg_nos: &[&str]| {
-        let request = ApiRequest::FindMessages {
+        let request = ApiRequest::FindMessages(FindMessages {
             locator: locator.clone(),
             seqs: seqs.to_vec(),
             ids: ids.to_vec(),
             client_msg_nos: texts(msg_nos),
             from_uid: "".into(),
-        };
+        });
         let ApiResponse::Messages(page) = n.call(request) else { panic!() };
         page.messages.iter().map(|m| (m.client_msg_no.to_string(), m.message_id)).collect::<Vec<_>>()
     };
     let all = find(&[2, 1, 9], &[], &[]);
     assert_eq!(all.iter().map(|(msg_no, _)| msg_no.as_str()).collect::<Vec<_>>(), ["two", "one"]);
     assert_eq!(find(&[1], &[all[0].1, 5], &["one", "none"]), [all[1].clone(), all[0].clone(), all[1].clone()]);
-    let ApiResponse::Messages(last) = n.call(ApiRequest::LastMessage { locator: locator.clone() }) else { panic!() };
+    let ApiResponse::Messages(last) = n.call(LastMessage { locator: locator.clone() }) else { panic!() };
     assert_eq!((last.end, last.messages.len(), last.messages[0].seq), (2, 1, 2));
     let ApiResponse::Messages(empty) =
-        n.call(ApiRequest::LastMessage { locator: ChannelLocator { channel_id: "x".into(), ..locator } })
+        n.call(LastMessage { locator: ChannelLocator { channel_id: "x".into(), ..locator } })
     else {
         panic!()
     };
@@ -510,13 +514,8 @@ fn large_member_list_is_paged_and_all_members_receive() {
     let mut listed_uids = Vec::new();
     loop {
         let after = listed_uids.last().cloned().unwrap_or_default();
-        let page = n.call(ApiRequest::ReadList {
-            channel: channel_key("big", GROUP),
-            list: ListKind::Members,
-            after,
-            limit: 600,
-        });
-        let ApiResponse::List { entries, more } = page else { panic!() };
+        let page = n.call(ReadList { channel: channel_key("big", GROUP), list: ListKind::Members, after, limit: 600 });
+        let ApiResponse::List(ListPage { entries, more }) = page else { panic!() };
         listed_uids.extend(entries.into_iter().map(|e| e.uid));
         if !more {
             break;
@@ -574,26 +573,27 @@ fn transient_messages_are_authorized_and_not_stored() {
         channel_type: GROUP,
         ..MessageSync::default()
     };
-    let ApiResponse::Messages(page) = n.call(ApiRequest::MessageSync(sync)) else { panic!() };
+    let ApiResponse::Messages(page) = n.call(sync) else { panic!() };
     assert_eq!(page.messages.len(), 0);
 }
 
 #[test]
 fn sign_out_and_ban_disconnect_user() {
     let mut n = node_with_group(2);
-    let online = |n: &mut Node| match n.call(ApiRequest::OnlineStatus { uids: texts(&["alice", "bob", "offline"]) }) {
+    let online = |n: &mut Node| match n.call(OnlineStatus { uids: texts(&["alice", "bob", "offline"]) }) {
         ApiResponse::Online(list) => list.into_iter().map(|d| d.uid.to_string()).collect::<Vec<_>>(),
         other => panic!("{other:?}"),
     };
     assert_eq!(online(&mut n), ["alice", "bob"]);
     n.take_frames(1);
-    assert_eq!(n.call(ApiRequest::QuitDevices { uid: "alice".into(), flags: vec![0, 1, 2] }), ApiResponse::Done);
+    assert_eq!(n.call(QuitDevices { uid: "alice".into(), flags: vec![0, 1, 2] }), ApiResponse::Done);
     assert!(matches!(n.take_frames(1).as_slice(), [Frame::Disconnect(d)] if d.reason == ReasonCode::CONNECT_KICK));
     assert_eq!(online(&mut n), ["bob"]);
     n.set_flags("dora", 1, ChannelFlags { ban: true, ..ChannelFlags::default() });
     n.connect(0, 9, "dora", "d");
     assert!(matches!(n.take_frames(9).as_slice(), [Frame::ConnAck(c)] if c.reason == ReasonCode::BAN));
-    let token = ApiRequest::SetToken { uid: "dora".into(), token: "t".into(), device_flag: 0, device_level: 0 };
+    let token =
+        ApiRequest::SetToken(SetToken { uid: "dora".into(), token: "t".into(), device_flag: 0, device_level: 0 });
     assert_eq!(n.call(token), ApiResponse::Refused(wukong_core::error::Refusal::Reason(ReasonCode::BAN)));
     // A ban disconnects the user. A send ban does not.
     n.take_frames(2);
@@ -612,7 +612,8 @@ fn ban_keeps_tokens_and_full_sign_out_revokes_them() {
     let mut n = Node::new(wukong_core::ShardConfig { token_auth: true, ..config(2) });
     let flags = [0, 3, 200, 255];
     for device_flag in flags {
-        let token = ApiRequest::SetToken { uid: "ann".into(), token: "t".into(), device_flag, device_level: 1 };
+        let token =
+            ApiRequest::SetToken(SetToken { uid: "ann".into(), token: "t".into(), device_flag, device_level: 1 });
         assert_eq!(n.call(token), ApiResponse::Done);
     }
     let login = |n: &mut Node, conn: u64, device_flag| {
@@ -638,7 +639,7 @@ fn ban_keeps_tokens_and_full_sign_out_revokes_them() {
     assert_eq!(logins(&mut n, 11), [ReasonCode::BAN; 4]);
     n.set_flags("ann", 1, ChannelFlags::default());
     assert_eq!(logins(&mut n, 21), [ReasonCode::SUCCESS; 4]);
-    assert_eq!(n.call(ApiRequest::QuitDevices { uid: "ann".into(), flags: (0..=255).collect() }), ApiResponse::Done);
+    assert_eq!(n.call(QuitDevices { uid: "ann".into(), flags: (0..=255).collect() }), ApiResponse::Done);
     assert_eq!(kicked(&mut n, 21), 4);
     assert_eq!(logins(&mut n, 31), [ReasonCode::AUTH_FAIL; 4]);
 }

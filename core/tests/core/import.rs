@@ -3,7 +3,7 @@
 use crate::support::{Node, SECOND, START_WALL_MS, config};
 use std::ops::RangeInclusive;
 use wukong_core::api::hooks::{HookItem, HookPayload, HookResult};
-use wukong_core::api::{ApiRequest, ApiResponse, ChannelLocator};
+use wukong_core::api::{ApiRequest, ApiResponse, ChannelLocator, FindMessages, Import, SetChannel};
 use wukong_core::config::{FeedConfig, HookConfig};
 use wukong_core::error::Refusal;
 use wukong_core::ids::{ChannelKey, FeedKind, Receiver, channel};
@@ -24,20 +24,20 @@ fn old_record(seq: u64) -> Record {
 }
 
 fn import_request(seqs: RangeInclusive<u64>) -> ApiRequest {
-    ApiRequest::Import { channel: person_channel(), messages: seqs.map(old_record).collect() }
+    ApiRequest::Import(Import { channel: person_channel(), messages: seqs.map(old_record).collect() })
 }
 
 /// Returns the imported records, looked up by message id. Clears `epoch` and `extras`, so that the records can be
 /// compared with the results of `old_record`.
 fn stored_records(n: &mut Node) -> Vec<Record> {
     let locator = ChannelLocator { channel_id: person_channel().id, channel_type: 1, ..ChannelLocator::default() };
-    let find = ApiRequest::FindMessages {
+    let find = ApiRequest::FindMessages(FindMessages {
         locator,
         seqs: vec![],
         ids: (7_000..8_000).collect(),
         client_msg_nos: vec![],
         from_uid: "".into(),
-    };
+    });
     let ApiResponse::Messages(page) = n.call(find) else { panic!("expected a Messages response") };
     page.messages.into_iter().map(|r| Record { epoch: Default::default(), extras: None, ..r }).collect()
 }
@@ -49,10 +49,7 @@ fn is_invalid(response: &ApiResponse) -> bool {
 #[test]
 fn import_preserves_records_and_channel_ban() {
     let mut n = Node::new(config(2));
-    n.call(ApiRequest::SetChannel {
-        channel: person_channel(),
-        flags: ChannelFlags { ban: true, ..ChannelFlags::default() },
-    });
+    n.call(SetChannel { channel: person_channel(), flags: ChannelFlags { ban: true, ..ChannelFlags::default() } });
     assert_eq!(n.call(import_request(1..=500)), ApiResponse::Done);
     let mut n = n.crash_and_restart();
     assert_eq!(stored_records(&mut n), (1..=500).map(old_record).collect::<Vec<_>>());
@@ -70,11 +67,15 @@ fn repeated_import_is_rejected_and_resend_matches_imported_message() {
     for seqs in [3..=4, 5..=6] {
         assert_eq!(n.call_on_shard(0, import_request(seqs)), None, "an import must not complete before it is durable");
     }
-    // The first three ranges repeat earlier imports, and the last one leaves a gap after seq 6.
+    // The seqs up to 6 repeat earlier imports, and 8 leaves a gap. Each import goes to a copy of the node, because the
+    // messages that follow a rejected one wait until the earlier messages are durable.
+    for seq in [1, 2, 3, 4, 5, 6, 8] {
+        assert!(is_invalid(&n.clone().call(import_request(seq..=seq))), "seq {seq}");
+    }
+    n.release_writes();
     for seqs in [1..=2, 3..=4, 5..=6, 8..=9] {
         assert!(is_invalid(&n.call(import_request(seqs))));
     }
-    n.release_writes();
     assert_eq!(stored_records(&mut n), (1..=6).map(old_record).collect::<Vec<_>>());
     for mut n in [n.clone(), n.crash_and_restart()] {
         n.log_in(0, 1, "ann");
@@ -94,9 +95,7 @@ fn one_invalid_message_rejects_whole_import() {
         Record { flags: Flags::NO_PERSIST, ..old_record(2) },
         Record { payload: vec![0; limits::PAYLOAD_MAX + 1].into(), ..old_record(2) },
     ] {
-        assert!(is_invalid(
-            &n.call(ApiRequest::Import { channel: person_channel(), messages: vec![old_record(1), invalid] })
-        ));
+        assert!(is_invalid(&n.call(Import { channel: person_channel(), messages: vec![old_record(1), invalid] })));
     }
     assert!(is_invalid(&n.call(import_request(1..=501))));
     assert_eq!(stored_records(&mut n), []);

@@ -5,7 +5,8 @@
 use crate::support::{Node, SECOND, config};
 use std::time::Duration;
 use wukong_core::api::hooks::HookResult;
-use wukong_core::api::{ApiRequest, ApiResponse};
+use wukong_core::api::{ApiResponse, QuitDevices};
+use wukong_core::channel::limits::INTERCEPT_PER_CHANNEL_MAX;
 use wukong_core::config::{ChannelTypes, HookConfig, Interceptor};
 use wukong_core::ids::Receiver;
 use wukong_core::{CloseReason, Input, ShardConfig, limits};
@@ -44,7 +45,12 @@ fn count_successful_acks(n: &mut Node, conn: u64) -> usize {
 fn burst_saturates_neither_interceptor_nor_channel() {
     let mut n = intercepted_node();
     n.connect(0, 3, "ann", "other");
-    (0..1_000).for_each(|i| n.send(1 + 2 * (i % 2), "bob", &format!("{i}"), "x"));
+    let send = |n: &mut Node, i: usize| n.send(1 + 2 * (i as u64 % 2), "bob", &format!("{i}"), "x");
+    (0..=INTERCEPT_PER_CHANNEL_MAX).for_each(|i| send(&mut n, i));
+    let early_acks = [n.take_acks(1), n.take_acks(3)].concat();
+    assert!(matches!(early_acks[..], [(ReasonCode::RATE_LIMIT, ..)]), "only the SEND over the limit is rejected");
+    // The SENDs that follow a rejected one wait at the sender's shard until the earlier ones have their acks.
+    (INTERCEPT_PER_CHANNEL_MAX + 1..1_000).for_each(|i| send(&mut n, i));
     assert_eq!(n.hook_calls.len(), limits::INTERCEPT_CONCURRENCY);
     n.send(2, "ann", "b", "x");
     complete_newest_hook_call(&mut n, HookResult::Allowed(None));
@@ -52,7 +58,7 @@ fn burst_saturates_neither_interceptor_nor_channel() {
     while !n.hook_calls.is_empty() {
         complete_newest_hook_call(&mut n, HookResult::Allowed(None));
     }
-    assert_eq!(count_successful_acks(&mut n, 1) + count_successful_acks(&mut n, 3), limits::INTERCEPT_PER_CHANNEL_MAX);
+    assert_eq!(count_successful_acks(&mut n, 1) + count_successful_acks(&mut n, 3), 999);
 }
 
 #[test]
@@ -83,7 +89,7 @@ fn sign_out_during_token_check_rejects_login() {
     let hooks = HookConfig { token_check: Some(Duration::from_secs(3)), ..HookConfig::default() };
     let mut n = Node::new(ShardConfig { hooks, ..config(1) });
     n.connect(0, 1, "ann", "phone");
-    assert_eq!(n.call(ApiRequest::QuitDevices { uid: "ann".into(), flags: vec![0, 1, 2] }), ApiResponse::Done);
+    assert_eq!(n.call(QuitDevices { uid: "ann".into(), flags: vec![0, 1, 2] }), ApiResponse::Done);
     complete_newest_hook_call(&mut n, HookResult::LoggedIn { level: 1 });
     assert_eq!((n.take_frames(1), n.closed.get(&1)), (Vec::new(), Some(&CloseReason::ConnectUnavailable)));
 }

@@ -5,8 +5,8 @@ use crate::support::{Node, SECOND, config};
 use bytes::Bytes;
 use wukong_core::CloseReason;
 use wukong_core::Transport::{self, Tcp, WebSocket};
-use wukong_core::api::{ApiRequest, ApiResponse};
-use wukong_core::limits;
+use wukong_core::api::{ApiRequest, ApiResponse, SetToken};
+use wukong_core::config::limits::REFUSED_CLOSE_DELAY;
 use wukong_proto::jsonrpc::{Reply, ReplyBody, parse_reply};
 use wukong_proto::{Frame, ReasonCode};
 
@@ -151,7 +151,7 @@ fn refused_connect_returns_error_with_reason_code() {
         assert_eq!(take_texts(&mut n, conn), [text]);
         assert_eq!(n.closed.get(&conn), None, "the close must be delayed so that the client can disconnect first");
         send_text(&mut n, conn, &connect_json("json"));
-        n.advance(limits::REFUSED_CLOSE_DELAY.as_nanos() as u64);
+        n.advance(REFUSED_CLOSE_DELAY.as_nanos() as u64);
         assert_eq!((take_texts(&mut n, conn).len(), n.closed.get(&conn)), (0, Some(&CloseReason::ConnectRefused)));
     }
 }
@@ -253,7 +253,8 @@ fn ignored_documents_get_no_reply() {
 #[test]
 fn kick_sends_disconnect_notification_then_closes() {
     let mut n = Node::new(config(1));
-    let token = ApiRequest::SetToken { uid: "json".into(), token: "t".into(), device_flag: 0, device_level: 1 };
+    let token =
+        ApiRequest::SetToken(SetToken { uid: "json".into(), token: "t".into(), device_flag: 0, device_level: 1 });
     log_in(&mut n, 1, "json", WebSocket);
     assert!(matches!(n.call(token), ApiResponse::Done));
     assert_eq!(

@@ -8,7 +8,8 @@
 use crate::erasure::delete;
 use crate::support::*;
 use wukong_core::api::retention::Selection;
-use wukong_core::api::{ApiRequest, ApiResponse, ListChange};
+use wukong_core::api::{ApiResponse, ChangeList, ListChange};
+use wukong_core::conn::limits::{CATCH_UP_ATTEMPTS_MAX, LAGGING_TIMEOUT};
 use wukong_core::ids::ChannelKey;
 use wukong_core::store::lists::ListKind;
 use wukong_core::{CloseReason, ShardConfig, limits};
@@ -177,7 +178,7 @@ fn client_missing_too_many_messages_is_closed() {
     send_messages(&mut n, "bob", last + 1..=last + missed_max + 20);
     assert_eq!(n.take_frames(BOB), []);
     assert!(!n.closed.contains_key(&BOB), "a client that may still be reading must stay open");
-    n.advance(limits::LAGGING_TIMEOUT.as_nanos() as u64);
+    n.advance(LAGGING_TIMEOUT.as_nanos() as u64);
     send_messages(&mut n, "bob", last + missed_max + 21..=last + missed_max + 21);
     assert!(is_closed_for_lagging(&mut n));
     assert_eq!((n.counter("lagging_too_many_messages"), lagging_count(&n)), (1, 0));
@@ -193,10 +194,10 @@ fn client_missing_too_many_channels_is_closed() {
     for i in 0..=MISSED_MAX {
         let channel = ChannelKey { id: format!("g{i}").as_str().into(), kind: 2 };
         let change = ListChange::Add(vec!["alice".into(), "bob".into()]);
-        assert_eq!(n.call(ApiRequest::ChangeList { channel, list: ListKind::Members, change }), ApiResponse::Done);
+        assert_eq!(n.call(ChangeList { channel, list: ListKind::Members, change }), ApiResponse::Done);
     }
     make_bob_lag(&mut n);
-    n.advance(limits::LAGGING_TIMEOUT.as_nanos() as u64);
+    n.advance(LAGGING_TIMEOUT.as_nanos() as u64);
     for i in 0..=MISSED_MAX {
         assert!(n.take_frames(BOB).is_empty(), "before channel {i}");
         n.send_bytes(ALICE, &group_send(&format!("g{i}"), &format!("hello {i}")));
@@ -213,7 +214,7 @@ fn client_is_closed_when_catch_up_reads_keep_failing() {
     send_messages(&mut n, "bob", last + 1..=last + 1);
     n.hold_loads = true;
     n.drain_socket(BOB);
-    for _ in 0..limits::CATCH_UP_ATTEMPTS_MAX {
+    for _ in 0..CATCH_UP_ATTEMPTS_MAX {
         assert!(!n.closed.contains_key(&BOB), "the read must be retried before the client is closed");
         n.fail_loads();
         n.advance(limits::READ_RETRY_INTERVAL.as_nanos() as u64);

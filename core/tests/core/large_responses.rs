@@ -2,7 +2,8 @@
 
 use crate::support::{Node, SECOND, config};
 use wukong_core::api::{
-    ApiRequest, ApiResponse, ChannelLocator, Conversation, ConversationSync, EventRequest, ListChange, SendRequest,
+    ApiRequest, ApiResponse, ChangeList, ChannelLocator, CommandAck, CommandPage, CommandSync, Conversation,
+    ConversationSync, EventRequest, FindMessages, ListChange, SendRequest, SyncByChannels,
 };
 use wukong_core::ids::ChannelKey;
 use wukong_core::limits;
@@ -22,7 +23,7 @@ fn node_with_groups(count: usize) -> Node {
     for i in 0..count {
         let (channel, change) =
             (ChannelKey { id: group_id(i).as_str().into(), kind: GROUP }, ListChange::Add(vec!["bob".into()]));
-        assert_eq!(n.call(ApiRequest::ChangeList { channel, list: ListKind::Members, change }), ApiResponse::Done);
+        assert_eq!(n.call(ChangeList { channel, list: ListKind::Members, change }), ApiResponse::Done);
     }
     n
 }
@@ -40,7 +41,7 @@ fn sync_request(template: ConversationSync) -> ApiRequest {
 }
 
 fn sync_conversations(n: &mut Node, request: ApiRequest) -> Vec<Conversation> {
-    assert!(request.bytes_max() >= limits::CONVERSATION_NEWEST_BYTES);
+    assert!(request.properties().bytes_max >= limits::CONVERSATION_NEWEST_BYTES);
     match n.call(request) {
         ApiResponse::Conversations(list) => list,
         other => panic!("{other:?}"),
@@ -49,7 +50,7 @@ fn sync_conversations(n: &mut Node, request: ApiRequest) -> Vec<Conversation> {
 
 fn sync_by_channels_request(count: usize) -> ApiRequest {
     let channels = (0..count).map(|i| (group_id(i).as_str().into(), GROUP)).collect();
-    ApiRequest::SyncByChannels { uid: "bob".into(), channels, msg_count: 10 }
+    ApiRequest::SyncByChannels(SyncByChannels { uid: "bob".into(), channels, msg_count: 10 })
 }
 
 #[test]
@@ -159,13 +160,13 @@ fn message_lookup_returns_messages_up_to_byte_limit() {
         ChannelLocator { channel_id: group_id(0).as_str().into(), channel_type: GROUP, ..ChannelLocator::default() };
     let (mut seqs, mut calls): (Vec<u64>, _) = ((1..=count).rev().collect(), 0);
     while !seqs.is_empty() {
-        let request = ApiRequest::FindMessages {
+        let request = ApiRequest::FindMessages(FindMessages {
             locator: at.clone(),
             seqs: seqs.clone(),
             ids: vec![],
             client_msg_nos: vec![],
             from_uid: "".into(),
-        };
+        });
         let ApiResponse::Messages(page) = n.call(request) else { panic!("expected a Messages response") };
         let seqs_returned: Vec<u64> = page.messages.iter().map(|r| r.seq).collect();
         assert_eq!(seqs_returned, seqs[..seqs_returned.len()], "messages must be returned in request order");
@@ -197,14 +198,15 @@ fn large_commands_keep_their_order() {
     }
     let mut delivered = Vec::new();
     loop {
-        let ApiResponse::Commands(commands, _) = n.call(ApiRequest::CommandSync { uid: "bob".into(), limit: 0 }) else {
+        let ApiResponse::Commands(CommandPage { commands, .. }) = n.call(CommandSync { uid: "bob".into(), limit: 0 })
+        else {
             panic!("expected a Commands response")
         };
         if commands.is_empty() {
             break;
         }
         delivered.extend(commands.into_iter().map(|(c, r)| (c.id.to_string(), r.payload.len())));
-        assert_eq!(n.call(ApiRequest::CommandAck { uid: "bob".into() }), ApiResponse::Done);
+        assert_eq!(n.call(CommandAck { uid: "bob".into() }), ApiResponse::Done);
     }
     assert_eq!(delivered, sent.map(|(group, bytes)| (format!("{}____cmd", group_id(group)), bytes)));
 }

@@ -1,7 +1,7 @@
 //! Tests resource limits (connections per address, low disk space, the write queue) and the idle timeout.
 
 use crate::support::*;
-use wukong_core::api::{ApiRequest, ApiResponse, SendRequest};
+use wukong_core::api::{ApiRequest, ApiResponse, SendRequest, SetChannel, SetToken, SystemUids};
 use wukong_core::config::AddressLimits;
 use wukong_core::error::{Refusal, StoreFault};
 use wukong_core::ids::ChannelKey;
@@ -119,7 +119,8 @@ fn full_disk_rejects_writes_and_serves_reads() {
     n.send(1, "bob", "first", "one");
     assert_eq!(n.take_acks(1).iter().map(|a| (a.0, a.1)).collect::<Vec<_>>(), [(ReasonCode::SUCCESS, 1)]);
     assert_eq!(n.history("ann", "bob"), [(1, "one".to_owned())]);
-    let token = || ApiRequest::SetToken { uid: "ann".into(), token: "t".into(), device_flag: 1, device_level: 1 };
+    let token =
+        || ApiRequest::SetToken(SetToken { uid: "ann".into(), token: "t".into(), device_flag: 1, device_level: 1 });
     assert_eq!(n.call(token()), ApiResponse::Refused(Refusal::Store(StoreFault::Full)));
     n.log_in(0, 3, "dan");
     assert_eq!(n.counter("space_refusals"), 4);
@@ -164,9 +165,14 @@ fn write_queue_is_bounded_during_disk_stall() {
     let payload = bytes::Bytes::from(vec![b'x'; limits::PAYLOAD_MAX]);
     let shard = n.shard_for_key("g");
     let groups: Vec<String> = (0..50).map(|i| n.uid_on_shard(shard, &format!("g{i}-"))).collect();
-    let send = |n: &mut Node, group: &str, payload: &bytes::Bytes| {
+    // Each message has another sender. After a rejection, the next message of the same sender would wait in its send
+    // window, and would not reach the write queue.
+    let mut senders = 0..;
+    let mut send = |n: &mut Node, group: &str, payload: &bytes::Bytes| {
+        let from_uid = format!("u{}", senders.next().unwrap()).into();
         let (channel_id, payload) = (group.into(), payload.clone());
-        let request = SendRequest { channel_id, channel_type: 4, payload, wait: true, ..SendRequest::default() };
+        let request =
+            SendRequest { from_uid, channel_id, channel_type: 4, payload, wait: true, ..SendRequest::default() };
         n.call_on_shard(shard, ApiRequest::Send(request.into()))
     };
     let reason = |response| match response {
@@ -176,7 +182,7 @@ fn write_queue_is_bounded_during_disk_stall() {
     };
     for group in &groups {
         let channel = ChannelKey { id: group.as_str().into(), kind: 4 };
-        assert_eq!(n.call(ApiRequest::SetChannel { channel, flags: ChannelFlags::default() }), ApiResponse::Done);
+        assert_eq!(n.call(SetChannel { channel, flags: ChannelFlags::default() }), ApiResponse::Done);
         assert_eq!(reason(send(&mut n, group, &"hi".into())), Some(ReasonCode::SUCCESS));
     }
     n.hold_writes = true;
@@ -196,12 +202,46 @@ fn write_queue_is_bounded_during_disk_stall() {
     assert!(n.counter("disk_refusals") > 100);
     // Other writes are rejected too. Reads still succeed.
     let flags = ChannelFlags::default();
-    let change = ApiRequest::SetChannel { channel: ChannelKey { id: groups[0].as_str().into(), kind: 4 }, flags };
+    let change =
+        ApiRequest::SetChannel(SetChannel { channel: ChannelKey { id: groups[0].as_str().into(), kind: 4 }, flags });
     assert_eq!(n.call(change), ApiResponse::Refused(Refusal::Reason(ReasonCode::RATE_LIMIT)));
-    assert!(matches!(n.call(ApiRequest::SystemUids), ApiResponse::Uids(_)));
+    assert!(matches!(n.call(SystemUids), ApiResponse::Uids(_)));
     n.release_writes();
     let sent = core::mem::take(&mut n.responses);
     assert_eq!(sent.len(), accepted_bytes / payload.len(), "every accepted send must complete");
     assert!(sent.into_iter().all(|a| reason(Some(a)) == Some(ReasonCode::SUCCESS)));
     assert_eq!(reason(send(&mut n, &groups[0], &payload)), Some(ReasonCode::SUCCESS));
+}
+
+/// A SEND that follows a `RateLimit` rejection waits for the sender's earlier SENDs. If they are slow, it must be
+/// rejected early, because a second wait in the channel's queue could end in a timeout (INV-50).
+#[test]
+fn send_after_rate_limit_is_rejected_if_earlier_sends_are_slow() {
+    let mut config = config(1);
+    config.user_limits.messages = 0;
+    let mut n = Node::new(config);
+    let reasons = |n: &mut Node| n.take_acks(1).iter().map(|ack| ack.0).collect::<Vec<_>>();
+    n.log_in(0, 1, "ann");
+    (2..8).for_each(|conn| n.connect(0, conn, "bob", &format!("dev{conn}")));
+    n.send(1, "bob", "", "first");
+    assert_eq!(reasons(&mut n), [ReasonCode::SUCCESS]);
+
+    n.hold_writes = true;
+    n.send(1, "bob", "", "slow");
+    // Bob fills the channel's queue.
+    let flood = send_frame("ann", "", "x").repeat(limits::CHANNEL_QUEUE_MAX / 2);
+    (2..8).for_each(|conn| n.send_bytes(conn, &flood));
+    n.send(1, "bob", "", "rejected");
+    assert_eq!(reasons(&mut n), [ReasonCode::RATE_LIMIT]);
+    n.send(1, "bob", "", "waiting");
+    n.advance(SECOND / 10);
+    assert!(reasons(&mut n).is_empty(), "the SEND must wait briefly for the next attempt");
+    n.advance(SECOND);
+    assert_eq!(reasons(&mut n), [ReasonCode::RATE_LIMIT]);
+
+    n.release_writes();
+    n.advance(SECOND);
+    assert_eq!(reasons(&mut n), [ReasonCode::SUCCESS]);
+    n.send(1, "bob", "", "later");
+    assert_eq!(reasons(&mut n), [ReasonCode::SUCCESS]);
 }

@@ -3,8 +3,10 @@
 
 use crate::support::*;
 use core::time::Duration;
-use wukong_core::api::{ApiRequest, ApiResponse};
+use wukong_core::api::{ApiRequest, ApiResponse, OnlineStatus, QuitDevices, SetToken};
 use wukong_core::config::AddressLimits;
+use wukong_core::config::limits::OVERLAY_ROWS_MAX;
+use wukong_core::conn::limits::{FAILED_LOGIN_DELAY_MAX, MANAGER_GUESS_INTERVAL};
 use wukong_core::{CloseReason, ShardConfig, limits};
 use wukong_proto::{Frame, ReasonCode, Text};
 
@@ -14,7 +16,7 @@ fn node_with_token_auth(manager: Option<&str>) -> Node {
 
 fn set_token(n: &mut Node, uid: &str, flag: u8, token: &str, level: u8) {
     let (uid, token) = (Text::from(uid), Text::from(token));
-    let request = ApiRequest::SetToken { uid, token, device_flag: flag, device_level: level };
+    let request = ApiRequest::SetToken(SetToken { uid, token, device_flag: flag, device_level: level });
     assert_eq!(n.call(request), ApiResponse::Done);
 }
 
@@ -71,7 +73,7 @@ fn manager_token_is_not_checked_after_too_many_wrong_guesses() {
     n.open_from(0, 23, "203.0.113.9:9");
     n.send_bytes(23, &connect_frame("____manager", "dev", "secret"));
     assert_eq!(take_connack(&mut n, 23), ACCEPTED, "other addresses must not be affected");
-    n.advance(limits::MANAGER_GUESS_INTERVAL.as_secs() * SECOND);
+    n.advance(MANAGER_GUESS_INTERVAL.as_secs() * SECOND);
     assert_eq!(try_log_in(&mut n, 24, "____manager", "secret"), ACCEPTED);
 }
 
@@ -94,7 +96,7 @@ fn visitor_login_requires_token_once_registered() {
     assert_eq!(try_log_in(&mut n, 5, "v3___vstr", ""), REJECTED);
     assert_eq!(try_log_in(&mut n, 6, "v3___vstr", "right"), REJECTED);
     // A visitor who was signed out cannot log in again.
-    assert_eq!(n.call(ApiRequest::QuitDevices { uid: "v2___vstr".into(), flags: vec![0, 1, 2] }), ApiResponse::Done);
+    assert_eq!(n.call(QuitDevices { uid: "v2___vstr".into(), flags: vec![0, 1, 2] }), ApiResponse::Done);
     assert_eq!(try_log_in(&mut n, 7, "v2___vstr", "right"), REJECTED);
     assert_eq!(try_log_in(&mut n, 8, "v2___vstr", ""), REJECTED);
     // Tokens are not checked if `token_auth` is off.
@@ -108,7 +110,7 @@ fn visitor_login_requires_token_once_registered() {
 fn failed_logins_do_not_fill_queue_of_targeted_user() {
     // The row that stores the token is cached in the first iteration. In the second, the row cache (the overlay) has
     // size 0, so the row is read from disk.
-    for overlay_rows_max in [limits::OVERLAY_ROWS_MAX, 0] {
+    for overlay_rows_max in [OVERLAY_ROWS_MAX, 0] {
         let mut n = Node::new(ShardConfig { token_auth: true, overlay_rows_max, ..config(1) });
         set_token(&mut n, "ann", 0, "right", 0);
         assert_eq!(try_log_in(&mut n, 1, "ann", "right"), ACCEPTED);
@@ -174,10 +176,7 @@ fn failed_logins_are_delayed_per_address_and_valid_ones_are_not() {
     n.close(16);
     n.advance(20 * SECOND);
     assert_eq!(try_log_in(&mut n, 17, "ann", "wrong"), REJECTED);
-    assert!(
-        limits::FAILED_LOGIN_DELAY_MAX < Duration::from_secs(5),
-        "the delay must be shorter than the clients' 5 s timeout"
-    );
+    assert!(FAILED_LOGIN_DELAY_MAX < Duration::from_secs(5), "the delay must be shorter than the clients' 5 s timeout");
 }
 
 /// A token changes while the shard is still reading the user's rows from disk to check a login. The new token must
@@ -195,7 +194,8 @@ fn token_change_or_close_during_login_check_takes_effect() {
     }
     n.close(3);
     let login_loads = n.loads.len();
-    let request = ApiRequest::SetToken { uid: "ann".into(), token: "new".into(), device_flag: 0, device_level: 1 };
+    let request =
+        ApiRequest::SetToken(SetToken { uid: "ann".into(), token: "new".into(), device_flag: 0, device_level: 1 });
     assert_eq!(n.call_on_shard(0, request), None);
     // Complete the loads (disk reads) of the token change before the loads of the logins.
     while n.loads.len() > login_loads {
@@ -205,7 +205,7 @@ fn token_change_or_close_during_login_check_takes_effect() {
     n.hold_loads = false;
     n.run_until_idle();
     assert_eq!((take_connack(&mut n, 1), take_connack(&mut n, 2)), (REJECTED, ACCEPTED));
-    let online = n.call(ApiRequest::OnlineStatus { uids: vec!["ann".into()] });
+    let online = n.call(OnlineStatus { uids: vec!["ann".into()] });
     let ApiResponse::Online(devices) = online else { panic!("{online:?}") };
     assert_eq!(devices.len(), 1, "a connection that closed during its login check must not be online");
 }
@@ -283,11 +283,4 @@ fn online_after_abandoned_login(config: ShardConfig) -> usize {
 #[test]
 fn client_disconnecting_during_login_is_not_online() {
     assert_eq!(online_after_abandoned_login(config(1)), 0);
-}
-
-#[cfg(feature = "mutants")]
-#[test]
-fn login_after_close_mutant_is_detected() {
-    let mutant = Some(wukong_core::mutants::Mutant::LoginCompletesAfterClose);
-    assert_eq!(online_after_abandoned_login(ShardConfig { mutant, ..config(1) }), 1);
 }

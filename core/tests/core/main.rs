@@ -1,7 +1,6 @@
 //! Integration tests of the sans-IO core. Shards run in memory, and each test controls the time, the disk and the
 //! network.
 
-mod chaos;
 mod chat;
 mod client_quirks;
 mod clock_jumps;
@@ -23,6 +22,7 @@ mod limits;
 mod logins;
 mod many_conversations;
 mod noisy_neighbor;
+mod pools;
 mod restart_redelivery;
 mod shard_link;
 mod stream_audience;

@@ -4,7 +4,10 @@
 
 use crate::support::{Node, SECOND, START_WALL_MS, config};
 use std::collections::BTreeSet;
-use wukong_core::api::{ApiRequest, ApiResponse, Conversation, ConversationSync, CursorMove, ListChange, SendRequest};
+use wukong_core::api::{
+    ApiRequest, ApiResponse, ChangeList, ChangeSystemUids, CommandAck, CommandPage, CommandSync, Conversation,
+    ConversationChannels, ConversationSync, CursorMove, ListChange, MoveCursor, SendRequest, SystemUids,
+};
 use wukong_core::error::Refusal;
 use wukong_core::ids::{CallId, ChannelKey};
 use wukong_core::page_sizes::PageSizes;
@@ -27,7 +30,7 @@ fn small_page_config(shards: u8, conversations_max: u32, rows: u32) -> ShardConf
 
 fn add_bob_to_group(n: &mut Node, group: &str) {
     let (channel, change) = (ChannelKey { id: group.into(), kind: GROUP }, ListChange::Add(vec!["bob".into()]));
-    assert_eq!(n.call(ApiRequest::ChangeList { channel, list: ListKind::Members, change }), ApiResponse::Done);
+    assert_eq!(n.call(ChangeList { channel, list: ListKind::Members, change }), ApiResponse::Done);
 }
 
 fn send(n: &mut Node, group: &str, template: SendRequest) {
@@ -48,7 +51,7 @@ fn node_with_groups(config: ShardConfig, count: usize) -> Node {
 }
 
 fn sync_conversations(n: &mut Node, query: ConversationSync) -> Vec<Conversation> {
-    match n.call(ApiRequest::ConversationSync(ConversationSync { uid: "bob".into(), ..query })) {
+    match n.call(ConversationSync { uid: "bob".into(), ..query }) {
         ApiResponse::Conversations(list) => list,
         other => panic!("{other:?}"),
     }
@@ -63,15 +66,17 @@ fn channel_ids(list: &[Conversation]) -> Vec<String> {
 }
 
 fn conversation_channels(n: &mut Node) -> Vec<String> {
-    match n.call(ApiRequest::ConversationChannels { uid: "bob".into() }) {
+    match n.call(ConversationChannels { uid: "bob".into() }) {
         ApiResponse::Channels(list) => list.iter().map(|c| c.id.to_string()).collect(),
         other => panic!("{other:?}"),
     }
 }
 
 fn sync_commands(n: &mut Node, limit: u32) -> Vec<(String, u64)> {
-    match n.call(ApiRequest::CommandSync { uid: "bob".into(), limit }) {
-        ApiResponse::Commands(list, _) => list.into_iter().map(|(c, r)| (c.id.to_string(), r.seq)).collect(),
+    match n.call(CommandSync { uid: "bob".into(), limit }) {
+        ApiResponse::Commands(CommandPage { commands: list, .. }) => {
+            list.into_iter().map(|(c, r)| (c.id.to_string(), r.seq)).collect()
+        }
         other => panic!("{other:?}"),
     }
 }
@@ -116,12 +121,12 @@ fn filtered_conversations_do_not_count_toward_limit() {
     let mut n = node_with_groups(small_page_config(2, 4, 3), 11);
     // Delete Bob's conversation for group 9. Then send two messages to group 8 and one to group 2, and let these three
     // expire.
-    let delete = ApiRequest::MoveCursor {
+    let delete = ApiRequest::MoveCursor(MoveCursor {
         uid: "bob".into(),
         channel_id: group_id(9).as_str().into(),
         channel_type: GROUP,
         to: CursorMove::Delete,
-    };
+    });
     assert_eq!(n.call(delete), ApiResponse::Done);
     let expiring = SendRequest { expire: 1, ..SendRequest::default() };
     send(&mut n, &group_id(8), expiring.clone());
@@ -143,12 +148,12 @@ fn filtered_conversations_do_not_count_toward_limit() {
     );
     let unread = ConversationSync { only_unread: true, ..default_query() };
     assert_eq!(channel_ids(&sync_conversations(&mut n, unread.clone())), expected);
-    let mark_read = ApiRequest::MoveCursor {
+    let mark_read = ApiRequest::MoveCursor(MoveCursor {
         uid: "bob".into(),
         channel_id: group_id(7).as_str().into(),
         channel_type: GROUP,
         to: CursorMove::Clear,
-    };
+    });
     assert_eq!(n.call(mark_read), ApiResponse::Done);
     assert_eq!(channel_ids(&sync_conversations(&mut n, unread)), [10, 8, 6, 5].map(group_id));
 }
@@ -178,13 +183,13 @@ fn conversation_sync_activates_no_channels() {
     let n = node_with_groups(small_page_config(1, 3, 4), 40);
     let mut n = n.crash_and_restart();
     n.idle_for_secs(80);
-    let activations = |n: &Node| n.shards[0].as_ref().unwrap().view().counters().channels_activated;
-    let (before, loads) = (activations(&n), n.shards[0].as_ref().unwrap().view().counters().loads);
+    let activations = |n: &Node| n.shards[0].as_ref().unwrap().view().counters().channel.channels_activated;
+    let (before, loads) = (activations(&n), n.shards[0].as_ref().unwrap().view().counters().store.loads);
     assert_eq!(channel_ids(&sync_conversations(&mut n, default_query())), [39, 38, 37].map(group_id));
     assert_eq!(activations(&n), before, "quiesced channels must be read without activation");
     // Each page lists four of Bob's 40 channels, and these channels are read together. The number of loads (disk reads)
     // therefore grows with the number of pages, not with the number of channels.
-    let loads = n.shards[0].as_ref().unwrap().view().counters().loads - loads;
+    let loads = n.shards[0].as_ref().unwrap().view().counters().store.loads - loads;
     assert!(loads <= 3 * 10 + 3, "{loads} loads for ten pages");
 }
 
@@ -195,7 +200,7 @@ fn unreadable_channel_fails_conversation_sync() {
     let old = ChannelKey { id: group_id(0).as_str().into(), kind: GROUP };
     let slot = wukong_core::ids::slot_of(&old.id, n.config.slots);
     n.unreadable_prefix = Some((wukong_core::store::Family::Raft, wukong_core::store::keys::head(slot, &old).to_vec()));
-    let response = n.call(ApiRequest::ConversationSync(ConversationSync { uid: "bob".into(), ..default_query() }));
+    let response = n.call(ConversationSync { uid: "bob".into(), ..default_query() });
     assert!(matches!(response, ApiResponse::Refused(_)), "{response:?}");
 }
 
@@ -221,7 +226,7 @@ fn command_sync_returns_oldest_first_across_channels() {
                 "commands must be returned until they are acknowledged"
             );
             assert_eq!(sync_commands(&mut n, 3), expected_commands(chunk));
-            assert_eq!(n.call(ApiRequest::CommandAck { uid: "bob".into() }), ApiResponse::Done);
+            assert_eq!(n.call(CommandAck { uid: "bob".into() }), ApiResponse::Done);
         }
         assert_eq!(sync_commands(&mut n, 0), []);
     }
@@ -255,15 +260,17 @@ fn node_with_overtaken_call(request: ApiRequest) -> Node {
 
 #[test]
 fn overtaken_command_sync_responds_but_records_nothing() {
-    let mut n = node_with_overtaken_call(ApiRequest::CommandSync { uid: "bob".into(), limit: 0 });
-    assert!(matches!(n.responses.pop(), Some(ApiResponse::Commands(all, _)) if all.len() == 3));
-    assert_eq!(n.call(ApiRequest::CommandAck { uid: "bob".into() }), ApiResponse::Done);
+    let mut n = node_with_overtaken_call(ApiRequest::CommandSync(CommandSync { uid: "bob".into(), limit: 0 }));
+    assert!(
+        matches!(n.responses.pop(), Some(ApiResponse::Commands(CommandPage { commands: all, .. })) if all.len() == 3)
+    );
+    assert_eq!(n.call(CommandAck { uid: "bob".into() }), ApiResponse::Done);
     assert_eq!(command_seqs(&mut n, 0), [2, 3]);
 }
 
 #[test]
 fn command_ack_does_not_apply_to_later_sync() {
-    let mut n = node_with_overtaken_call(ApiRequest::CommandAck { uid: "bob".into() });
+    let mut n = node_with_overtaken_call(ApiRequest::CommandAck(CommandAck { uid: "bob".into() }));
     assert_eq!(n.responses.pop(), Some(ApiResponse::Refused(Refusal::Busy)));
     assert_eq!(command_seqs(&mut n, 0), [1, 2, 3]);
 }
@@ -272,8 +279,8 @@ fn command_ack_does_not_apply_to_later_sync() {
 fn system_uids_are_read_across_all_pages() {
     let mut n = Node::new(small_page_config(2, 4, 3));
     let uids: Vec<wukong_proto::Text> = (0..10).map(|i| format!("helper{i}").as_str().into()).collect();
-    assert_eq!(n.call(ApiRequest::ChangeSystemUids { uids: uids.clone(), add: true }), ApiResponse::Done);
-    assert_eq!(n.call(ApiRequest::SystemUids), ApiResponse::Uids(uids.clone()));
+    assert_eq!(n.call(ChangeSystemUids { uids: uids.clone(), add: true }), ApiResponse::Done);
+    assert_eq!(n.call(SystemUids), ApiResponse::Uids(uids.clone()));
     let mut n = n.crash_and_restart();
-    assert_eq!(n.call(ApiRequest::SystemUids), ApiResponse::Uids(uids));
+    assert_eq!(n.call(SystemUids), ApiResponse::Uids(uids));
 }

@@ -2,11 +2,12 @@
 //! *throttled* instead of rejected: the server pauses reading from the user's connection. Other users are not affected.
 
 use crate::support::*;
-use wukong_core::api::{ApiRequest, ApiResponse, ListChange};
+use wukong_core::api::{ApiResponse, ChangeList, ChangeSystemUids, ListChange};
 use wukong_core::config::{AddressLimits, ShardLimits, UserLimits};
+use wukong_core::conn::limits::PINGS_PER_SECOND;
 use wukong_core::ids::{ChannelKey, ConnId};
 use wukong_core::store::lists::ListKind;
-use wukong_core::{CloseReason, ShardConfig, limits};
+use wukong_core::{CloseReason, ShardConfig};
 use wukong_proto::{Frame, ReasonCode};
 
 const ALICE: u64 = 1;
@@ -127,7 +128,7 @@ fn large_fan_out_counts_extra_toward_rate_limit() {
     let members = ["alice"].into_iter().chain(uids.iter().map(String::as_str)).map(Into::into).collect();
     let channel = ChannelKey { id: "g".into(), kind: 2 };
     let change = ListChange::Add(members);
-    assert_eq!(n.call(ApiRequest::ChangeList { channel, list: ListKind::Members, change }), ApiResponse::Done);
+    assert_eq!(n.call(ChangeList { channel, list: ListKind::Members, change }), ApiResponse::Done);
     let mut sent = 0;
     for i in 0..200 {
         if wants_bytes(&n, 0, ALICE) {
@@ -149,10 +150,10 @@ fn ping_flood_is_rate_limited() {
     // Each 0x70 byte is a PING frame.
     n.send_bytes(ALICE, &[0x70; 1_000]);
     let pongs = |n: &mut Node| n.take_frames(ALICE).len();
-    assert_eq!(pongs(&mut n), limits::PINGS_PER_SECOND as usize + 1);
+    assert_eq!(pongs(&mut n), PINGS_PER_SECOND as usize + 1);
     assert!(!wants_bytes(&n, 0, ALICE));
     (0..200).for_each(|_| n.advance(SECOND / 10));
-    assert_eq!((pongs(&mut n), wants_bytes(&n, 0, ALICE)), (1_000 - limits::PINGS_PER_SECOND as usize - 1, true));
+    assert_eq!((pongs(&mut n), wants_bytes(&n, 0, ALICE)), (1_000 - PINGS_PER_SECOND as usize - 1, true));
 }
 
 /// A *new chat* is a channel whose first message is from this user.
@@ -227,7 +228,7 @@ fn throttled_connection_gets_one_send_per_second_and_pongs() {
 fn system_uids_are_not_rate_limited() {
     let mut n = node_with_user_limits(1, UserLimits { messages: 1, new_chats: 1, ..UNLIMITED });
     let uids = vec!["alice".into()];
-    let change = wukong_core::api::ApiRequest::ChangeSystemUids { add: true, uids };
+    let change = wukong_core::api::ApiRequest::ChangeSystemUids(ChangeSystemUids { add: true, uids });
     assert_eq!(n.call(change), wukong_core::api::ApiResponse::Done);
     send_many(&mut n, ALICE, &|i| format!("peer {}", i % 20), 0..300, "hello");
     assert_eq!((count_acks(&mut n, ALICE), wants_bytes(&n, 0, ALICE)), (300, true));

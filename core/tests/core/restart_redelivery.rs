@@ -6,7 +6,7 @@
 //! shutdown must not be redelivered.
 
 use crate::support::*;
-use wukong_core::api::{ApiRequest, ApiResponse, ListChange};
+use wukong_core::api::{ApiResponse, ChangeList, ListChange};
 use wukong_core::ids::ChannelKey;
 use wukong_core::store::keys;
 use wukong_core::store::lists::ListKind;
@@ -132,7 +132,7 @@ fn graceful_shutdown_leaves_nothing_to_redeliver() {
         n.log_in(0, CAROL, "carol");
         let channel = ChannelKey { id: "g".into(), kind: 2 };
         let change = ListChange::Add(vec!["alice".into(), "bob".into(), "carol".into()]);
-        assert_eq!(n.call(ApiRequest::ChangeList { channel, list: ListKind::Members, change }), ApiResponse::Done);
+        assert_eq!(n.call(ChangeList { channel, list: ListKind::Members, change }), ApiResponse::Done);
         n.send_bytes(ALICE, &group_send("g", "hello"));
         send_messages(&mut n, "bob", 30, &[ALICE, BOB]);
         send_messages(&mut n, "carol", 3, &[ALICE, CAROL]);
@@ -197,4 +197,28 @@ fn shutdown_waits_for_pending_writes() {
     n.release_writes();
     assert!(is_stopped(&n));
     assert_eq!(dirty_rows(&n), 0);
+}
+
+#[test]
+fn member_in_stopped_slot_does_not_block_distribution() {
+    let slot_of = |key: &str| wukong_core::ids::slot_of(key, 64);
+    let stopped = slot_of("bob");
+    assert!(["alice", "carol", "g"].iter().all(|key| slot_of(key) != stopped));
+    let mut n = Node::new(config(2));
+    let channel = ChannelKey { id: "g".into(), kind: 2 };
+    let change = ListChange::Add(vec!["alice".into(), "bob".into(), "carol".into()]);
+    assert_eq!(n.call(ChangeList { channel: channel.clone(), list: ListKind::Members, change }), ApiResponse::Done);
+
+    let mut n = Node::unstarted(n.disk, n.incarnation + 1, n.config, n.now.wall.0);
+    n.unreadable_prefix = Some((Family::Raft, keys::singleton(stopped, keys::table::HARD_STATE).to_vec()));
+    n.boot_all();
+    assert!(n.is_ready());
+    n.connect(0, BOB, "bob", "dev");
+    assert_eq!(n.closed.get(&BOB), Some(&CloseReason::ConnectUnavailable), "the login must fail at once");
+    n.log_in(0, ALICE, "alice");
+    n.log_in(1, CAROL, "carol");
+    n.send_bytes(ALICE, &group_send("g", "hello"));
+    assert_eq!(n.take_recvs(CAROL), [(1, false)]);
+    let seqs = n.shards.iter().flatten().find_map(|shard| shard.view().channel_seqs(&channel));
+    assert_eq!(seqs, Some((1, 1)), "the message must count as distributed");
 }

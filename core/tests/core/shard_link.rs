@@ -10,9 +10,13 @@ use wukong_core::ids::{
     ChannelKey, ConnId, ConnRef, Epoch, Incarnation, LinkClass, NodeId, PeerProcess, ShardAddr, ShardId, SlotId,
     StoreId,
 };
+use wukong_core::link::limits::{
+    SHARD_LINK_ACK_DELAY, SHARD_LINK_QUEUE_MAX, SHARD_LINK_STALL_TIMEOUT, SHARD_LINK_WINDOW, SHARD_LINK_WORK_BYTES,
+};
 use wukong_core::link::shard_msg::{Batch, Clocks, ShardLinkFault, ShardLinks, decode};
 use wukong_core::link::{Output, WIRE_VERSION};
 use wukong_core::raft::config::Replica;
+use wukong_core::router_limits::SHARD_LINK_CREDIT_DELAY;
 use wukong_core::shard_msg::{Delivery, Notification, ShardMsg, Work, WorkClass};
 use wukong_core::store::Record;
 use wukong_core::time::Instant;
@@ -120,12 +124,12 @@ fn shared_deliveries_are_encoded_once_per_batch() {
 #[test]
 fn large_batch_is_fragmented_within_window_and_keeps_order() {
     let [mut a, mut b] = Endpoint::pair();
-    let msgs = [numbered_msg(1), deliver_msg(&delivery_of_size(limits::SHARD_LINK_WORK_BYTES + MIB)), numbered_msg(2)];
+    let msgs = [numbered_msg(1), deliver_msg(&delivery_of_size(SHARD_LINK_WORK_BYTES + MIB)), numbered_msg(2)];
     let (mut frames, mut received) = (a.send(&msgs), Vec::new());
     assert!(a.links.is_work_credit_exhausted(addr(2), WorkClass::Deliver));
     while !frames.is_empty() {
         assert!(frames.iter().all(|frame| frame.len() < MIB + 100));
-        assert!(frames.iter().map(Bytes::len).sum::<usize>() <= limits::SHARD_LINK_WINDOW);
+        assert!(frames.iter().map(Bytes::len).sum::<usize>() <= SHARD_LINK_WINDOW);
         received.extend(b.receive(&frames));
         a.receive(&b.send(&[]));
         frames = a.send(&[]);
@@ -161,12 +165,12 @@ fn stalled_link_fails_and_idle_link_does_not() {
     let [mut a, mut b] = Endpoint::pair();
     b.receive(&a.send(&[numbered_msg(1)]));
     assert!(b.send(&[]).is_empty(), "the ack must be delayed so that it can be sent together with other data");
-    a.receive(&b.advance(limits::SHARD_LINK_ACK_DELAY));
+    a.receive(&b.advance(SHARD_LINK_ACK_DELAY));
     assert_eq!((a.links.deadline(), b.links.deadline()), (Instant::NEVER, Instant::NEVER));
     for fault in [None, Some(ShardLinkFault::Stall)] {
         a.send(&[numbered_msg(2)]);
         a.receive(&b.send(&[numbered_msg(3)]));
-        a.advance(limits::SHARD_LINK_STALL_TIMEOUT / 2);
+        a.advance(SHARD_LINK_STALL_TIMEOUT / 2);
         assert_eq!(a.take_fault(), fault, "a message in the opposite direction must not count as an ack");
     }
 }
@@ -175,7 +179,7 @@ fn stalled_link_fails_and_idle_link_does_not() {
 fn queue_overflow_fails_link() {
     let [mut a, _] = Endpoint::pair();
     let msg = deliver_msg(&delivery_of_size(8 * MIB + 7));
-    assert!(a.send(&vec![msg; limits::SHARD_LINK_QUEUE_MAX / (8 * MIB)]).is_empty());
+    assert!(a.send(&vec![msg; SHARD_LINK_QUEUE_MAX / (8 * MIB)]).is_empty());
     assert_eq!((a.take_fault(), a.links.buffered_bytes()), (Some(ShardLinkFault::Overflow), 0));
 }
 
@@ -230,14 +234,14 @@ fn credit_is_returned_in_batches_and_reset_with_link() {
     for _ in 0..10 {
         assert!(returned_credit(&mut node, &mut a, 1, Duration::ZERO).is_empty());
     }
-    assert_eq!(returned_credit(&mut node, &mut a, 0, limits::SHARD_LINK_CREDIT_DELAY), [10]);
+    assert_eq!(returned_credit(&mut node, &mut a, 0, SHARD_LINK_CREDIT_DELAY), [10]);
     let many = limits::SHARD_MSG_CREDIT / 4;
     assert_eq!(returned_credit(&mut node, &mut a, many, Duration::ZERO), [many]);
 
     assert!(returned_credit(&mut node, &mut a, 5, Duration::ZERO).is_empty());
     node.feed_and_run(0, Input::PeerUp { peer: peer_process(1, 2) });
     a.links.on_link_up(peer_process(2, 2));
-    assert_eq!(returned_credit(&mut node, &mut a, 1, limits::SHARD_LINK_CREDIT_DELAY), [1]);
+    assert_eq!(returned_credit(&mut node, &mut a, 1, SHARD_LINK_CREDIT_DELAY), [1]);
 }
 
 #[test]
@@ -260,7 +264,8 @@ fn message_across_four_shards_needs_few_shard_msgs() {
     let bob = names.find(|bob| n.shard_for_key(&wukong_core::ids::channel::compose(&alice, bob)) == 1).unwrap();
     n.log_in(0, 1, &alice);
     n.log_in(3, 2, &bob);
-    let msg_count = |n: &Node| n.shards.iter().flatten().map(|s| s.view().counters().shard_msgs_out).sum::<u64>();
+    let msg_count =
+        |n: &Node| n.shards.iter().flatten().map(|s| s.view().counters().router.shard_msgs_out).sum::<u64>();
     n.send(1, &bob, "first", "opens the channel");
     let before = msg_count(&n);
     (0..100).for_each(|i| n.send(1, &bob, &format!("m{i}"), "text"));

@@ -3,8 +3,10 @@
 use crate::events::{Producer, delta, event, lane_text, take_events};
 use crate::support::{Node, SECOND, config};
 use bytes::Bytes;
-use wukong_core::api::retention::{Deletion, EventRowScan, RetentionRequest, RetentionResponse, Selection};
-use wukong_core::api::{ApiRequest, ApiResponse, EventRequest, EventSync, ListChange, MessageSync, SendRequest};
+use wukong_core::api::retention::{Deletion, EventRowScan, Selection};
+use wukong_core::api::{
+    ApiRequest, ApiResponse, ChangeList, EventRequest, EventSync, LanePage, ListChange, MessageSync, SendRequest,
+};
 use wukong_core::error::Refusal;
 use wukong_core::ids::{ChannelKey, slot_of};
 use wukong_core::store::lists::ListKind;
@@ -24,7 +26,7 @@ fn node_with_group() -> Node {
     n.log_in(0, ALICE, "alice");
     n.log_in(0, BOB, "bob");
     let change = ListChange::Add(vec!["alice".into(), "bob".into()]);
-    n.call(ApiRequest::ChangeList { channel: group(), list: ListKind::Members, change });
+    n.call(ChangeList { channel: group(), list: ListKind::Members, change });
     n
 }
 
@@ -73,14 +75,16 @@ fn append(n: &mut Node, e: EventRequest) -> Result<(), Refusal> {
 fn synced_texts(n: &mut Node, uid: &str) -> Vec<String> {
     let query =
         MessageSync { login_uid: uid.into(), channel_id: "g".into(), channel_type: 2, ..MessageSync::default() };
-    let ApiResponse::Messages(page) = n.call(ApiRequest::MessageSync(query)) else { panic!("expected messages") };
+    let ApiResponse::Messages(page) = n.call(query) else { panic!("expected messages") };
     page.events.values().flat_map(|events| &events.lanes).filter_map(lane_text).map(|text| text.to_string()).collect()
 }
 
 fn sync_texts(n: &mut Node, query: EventSync) -> Result<Vec<String>, Refusal> {
     let query = EventSync { channel_id: "g".into(), channel_type: 2, client_msg_no: "m".into(), ..query };
     match n.call(ApiRequest::EventSync(query.into())) {
-        ApiResponse::Events(lanes, _) => Ok(lanes.iter().filter_map(lane_text).map(|text| text.to_string()).collect()),
+        ApiResponse::Events(LanePage { lanes, .. }) => {
+            Ok(lanes.iter().filter_map(lane_text).map(|text| text.to_string()).collect())
+        }
         ApiResponse::Refused(refusal) => Err(refusal),
         other => panic!("{other:?}"),
     }
@@ -90,27 +94,17 @@ fn pushed_counts(n: &mut Node) -> [usize; 2] {
     [ALICE, BOB].map(|conn| take_events(n, conn).len())
 }
 
-fn retention(n: &mut Node, request: RetentionRequest) -> RetentionResponse {
-    match n.call(ApiRequest::Retention(request.into())) {
-        ApiResponse::Retention(response) => *response,
-        other => panic!("{other:?}"),
-    }
-}
-
 fn delete(n: &mut Node, selection: Selection) {
     let mut deletion = Deletion::new(group(), selection);
     while !deletion.is_done() {
-        let RetentionResponse::Delete(next) = retention(n, RetentionRequest::Delete(deletion)) else { unreachable!() };
-        deletion = next;
+        deletion = n.request(deletion);
     }
 }
 
 /// Returns the number of event rows in the slot of the group, and the bytes of text in memory.
 fn remaining(n: &mut Node) -> (u64, usize) {
     let scan = EventRowScan { slot: slot_of("g", n.config.slots), dry_run: true, ..EventRowScan::default() };
-    let RetentionResponse::EventRows { count, .. } = retention(n, RetentionRequest::EventRows(scan)) else {
-        unreachable!()
-    };
+    let count = n.request(scan).count;
     (count, n.shards.iter().flatten().map(|shard| shard.view().stream_bytes()).sum())
 }
 
@@ -251,8 +245,8 @@ fn expired_message_has_no_events() {
 #[test]
 fn deleted_channel_has_no_events_and_its_successor_inherits_none() {
     let mut n = node_with_text(message("bot", &[]));
-    assert_eq!(n.call(ApiRequest::DeleteChannel { channel_id: "g".into(), channel_type: 2 }), ApiResponse::Done);
-    assert_eq!(remaining(&mut n), (0, 0));
+    n.propose_channel_deletion(&ChannelKey { id: "g".into(), kind: 2 });
+    n = n.crash_and_restart();
     assert_gone(&mut n, &Refusal::MessageNotFound);
     send(&mut n, message("bot", &[]));
     append(&mut n, in_group("bot", delta("2", "new"))).unwrap();

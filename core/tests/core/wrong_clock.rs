@@ -3,7 +3,7 @@
 
 use crate::support::{Disk, Node, SECOND, START_WALL_MS, config, expiring_send, transient_send};
 use std::collections::BTreeSet;
-use wukong_core::api::retention::{Deletion, RetentionRequest, RetentionResponse, Selection};
+use wukong_core::api::retention::{Deletion, ReadClock, Selection};
 use wukong_core::api::{ApiRequest, ApiResponse};
 use wukong_core::clock::ClockState;
 use wukong_core::ids::channel::compose;
@@ -34,11 +34,8 @@ pub fn enforce_age(age_ms: u64, mut call: impl FnMut(ApiRequest) -> ApiResponse)
     let channel = ChannelKey { id: compose("alice", "bob"), kind: 1 };
     let mut deletion = Deletion::new(channel, Selection::Rule(RetentionRule { age_ms, ..RetentionRule::default() }));
     while !deletion.is_done() {
-        deletion = match call(ApiRequest::Retention(Box::new(RetentionRequest::Delete(deletion)))) {
-            ApiResponse::Retention(response) => match *response {
-                RetentionResponse::Delete(next) => next,
-                other => panic!("{other:?}"),
-            },
+        deletion = match call(ApiRequest::from(deletion)) {
+            ApiResponse::Deletion(next) => *next,
             other => panic!("{other:?}"),
         };
     }
@@ -47,7 +44,7 @@ pub fn enforce_age(age_ms: u64, mut call: impl FnMut(ApiRequest) -> ApiResponse)
 
 /// Returns the request with which an operator confirms a jump.
 pub fn confirm_request() -> ApiRequest {
-    ApiRequest::Retention(Box::new(RetentionRequest::Clock { confirm: true }))
+    ApiRequest::ReadClock(ReadClock { confirm: true })
 }
 
 /// Removes the row that older versions did not write.

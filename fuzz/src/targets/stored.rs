@@ -13,8 +13,8 @@ use wukong_core::store::events::{AppliedEvent, Lane, LaneStatus, MessageEvents};
 use wukong_core::store::lists::{ChannelRecord, CommandCursor, ListEntryRow, ListHead, ListKind};
 use wukong_core::store::rows::{Assignment, Device, Membership, Replica, RowFormat, append_checksum};
 use wukong_core::store::{Family, Record, keys};
-use wukong_core::tables::registry::{TABLES, Table};
 use wukong_core::tables::{Command, Outcome};
+use wukong_core::tables::{TABLES, Table};
 
 const SLOT: SlotId = SlotId(3);
 

@@ -25,8 +25,6 @@ pub use reply::{Reply, ReplyBody, parse_reply};
 pub use request::{put_connect, put_disconnect_request, put_ping, put_recv_ack, put_send};
 pub use response::{put_conn_ack, put_disconnect, put_error, put_event, put_pong, put_recv, put_reply, put_send_ack};
 
-use core::fmt;
-
 use crate::frame::Frame;
 use crate::text::Text;
 
@@ -53,47 +51,38 @@ pub struct RequestError {
 }
 
 /// The reason why a document is invalid. The `Display` text is sent to the client as the error message.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ErrorKind {
     /// The document is not a JSON object in valid UTF-8. The decoder drops the rest of the WebSocket message or, on
     /// TCP, all buffered bytes.
+    #[error("not a JSON object")]
     Syntax,
     /// The WebSocket message ends before the document is complete.
+    #[error("incomplete JSON document at the end of the message")]
     Truncated,
     /// The nesting depth exceeds [`DEPTH_MAX`]. The decoder drops the same input as for [`Syntax`](Self::Syntax).
+    #[error("JSON nesting exceeds {DEPTH_MAX} levels")]
     TooDeep,
     /// The document is a batch (an array of requests), which is not supported.
+    #[error("batches are not supported")]
     Batch,
     /// The `jsonrpc` field is present, but is not `"2.0"`.
+    #[error("jsonrpc must be \"2.0\"")]
     Version,
     /// The request ID is neither a string nor a number, or it is longer than [`ID_MAX`] bytes.
+    #[error("id must be a string or a number of at most 255 bytes")]
     Id,
     /// The document is not a request, a notification or a response.
+    #[error("not a valid request, notification or response")]
     InvalidEnvelope,
     /// The method does not exist. The value is the method's name, or empty if the name is longer than
     /// [`METHOD_NAME_MAX`] bytes.
+    #[error("unknown method: {0}")]
     Method(Text),
     /// The document has no ID, but its method (`connect` or `send`) needs one for the response.
+    #[error("this method requires a request id")]
     NoId,
     /// The parameter with this name is missing or invalid.
+    #[error("missing or invalid parameter: {0}")]
     Param(&'static str),
 }
-
-impl fmt::Display for ErrorKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ErrorKind::Syntax => f.write_str("not a JSON object"),
-            ErrorKind::Truncated => f.write_str("incomplete JSON document at the end of the message"),
-            ErrorKind::TooDeep => write!(f, "JSON nesting exceeds {DEPTH_MAX} levels"),
-            ErrorKind::Batch => f.write_str("batches are not supported"),
-            ErrorKind::Version => f.write_str("jsonrpc must be \"2.0\""),
-            ErrorKind::Id => f.write_str("id must be a string or a number of at most 255 bytes"),
-            ErrorKind::InvalidEnvelope => f.write_str("not a valid request, notification or response"),
-            ErrorKind::Method(name) => write!(f, "unknown method: {name}"),
-            ErrorKind::NoId => f.write_str("this method requires a request id"),
-            ErrorKind::Param(name) => write!(f, "missing or invalid parameter: {name}"),
-        }
-    }
-}
-
-impl core::error::Error for ErrorKind {}

@@ -5,7 +5,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use wukong_proto::peer::{
     AntiEntropy, AntiEntropyGetRows, AntiEntropyKind, AntiEntropyRow, AntiEntropyRows, AntiEntropySum, ChannelName,
-    DataEntry, Empty, EpochMarker, FRAME_FORMAT, FRAME_MAX, Fence, Frame, FrameError, FrameHead, Group, GroupItem,
+    DataEntry, Empty, EpochMarker, FRAME_FORMAT, FRAME_MAX, Frame, FrameError, FrameHead, Group, GroupItem,
     GroupMessage, Item, ItemKind, Items, LOG_ITEMS_MAX, List, LogItem, LogItemKind, PACK_ROWS_MAX, Pack, Ping,
     Position, Row, decode_frame, encode_frame, frame_class, frame_shard,
 };
@@ -70,7 +70,7 @@ fn item() -> impl Strategy<Value = Item> {
     let group = prop_oneof![any::<u32>().prop_map(Group::Slot), name.prop_map(Group::Channel)];
     let items =
         vec(log_item(), 0..5).prop_map(|items| GroupMessage::Items(Items { items: List(items), ..Items::default() }));
-    let message = prop_oneof![items, Just(GroupMessage::Fence(Fence {}))];
+    let message = prop_oneof![items, Just(GroupMessage::Fence(Empty {}))];
     let group = (group, num(), message).prop_map(|(group, epoch, message)| {
         ItemKind::Group(GroupItem { group: Some(group), to: None, epoch, message: Some(message) })
     });

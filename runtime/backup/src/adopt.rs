@@ -9,7 +9,7 @@ use crate::restore::is_slot_restored;
 use crate::restore_info::RestoreInfo;
 use crate::rows::Row;
 use crate::seq_skip::{read_row, skip_rows};
-use crate::{Result, limits};
+use crate::{Error, Result, limits};
 use bytes::Bytes;
 use std::path::Path;
 use wukong_api::ShardConfig;
@@ -43,10 +43,10 @@ pub fn restored_from(dir: &Path) -> Result<Option<String>> {
 /// # Errors
 /// Fails if a slot that this node hosts is missing or corrupt, if the directory cannot be written, or if
 /// `adopt_plugins` fails.
-pub fn adopt(
+pub fn adopt<E: std::error::Error + Send + Sync + 'static>(
     dir: &DataDir,
     cluster_identity: Option<&ClusterIdentity>,
-    adopt_plugins: impl FnOnce(&Path, bool) -> Result<()>,
+    adopt_plugins: impl FnOnce(&Path, bool) -> std::result::Result<(), E>,
 ) -> Result<RestoreInfo> {
     let (path, identity) = (dir.path(), dir.identity());
     let mut info = RestoreInfo::read(path)?;
@@ -64,19 +64,19 @@ pub fn adopt(
             let applied = read_row::<AppliedIndex>(&db, Family::Meta, keys::singleton(slot, table::APPLIED))?;
             info.slot_indexes[usize::from(slot.0)] = applied.map_or(0, |applied| applied.index);
         } else {
-            return Err(format!(
+            return Err(Error::Corrupt(format!(
                 "{} is missing slot {slot} of backup {backup}. Empty the directory and restore again.",
                 path.display()
-            ));
+            )));
         }
     }
     drop(db);
     let standalone_store = cluster_identity.is_none().then_some(identity.store);
     info.set_epoch(placement.replicas.iter().map(|replica| replica.store).chain(standalone_store));
     info.write(path)?;
-    adopt_plugins(path, cluster_identity.is_none())?;
+    adopt_plugins(path, cluster_identity.is_none()).map_err(|e| Error::Plugins(e.into()))?;
     let removed = std::fs::remove_file(path.join(RESTORED_FILE)).and_then(|()| file::sync_dir(path));
-    removed.map_err(|e| format!("cannot write to {}: {e}.", path.display()))?;
+    removed.map_err(|e| Error::File("write to", path.to_owned(), e))?;
     tracing::info!(%backup, restore_epoch = info.epoch, seq_skip = info.seq_skip, "starting from restored backup");
     Ok(info)
 }
@@ -90,11 +90,11 @@ fn adopt_channels(db: &BulkDb, slot: SlotId, voters: &[Replica], info: &RestoreI
         let row = Row { family: Family::Meta, key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value) };
         result = adopt_channel(db, slot, row, voters, info).and_then(|channel_rows| {
             rows.extend(channel_rows);
-            if rows.len() < limits::ADOPT_BATCH_ROWS { Ok(()) } else { write(&std::mem::take(&mut rows)) }
+            if rows.len() < limits::ADOPT_BATCH_ROWS { Ok(()) } else { Ok(write(&std::mem::take(&mut rows))?) }
         });
         result.is_ok()
     })?;
-    result.and_then(|()| if rows.is_empty() { Ok(()) } else { write(&rows) })
+    result.and_then(|()| if rows.is_empty() { Ok(()) } else { Ok(write(&rows)?) })
 }
 
 /// Returns the updated rows of the channel whose assignment is `row`. They must be written atomically.
@@ -126,9 +126,8 @@ mod tests {
     /// The backup is from a restored server, and was taken between the creation of the channel and its first write.
     #[test]
     fn channel_without_log_keeps_earlier_skip_in_restore_without_skip() {
-        let dir = std::env::temp_dir().join(format!("wukong-adopt-{}", crate::random_name().unwrap()));
-        std::fs::create_dir_all(&dir).unwrap();
-        let db = BulkDb::open(&dir).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let db = BulkDb::open(dir.path()).unwrap();
         let (slot, channel) = (SlotId(0), ChannelKey { id: "g".into(), kind: 2 });
         let backup = RestoreHistory { epoch: 1, skipped_seqs: 1_000 };
         let info = RestoreInfo { backup, ..RestoreInfo::default() };
@@ -145,7 +144,5 @@ mod tests {
         let head = ChannelHead { generation: 7, end, ..ChannelHead::default() }.to_bytes();
         db.write(std::iter::once((Family::Raft, &head_key[..], &head[..]))).unwrap();
         assert_eq!(new_log_end(), None, "a channel with a log must stay unchanged");
-        drop(db);
-        std::fs::remove_dir_all(dir).unwrap();
     }
 }

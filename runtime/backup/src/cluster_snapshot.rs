@@ -6,7 +6,7 @@
 
 use crate::restore_info::{RestoreHistory, RestoreInfo};
 use crate::snapshots::{BackupRpc, BackupSnapshots, SnapshotRequest};
-use crate::{Result, now_ms, random_name};
+use crate::{Error, Result, random_name};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use tokio::task::JoinSet;
@@ -16,6 +16,7 @@ use wukong_api::store::rows::Replica;
 use wukong_net::cluster::Cluster;
 use wukong_net::rpc::Base64Bytes;
 use wukong_storage::{PLUGINS_FILE, file};
+use wukong_util::clock::wall_ms;
 use wukong_util::limits::SLOTS;
 
 /// The version of this binary. The backup command and the server must have the same version, because the command itself
@@ -23,7 +24,7 @@ use wukong_util::limits::SLOTS;
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The response to `POST /backup/begin`.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SnapshotInfo {
     /// The random name that identifies the snapshot in later requests.
     pub snapshot: String,
@@ -34,13 +35,17 @@ pub struct SnapshotInfo {
     /// The time of the snapshot, in milliseconds since the Unix epoch.
     pub taken_ms: u64,
     /// The node that received the `POST /backup/begin` request.
+    #[schema(value_type = u16)]
     pub node_id: NodeId,
     /// All nodes that opened the snapshot.
+    #[schema(value_type = Vec<u16>)]
     pub nodes: Vec<NodeId>,
     /// For each slot, the nodes in `nodes` that have a replica of the slot. Indexed by slot id. Each inner list is a
     /// majority of the slot's voters.
+    #[schema(value_type = Vec<Vec<u16>>)]
     pub replicas: Vec<Vec<NodeId>>,
     /// The contents of the `PLUGINS` file, or `None` if the file does not exist.
+    #[schema(required)]
     pub plugins: Option<String>,
     /// The effect of the restores that the data has gone through.
     pub restore_history: RestoreHistory,
@@ -76,7 +81,7 @@ impl SnapshotInfo {
 pub async fn begin_snapshot(snapshots: &BackupSnapshots, cluster: Option<&Arc<Cluster>>) -> Result<SnapshotInfo> {
     let (snapshot, dir) = (random_name()?, snapshots.storage.dir());
     let node_id = dir.identity().node;
-    let plugins = file::read_checksummed(&dir.path().join(PLUGINS_FILE)).map_err(|e| e.to_string())?;
+    let plugins = file::read_checksummed(&dir.path().join(PLUGINS_FILE))?;
     let restore_history = RestoreInfo::read(dir.path())?.history();
     // Find the reachable nodes before any node pauses writes. The `Close` request that `end_snapshot` sends serves as
     // the probe, because it has no effect on a snapshot that does not exist yet.
@@ -86,7 +91,7 @@ pub async fn begin_snapshot(snapshots: &BackupSnapshots, cluster: Option<&Arc<Cl
     for request in [SnapshotRequest::Open(snapshot.clone()), SnapshotRequest::ResumeWrites(snapshot.clone())] {
         if let Err(reason) = broadcast(snapshots, cluster, &peers, request).await {
             end_snapshot(snapshots, cluster, &snapshot).await;
-            return Err(format!("the nodes did not all open their snapshots in time ({reason})"));
+            return Err(Error::Unavailable(format!("the nodes did not all open their snapshots in time ({reason})")));
         }
     }
     tracing::info!("backup started");
@@ -95,7 +100,7 @@ pub async fn begin_snapshot(snapshots: &BackupSnapshots, cluster: Option<&Arc<Cl
         snapshot,
         version: VERSION.to_owned(),
         cluster,
-        taken_ms: now_ms(),
+        taken_ms: wall_ms(),
         node_id,
         nodes,
         replicas,
@@ -127,7 +132,9 @@ async fn broadcast(
     let mut tasks = JoinSet::new();
     for (&node, cluster) in peers.iter().filter_map(|node| Some((node, cluster?.clone()))) {
         let rpc = BackupRpc::Backup(request.clone());
-        tasks.spawn(async move { cluster.call::<Base64Bytes>(node, &rpc).await.map(drop).map_err(|error| error.msg) });
+        tasks.spawn(async move {
+            cluster.call::<Base64Bytes>(node, &rpc).await.map(drop).map_err(|error| Error::Unavailable(error.msg))
+        });
     }
     snapshots.handle(request).await?;
     tasks.join_all().await.into_iter().collect()
@@ -146,10 +153,10 @@ fn available_replicas(members: &[NodeId], reachable: &[NodeId]) -> Result<Vec<Ve
             return Ok(available);
         }
         let missing = Vec::from_iter(missing.iter().map(|node| node.0));
-        Err(format!(
+        Err(Error::Unavailable(format!(
             "no majority: nodes {missing:?} are unreachable and may have data that the other nodes do not have. \
              Start these nodes"
-        ))
+        )))
     };
     (0..SLOTS).map(slot_replicas).collect()
 }

@@ -15,7 +15,7 @@ use wukong_api::ids::{ChannelNo, Epoch, Receiver, SlotId};
 use wukong_api::store::Family;
 use wukong_api::store::keys::{self, NODE_SLOT, table};
 use wukong_api::store::rows::{Assignment, ChannelHead, Counter, EpochMarkerRow, RowFormat};
-use wukong_api::tables::registry::Table;
+use wukong_api::tables::Table;
 
 const _: () = assert!(
     table::ASSIGNMENT < table::DELETIONS,
@@ -44,7 +44,7 @@ pub fn create_backup(
         Ok((writer.put_catalog(slot, &catalog)?, catalog, last_seq))
     })?;
     let (slots, catalogs, last_seqs): (Vec<_>, Vec<_>, Vec<_>) = slots.into_iter().collect();
-    let plugins = source.info.plugins.as_ref().map(postcard::to_allocvec).transpose().map_err(|e| e.to_string())?;
+    let plugins = source.info.plugins.as_ref().map(postcard::to_allocvec).transpose()?;
     let manifest = Manifest {
         format: FORMAT,
         name: repository.next_name(source.info.taken_ms)?,

@@ -4,15 +4,15 @@
 //! also omits the slot's Raft log. The restored log is empty and starts at the position where the old log ended, as
 //! after installing a Raft snapshot.
 
-use crate::Result;
 use crate::packs::MessageRun;
 use crate::repository::{Catalog, Manifest, Repository};
 use crate::rows::Row;
+use crate::{Error, Result};
 use wukong_api::ids::{ChannelNo, Position, SlotId};
 use wukong_api::store::keys::{self, table};
 use wukong_api::store::rows::{AppliedIndex, CommitHint, Counter, DedupRow, HardState, MessageLocation, RowFormat};
 use wukong_api::store::{Family, Record};
-use wukong_api::tables::registry::Table;
+use wukong_api::tables::Table;
 use wukong_storage::BulkDb;
 
 /// A callback that receives rows (column family, key, value) in no particular order.
@@ -54,10 +54,10 @@ pub fn expand_slot(repository: &Repository, manifest: &Manifest, slot: SlotId, s
         }
     }
     if message_count != catalog.messages {
-        return Err(format!(
+        return Err(Error::Corrupt(format!(
             "the backup contains {message_count} messages of slot {slot}, but its catalog lists {}",
             catalog.messages
-        ));
+        )));
     }
     let base = Position { epoch: catalog.epoch, index: catalog.applied };
     let slot_rows = [
@@ -71,7 +71,7 @@ pub fn expand_slot(repository: &Repository, manifest: &Manifest, slot: SlotId, s
     slot_rows.into_iter().try_for_each(|(family, table, value)| sink(family, &keys::singleton(slot, table), &value))
 }
 
-/// Emits the index rows of a message. Must match the rows that `core/src/channel/rows.rs` writes.
+/// Emits the index rows of a message. Must match the rows that `core/src/channel/replica/rows.rs` writes.
 fn emit_index_rows(slot: SlotId, channel_no: ChannelNo, record: &Record, sink: RowSink<'_>) -> Result<()> {
     if record.is_tombstone() {
         return Ok(());

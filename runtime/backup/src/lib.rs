@@ -17,6 +17,7 @@
 mod adopt;
 mod cluster_snapshot;
 mod create;
+mod error;
 mod expand;
 mod limits;
 mod packs;
@@ -34,8 +35,9 @@ mod verify;
 mod workers;
 
 pub use adopt::{adopt, restored_from};
-pub use cluster_snapshot::{begin_snapshot, end_snapshot};
+pub use cluster_snapshot::{SnapshotInfo, begin_snapshot, end_snapshot};
 pub use create::create_backup;
+pub use error::Error;
 pub use repository::{Identities, Manifest, Recipients, Repository};
 pub use restore::restore;
 pub use restore_info::{RestoreHistory, RestoreInfo, SEQ_SKIP_DEFAULT, SEQ_SKIP_MAX};
@@ -44,16 +46,11 @@ pub use snapshots::{BackupRpc, BackupSnapshots, ReadRequest, SnapshotRequest};
 pub use source::ServerClient;
 pub use verify::{check_safe_to_prune, diagnose, verify};
 
-/// A result whose error is a message for the operator that gives the cause and the remedy.
-type Result<T> = std::result::Result<T, String>;
-
-fn now_ms() -> u64 {
-    std::time::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64)
-}
+type Result<T> = std::result::Result<T, Error>;
 
 fn random_name() -> Result<String> {
     let number =
-        getrandom::u64().map_err(|e| format!("failed to get random numbers from the operating system: {e}"))?;
+        getrandom::u64().map_err(|e| Error::System("get random numbers from the operating system", e.into()))?;
     Ok(format!("{number:016x}"))
 }
 

@@ -8,7 +8,7 @@ use crate::replicas::ChannelReplicas;
 use crate::repository::{BackupWriter, Pack};
 use crate::rows::{self, ReadMode};
 use crate::source::Source;
-use crate::{Result, limits};
+use crate::{Error, Result, limits};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -137,7 +137,7 @@ impl Packer<'_> {
             for seq in seqs.clone() {
                 let row = reader
                     .next_row()?
-                    .filter(|row| row.key_suffix() == Ok(seq) && Record::decode(seq, &row.value).is_ok());
+                    .filter(|row| row.key_suffix().ok() == Some(seq) && Record::decode(seq, &row.value).is_ok());
                 let row = row.ok_or_else(|| self.corruption_error(*generation, seq))?;
                 rows::encode_row(
                     &mut messages,
@@ -171,12 +171,12 @@ impl Packer<'_> {
         Ok(())
     }
 
-    fn corruption_error(&self, generation: u64, seq: u64) -> String {
+    fn corruption_error(&self, generation: u64, seq: u64) -> Error {
         let channel = &self.channels[&generation];
-        format!(
+        Error::Corrupt(format!(
             "message {seq} of channel {} (type {}) is missing or corrupt on node {}. Stop that node and run \
              `wukongim check-data`",
             channel.key.id, channel.key.kind, channel.node
-        )
+        ))
     }
 }

@@ -8,7 +8,7 @@
 
 use crate::rows::{KeyRange, ReadMode, Row};
 use crate::source::{RangeReader, Source};
-use crate::{Result, limits};
+use crate::{Error, Result, limits};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -49,7 +49,9 @@ impl SlotReplica {
         let best = replicas.into_iter().max_by_key(|slot| (slot.end, slot.applied, slot.node == source.info.node_id));
         // If `applied` is below `base`, the replica is still installing a Raft snapshot.
         best.filter(|slot| slot.applied >= slot.base).ok_or_else(|| {
-            format!("slot {id} was being copied between nodes when the backup started. Run the command again")
+            Error::Unavailable(format!(
+                "slot {id} was being copied between nodes when the backup started. Run the command again"
+            ))
         })
     }
 
@@ -90,7 +92,9 @@ impl SlotReplica {
     fn replay(&self, source: &Source<'_>) -> Result<BTreeMap<Bytes, Option<Bytes>>> {
         let Self { id, node, .. } = *self;
         let corruption_error = |index| {
-            format!("entry {index} of slot {id} is corrupt on node {node}. Run `wukongim check-data` on that node")
+            Error::Corrupt(format!(
+                "entry {index} of slot {id} is corrupt on node {node}. Run `wukongim check-data` on that node"
+            ))
         };
         let (from, to) = (keys::slot_entry(id, self.applied + 1), keys::table_end(id, table::ENTRY));
         let mut entries = source.read([(node, KeyRange::new(Family::Raft, &from, &to))]);
@@ -98,7 +102,7 @@ impl SlotReplica {
         for first in (self.applied + 1..=self.end.index).step_by(limits::REPLAY_BATCH_ENTRIES) {
             let mut commands = Vec::new();
             for index in (first..=self.end.index).take(limits::REPLAY_BATCH_ENTRIES) {
-                let entry = entries.next_row()?.filter(|row| row.key_suffix() == Ok(index));
+                let entry = entries.next_row()?.filter(|row| row.key_suffix().ok() == Some(index));
                 let (_, command) = entry
                     .and_then(|row| Command::from_entry(&row.value).ok())
                     .ok_or_else(|| corruption_error(index))?;

@@ -6,7 +6,7 @@ use crate::expand::{COMPLETION_TABLE, expand_slot, is_superseded};
 use crate::repository::{Manifest, Repository};
 use crate::restore_info::RestoreInfo;
 use crate::workers::for_each_slot;
-use crate::{Result, limits, now_ms};
+use crate::{Error, Result, limits};
 use std::fs;
 use std::path::Path;
 use wukong_api::ids::{ID_EPOCH_MS, ShardId, SlotId};
@@ -15,6 +15,7 @@ use wukong_api::store::Family;
 use wukong_api::store::keys::{self, NODE_SLOT, table};
 use wukong_api::store::rows::{ClockRow, Counter, RowFormat};
 use wukong_storage::{BulkDb, PLUGINS_FILE, RESTORED_FILE, RESTORING_FILE, file};
+use wukong_util::clock::wall_ms;
 use wukong_util::limits::{SHARDS_MAX, SLOTS};
 
 /// Restores a backup into an empty directory, or resumes an interrupted restore of the same backup. Returns the number
@@ -50,7 +51,7 @@ pub fn restore(repository: &Repository, manifest: &Manifest, dir: &Path, seq_ski
     }
     RestoreInfo { backup: manifest.restore_history, seq_skip, ..RestoreInfo::default() }.write(dir)?;
     let renamed = fs::rename(dir.join(RESTORING_FILE), dir.join(RESTORED_FILE)).and_then(|()| file::sync_dir(dir));
-    renamed.map_err(|e| format!("cannot write to {}: {e}", dir.display()))?;
+    renamed.map_err(|e| Error::File("write to", dir.to_owned(), e))?;
     Ok(skipped.into_iter().sum())
 }
 
@@ -60,15 +61,16 @@ pub fn check_target(manifest: &Manifest, dir: &Path) -> Result<()> {
     let mut files = fs::read_dir(dir).into_iter().flatten().flatten();
     match file::read_checksummed(&dir.join(RESTORING_FILE))? {
         Some(in_progress) if in_progress.trim() == manifest.identity() => Ok(()),
-        Some(in_progress) => Err(format!(
+        Some(in_progress) => Err(Error::Usage(format!(
             "{} contains an incomplete restore of backup {}. Select that backup with --backup, or empty the directory",
             dir.display(),
             in_progress.trim()
-        )),
+        ))),
         None if files.all(|file| is_ignorable(&file.file_name().to_string_lossy())) => Ok(()),
-        None => {
-            Err(format!("{} is not empty, and restore never overwrites data. Specify a new directory", dir.display()))
-        }
+        None => Err(Error::Usage(format!(
+            "{} is not empty, and restore never overwrites data. Specify a new directory",
+            dir.display()
+        ))),
     }
 }
 
@@ -94,7 +96,7 @@ pub fn is_slot_restored(db: &BulkDb, slot: SlotId) -> Result<bool> {
 fn reserve_ids(db: &BulkDb, manifest: &Manifest) -> Result<()> {
     // The old server may have assigned more ids after the backup. Their timestamps come from its steady clock, which
     // can be ahead of the system clock. Adding the time since the backup covers this case.
-    let now_ms = now_ms();
+    let now_ms = wall_ms();
     let mut value = manifest.reserved_ms.saturating_add(now_ms.saturating_sub(manifest.taken_ms)).max(now_ms);
     // A node that was down during the backup did not report its reservation, so also check the stored ids. Shifting an
     // id right by 22 bits gives its timestamp, in milliseconds since `ID_EPOCH_MS`.
@@ -162,7 +164,7 @@ impl<'a> SstIngester<'a> {
         // Sort duplicate keys by descending value, so that deduplication keeps the greatest value.
         rows.sort_by(|a, b| key(a).cmp(key(b)).then_with(|| value(b).cmp(value(a))));
         rows.dedup_by_key(|row| key(row));
-        self.db.ingest(self.slot, family, rows.iter().map(|row| (key(row), value(row))))
+        Ok(self.db.ingest(self.slot, family, rows.iter().map(|row| (key(row), value(row))))?)
     }
 
     /// Ingests the remaining rows. The `raft` column family goes last, because it has the row that [`is_slot_restored`]

@@ -3,7 +3,7 @@
 //!
 //! `restore` writes the file, the first start completes it, and each backup copies its [`RestoreHistory`].
 
-use crate::Result;
+use crate::{Error, Result};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use wukong_api::config::SeqSkip;
@@ -17,7 +17,7 @@ pub const SEQ_SKIP_DEFAULT: u64 = 1_000;
 pub const SEQ_SKIP_MAX: u64 = 100_000;
 
 /// The combined effect of all restores that the data has gone through. Both values are 0 if there was none.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct RestoreHistory {
     /// The *restore epoch*, which increases with every restore.
     pub epoch: u64,
@@ -46,11 +46,12 @@ impl RestoreInfo {
     pub fn read(dir: &Path) -> Result<Self> {
         let path = dir.join(RESTORE_INFO_FILE);
         let Some(text) = file::read_checksummed(&path)? else { return Ok(Self::default()) };
-        serde_json::from_str(&text).map_err(|e| format!("{} was written by a later version ({e})", path.display()))
+        serde_json::from_str(&text)
+            .map_err(|e| Error::Version(format!("{} was written by a later version ({e})", path.display())))
     }
 
     pub(crate) fn write(&self, dir: &Path) -> Result<()> {
-        let text = serde_json::to_string(self).map_err(|e| format!("cannot encode {RESTORE_INFO_FILE}: {e}"))? + "\n";
+        let text = serde_json::to_string(self)? + "\n";
         Ok(file::write_atomic(dir, RESTORE_INFO_FILE, file::append_checksum(&text).as_bytes())?)
     }
 

@@ -1,7 +1,7 @@
 //! Retries of requests with exponential backoff.
 
 use crate::workers::print_notice;
-use crate::{Result, limits};
+use crate::{Error, Result, limits};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -37,13 +37,16 @@ impl Retry {
         loop {
             let reason = match attempt() {
                 Ok(value) => return Ok(value),
-                Err(Failure::Permanent(reason)) => return Err(reason),
+                Err(Failure::Permanent(reason)) => return Err(Error::Rejected(reason)),
                 Err(Failure::Transient(reason)) => reason,
             };
             let reason = reason.trim_end_matches('.');
             let left = self.timeout.saturating_sub(first_failure.get_or_insert_with(Instant::now).elapsed());
             if self.has_timed_out.fetch_or(left.is_zero(), Ordering::Relaxed) || left.is_zero() {
-                return Err(format!("gave up after retrying for {} s: {reason}", self.timeout.as_secs()));
+                return Err(Error::Unavailable(format!(
+                    "gave up after retrying for {} s: {reason}",
+                    self.timeout.as_secs()
+                )));
             }
             self.report(reason, left);
             std::thread::sleep(backoff.min(left));

@@ -3,7 +3,7 @@
 //!
 //! Each row is encoded as `u8 family | u32 key length | u32 value length | key | value`, with big-endian lengths.
 
-use crate::Result;
+use crate::{Error, Result};
 use bytes::{Buf, BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -33,7 +33,7 @@ impl Row {
                 value: bytes.split_to(value_len),
             })
         };
-        parse().ok_or_else(|| "row data is truncated or has an unsupported encoding".to_owned())
+        parse().ok_or_else(|| Error::Corrupt("row data is truncated or has an unsupported encoding".to_owned()))
     }
 
     pub fn decode<T: RowFormat>(&self) -> Result<T> {
@@ -45,12 +45,12 @@ impl Row {
         self.key.last_chunk().map(|end| u64::from_be_bytes(*end)).ok_or_else(|| self.corruption_error())
     }
 
-    pub fn corruption_error(&self) -> String {
-        format!(
+    pub fn corruption_error(&self) -> Error {
+        Error::Corrupt(format!(
             "row {:x} in column family `{}` is corrupt or was written by a later version",
             self.key,
             self.family.name()
-        )
+        ))
     }
 }
 

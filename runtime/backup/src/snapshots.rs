@@ -3,7 +3,7 @@
 //! Each open snapshot has its own low-priority thread.
 
 use crate::rows::{self, END_OF_RANGE, KeyRange, ReadMode};
-use crate::{Result, limits, lower_thread_priority};
+use crate::{Error, Result, limits, lower_thread_priority};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
@@ -16,8 +16,6 @@ use wukong_net::rpc::{Base64Bytes, Rpc, RpcClass};
 use wukong_storage::{DbSnapshot, Storage};
 use wukong_util::sync::lock;
 
-const SNAPSHOT_CLOSED: &str =
-    "the snapshot for this backup is closed: the node was restarted, or the snapshot timed out";
 const INVALID_RANGES: &str = "ranges is invalid: expected the encoding that `wukongim backup` sends";
 
 /// The node RPC methods for backups.
@@ -86,14 +84,15 @@ impl BackupSnapshots {
     /// RocksDB cannot read the rows.
     pub async fn handle(&self, request: SnapshotRequest) -> Result<Vec<u8>> {
         match request {
-            SnapshotRequest::Open(snapshot) => self.open(snapshot)?.await.map_err(|_| SNAPSHOT_CLOSED)?,
+            SnapshotRequest::Open(snapshot) => self.open(snapshot)?.await.map_err(|_| Error::SnapshotClosed)?,
             SnapshotRequest::ResumeWrites(snapshot) => return self.read(&snapshot, Vec::new()).await,
             SnapshotRequest::Read(ReadRequest { snapshot, ranges, .. }) => {
                 // Postcard encodes the length first, so the limit can be checked before decoding the ranges.
                 let is_within_limit =
                     |bytes: &Vec<u8>| postcard::from_bytes::<usize>(bytes).is_ok_and(|n| n <= limits::RANGES_MAX);
-                let request = ranges.decode().filter(is_within_limit).ok_or(INVALID_RANGES)?;
-                let ranges = postcard::from_bytes(&request).map_err(|_| INVALID_RANGES)?;
+                let invalid = || Error::Rejected(INVALID_RANGES.to_owned());
+                let request = ranges.decode().filter(is_within_limit).ok_or_else(invalid)?;
+                let ranges = postcard::from_bytes(&request).map_err(|_| invalid())?;
                 let mut page = self.read(&snapshot, ranges).await?;
                 let checksum = rows::page_checksum(&request, &page);
                 page.extend(checksum);
@@ -110,13 +109,13 @@ impl BackupSnapshots {
         threads.retain(|thread| !thread.is_finished());
         // The limit is above `SNAPSHOTS_MAX`, because the thread of a closed snapshot may not have exited yet.
         if threads.len() >= 2 * limits::SNAPSHOTS_MAX {
-            return Err("too many backups are starting at the same time".to_owned());
+            return Err(Error::Unavailable("too many backups are starting at the same time".to_owned()));
         }
         let ((jobs, jobs_rx), (opened_tx, opened_rx)) = (sync_channel(limits::QUEUED_READS_MAX), oneshot::channel());
         let storage = self.storage.clone();
         let thread =
             thread::Builder::new().name("backup".to_owned()).spawn(move || serve(&storage, opened_tx, &jobs_rx));
-        threads.push(thread.map_err(|e| format!("failed to start the backup thread: {e}"))?);
+        threads.push(thread.map_err(|e| Error::System("start the backup thread", e))?);
         if active.len() == limits::SNAPSHOTS_MAX {
             active.remove(0);
         }
@@ -128,15 +127,15 @@ impl BackupSnapshots {
         let (reply_to, response) = oneshot::channel();
         {
             let mut active = lock(&self.active);
-            let index = active.iter().position(|(name, _)| name == snapshot).ok_or(SNAPSHOT_CLOSED)?;
+            let index = active.iter().position(|(name, _)| name == snapshot).ok_or(Error::SnapshotClosed)?;
             active[index].1.try_send((ranges, reply_to)).map_err(|e| match e {
-                TrySendError::Full(_) => "too many reads are queued for this snapshot",
-                TrySendError::Disconnected(_) => SNAPSHOT_CLOSED,
+                TrySendError::Full(_) => Error::Unavailable("too many reads are queued for this snapshot".to_owned()),
+                TrySendError::Disconnected(_) => Error::SnapshotClosed,
             })?;
             // Move the snapshot to the end of the list, as the most recently used.
             active[index..].rotate_left(1);
         }
-        response.await.map_err(|_| SNAPSHOT_CLOSED)?
+        response.await.map_err(|_| Error::SnapshotClosed)?
     }
 }
 
@@ -176,7 +175,9 @@ fn read_page(snapshot: &DbSnapshot<'_>, ranges: &[KeyRange]) -> Result<Vec<u8>> 
         snapshot.warm_cache(&first.from);
     }
     for KeyRange { family, from, to, mode } in ranges {
-        let family = *Family::ALL.get(usize::from(*family)).ok_or("unknown column family")?;
+        let family = *Family::ALL
+            .get(usize::from(*family))
+            .ok_or_else(|| Error::Rejected("unknown column family".to_owned()))?;
         if let ReadMode::Digest = mode {
             let (mut digest, bytes_max) = (Sha256::new(), digested_bytes + limits::DIGEST_BYTES_MAX);
             snapshot.scan(family, (from, to), false, |_, value| {

@@ -4,7 +4,7 @@ use crate::cluster_snapshot::{SnapshotInfo, VERSION};
 use crate::retry::{Failure, Retry};
 use crate::rows::{self, END_OF_RANGE, KeyRange, Row};
 use crate::snapshots::ReadRequest;
-use crate::{Result, limits};
+use crate::{Error, Result, limits};
 use bytes::{Buf, Bytes};
 use serde::Serialize;
 use serde_json::json;
@@ -56,9 +56,9 @@ impl<'a> Source<'a> {
         };
         let source = Self { server, info: server.post("/backup/begin", &json!({}), decode)? };
         Some(source).filter(|source| source.info.version == VERSION).ok_or_else(|| {
-            format!(
+            Error::Version(format!(
                 "the server's version is not {VERSION}. Create the backup with the same binary that the server runs"
-            )
+            ))
         })
     }
 
@@ -97,7 +97,7 @@ impl RangeReader<'_> {
         let (ranges, page) = self.nodes.entry(node_id).or_default();
         if page.is_empty() {
             let batch = Vec::from_iter(ranges.iter().take(limits::RANGES_MAX));
-            let ranges = postcard::to_allocvec(&batch).map_err(|e| e.to_string())?;
+            let ranges = postcard::to_allocvec(&batch)?;
             let Source { server, info } = self.source;
             let request =
                 ReadRequest { snapshot: info.snapshot.clone(), node_id, ranges: Base64Bytes::encode(&ranges) };

@@ -1,11 +1,11 @@
 //! Implements `wukongim verify`: checks that a backup is complete and valid, and optionally that a restored directory
 //! contains exactly the backup's rows.
 
-use crate::Result;
 use crate::adopt::restored_from;
 use crate::expand::{expand_slot, is_superseded};
 use crate::repository::{FileCheck, Manifest, Repository};
 use crate::workers::for_each_slot;
+use crate::{Error, Result};
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
@@ -24,11 +24,11 @@ pub fn verify(repository: &Repository, manifest: &Manifest, dir: Option<&Path>) 
     if let Some(dir) = dir
         && restored_from(dir)?.is_none()
     {
-        return Err(format!(
+        return Err(Error::Usage(format!(
             "{} is not a freshly restored directory. Verify it after the restore has finished and before a server \
              starts on it. After that, use `wukongim check-data`",
             dir.display()
-        ));
+        )));
     }
     let _lock = dir.map(BulkDb::lock).transpose()?;
     let db = dir.map(BulkDb::open_read_only).transpose()?;
@@ -45,7 +45,10 @@ pub fn verify(repository: &Repository, manifest: &Manifest, dir: Option<&Path>) 
         };
         // This reads only the files that the check of the rows has not read. It fails if the store is unavailable, so
         // an outage is not reported as a problem of the backup.
-        Ok(merge_problems(repository.check_slot(manifest, slot)?, rows.map_err(|e| format!("slot {slot}: {e}"))))
+        Ok(merge_problems(
+            repository.check_slot(manifest, slot)?,
+            rows.map_err(|e| Error::Corrupt(format!("slot {slot}: {e}"))),
+        ))
     })?;
     let plugins = if can_read_rows { verify_plugins(repository, manifest, dir) } else { Ok(()) };
     let mut problems = BTreeSet::from_iter(slots.into_iter().flatten());
@@ -57,7 +60,7 @@ pub fn verify(repository: &Repository, manifest: &Manifest, dir: Option<&Path>) 
 /// Combines the check of some files with the check of their rows. If data is lost, the error of the rows is left out,
 /// because it only repeats a fault.
 fn merge_problems(files: FileCheck, rows: Result<()>) -> Vec<String> {
-    files.faults.into_iter().chain(rows.err().filter(|_| !files.is_data_lost)).collect()
+    files.faults.into_iter().chain(rows.err().filter(|_| !files.is_data_lost).map(|e| e.to_string())).collect()
 }
 
 /// Checks the files of all backups, and returns sentences that say which backups can be restored and what to do.
@@ -108,14 +111,14 @@ pub fn check_safe_to_prune(repository: &Repository, newest: &Manifest, old: &[St
     // A backup whose manifest is corrupt cannot be restored, so it may be deleted. Any other error stops the prune.
     let old = old.iter().map(|name| repository.try_read_manifest(name)).collect::<Result<Vec<_>>>()?;
     if let Some(other) = old.into_iter().flatten().find(differs) {
-        return Err(format!(
+        return Err(Error::Usage(format!(
             "backup {} ({} messages) appears to be from a different server than backup {} ({} messages). If the \
              older backup is no longer needed, for example after a restore, run `wukongim backup prune` with --force",
             newest.name, newest.messages, other.name, other.messages
-        ));
+        )));
     }
     verify(repository, newest, None)?.pop().map_or(Ok(()), |reason| {
-        Err(format!("the newest backup failed verification: {reason}. {}", repository.request_repair()))
+        Err(Error::Corrupt(format!("the newest backup failed verification: {reason}. {}", repository.request_repair())))
     })
 }
 
@@ -123,7 +126,7 @@ fn verify_plugins(repository: &Repository, manifest: &Manifest, dir: Option<&Pat
     let expected = manifest.plugins.as_ref().map(|object| repository.get_value::<String>(object)).transpose()?;
     match dir {
         Some(dir) if file::read_checksummed(&dir.join(PLUGINS_FILE))? != expected => {
-            Err(format!("{PLUGINS_FILE} differs from the backup"))
+            Err(Error::Corrupt(format!("{PLUGINS_FILE} differs from the backup")))
         }
         _ => Ok(()),
     }
@@ -164,9 +167,9 @@ fn compare_slot(
         })?;
         if actual != expected {
             let (name, actual, expected) = (family.name(), actual.rows, expected.rows);
-            return Err(format!(
+            return Err(Error::Corrupt(format!(
                 "the directory's {actual} rows in column family `{name}` differ from the backup's {expected}"
-            ));
+            )));
         }
     }
     Ok(())

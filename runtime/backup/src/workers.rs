@@ -17,7 +17,7 @@ static PROGRESS: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
 /// No new slot is started after an error. `operation` is the label of the progress bar.
 pub fn for_each_slot<T: Send>(operation: &'static str, work: impl Fn(SlotId) -> Result<T> + Sync) -> Result<Vec<T>> {
     let style = ProgressStyle::with_template("{msg} {wide_bar} {pos} of {len} slots, {eta} left");
-    let bar = ProgressBar::new(SLOTS.into()).with_style(style.map_err(|e| e.to_string())?).with_message(operation);
+    let bar = ProgressBar::new(SLOTS.into()).with_style(style.expect("the template is valid")).with_message(operation);
     let bar = PROGRESS.add(bar);
     bar.tick();
     let (next, results, last_report) = (AtomicU16::new(0), Mutex::new(Vec::new()), Mutex::new(Instant::now()));

@@ -159,6 +159,7 @@ impl Hub {
     }
 
     /// Makes one call, records it in the history and sends the result to the shard.
+    #[tracing::instrument(name = "hook_call", level = "debug", skip_all, fields(shard = shard.0, id = id.0))]
     async fn execute(self: Arc<Self>, shard: ShardId, id: HookId, call: Box<HookCall>) {
         let caller = lock(&self.callers).get(&call.to).map(|(_, caller)| caller.clone());
         let in_flight = InFlightCall::from_call(&call);
@@ -166,7 +167,10 @@ impl Hub {
             Some(caller) => tokio::time::timeout(call.timeout, caller.call(*call)).await,
             None => Ok(HookResult::Unavailable("the receiver has not started yet".into())),
         };
-        self.history.record(in_flight.finish(result.as_ref().ok()));
+        let record = in_flight.finish(result.as_ref().ok());
+        let CallRecord { receiver, event, item_count, duration, outcome, error, .. } = &record;
+        tracing::debug!(?receiver, event, item_count, ?duration, outcome, %error, "hook call finished");
+        self.history.record(record);
         // Do not send a timeout to the shard, because the shard has its own timer for the call.
         if let Ok(result) = result {
             self.inboxes[usize::from(shard.0)].push_control(Control::HookCompleted(id, result));

@@ -1,7 +1,8 @@
 //! The HTTP services of a node: the API for backends, the console and the chat page.
 //!
 //! - [`api`]: the HTTP server, its routes, and the handlers of node RPCs (requests from other nodes).
-//! - [`auth`]: checks tokens and passwords, limits wrong guesses, and stores the sign-outs of the console.
+//! - [`auth`]: checks tokens and passwords, limits wrong guesses, and defines the permissions and sign-outs of the
+//!   console.
 //! - [`console`] and [`demo`]: the HTTP servers of the console and of the chat page. [`web`] embeds their files.
 //! - [`metrics`]: the node's metrics in the Prometheus format.
 //! - [`monitor`]: metric history, health checks, message timelines and traces.

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex, Semaphore, oneshot};
+use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use wukong_api::bootstrap::NodeInfo;
@@ -175,17 +175,13 @@ impl Cluster {
 
     /// Returns the route to each slot's leader, indexed by slot, or `None` if the shard does not respond in time.
     pub async fn routes(&self) -> Option<Vec<Route>> {
-        let (reply_to, routes) = oneshot::channel();
-        self.inbox.push_control(Control::Routes(reply_to));
-        timeout(QUERY_TIMEOUT, routes).await.ok()?.ok()
+        timeout(QUERY_TIMEOUT, self.inbox.query(Control::Routes)).await.ok()?.ok()
     }
 
     /// Returns the state of the cluster slot, or `None` if the shard does not host that slot or does not respond in
     /// time.
     pub async fn cluster_report(&self) -> Option<ClusterReport> {
-        let (reply_to, report) = oneshot::channel();
-        self.inbox.push_control(Control::ClusterReport(reply_to));
-        timeout(QUERY_TIMEOUT, report).await.ok()?.ok()?
+        timeout(QUERY_TIMEOUT, self.inbox.query(Control::ClusterReport)).await.ok()?.ok()?
     }
 
     /// Returns the number of slots without a reachable leader, or `None` if the shard does not respond in time.
@@ -201,6 +197,7 @@ impl Cluster {
     /// - `node` is not another node of the cluster.
     /// - The request waited too long, because too many other requests to the node are in flight.
     /// - The node does not respond in time, or rejects the request.
+    #[tracing::instrument(name = "node_rpc", level = "debug", skip_all, fields(node = node.0), err(level = "debug"))]
     pub async fn call<T: DeserializeOwned>(&self, node: NodeId, request: &impl Rpc) -> Result<T, RpcError> {
         let remote = self.remote_nodes.get(&node).ok_or_else(|| RpcError::new(format!("unknown node {node}")))?;
         let _permit = timeout(RPC_TIMEOUT, remote.permits[request.class() as usize].acquire())

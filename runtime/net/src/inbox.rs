@@ -5,7 +5,7 @@
 //! machine*. Pushing a batch takes the queue's lock once and wakes the shard at most once.
 
 use crate::ready::Notifier;
-use crate::stats::ReactorStats;
+use crate::stats::{ReactorGauges, ReactorStats};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -123,14 +123,10 @@ pub struct ShardMetrics {
     pub state_machine: MetricsSnapshot,
     /// The counters of the event loop and its sockets.
     pub reactor: ReactorStats,
-    /// Number of times that a shard message woke this shard.
-    pub wakes_by_other_shards: u64,
-    /// Number of shard messages in the inbox.
-    pub shard_msgs_waiting: u64,
-    /// Number of API calls that have not been passed to the state machine yet.
-    pub calls_waiting: u64,
-    /// Total size in bytes of the frames from other nodes in the inbox.
-    pub peer_bytes_waiting: u64,
+    /// The gauges of the event loop and its inbox.
+    pub gauges: ReactorGauges,
+    /// The time of the snapshot.
+    pub at: wukong_api::time::Instant,
 }
 
 /// The inputs queued in an [`Inbox`]. Each list preserves the order in which a sender pushed its items.
@@ -254,6 +250,13 @@ impl Inbox {
         self.notify();
     }
 
+    /// Queues the command that `control` builds around a response sender, and returns the receiver of the response.
+    pub fn query<T>(&self, control: impl FnOnce(oneshot::Sender<T>) -> Control) -> oneshot::Receiver<T> {
+        let (reply_to, response) = oneshot::channel();
+        self.push_control(control(reply_to));
+        response
+    }
+
     /// Takes the queued link events and frames. Used by tests that run without a reactor.
     #[cfg(test)]
     pub(crate) fn take_peer_inputs(&self) -> Vec<Input> {
@@ -306,9 +309,9 @@ impl Inbox {
     }
 
     pub(crate) fn fill_metrics(&self, metrics: &mut ShardMetrics) {
-        metrics.wakes_by_other_shards = self.wakes_by_other_shards.load(Ordering::Relaxed);
-        metrics.shard_msgs_waiting = self.shard_msgs_waiting.load(Ordering::Relaxed) as u64;
-        metrics.calls_waiting = self.calls_waiting.load(Ordering::Relaxed) as u64;
-        metrics.peer_bytes_waiting = self.peer_bytes_waiting() as u64;
+        metrics.reactor.wakes_by_other_shards = self.wakes_by_other_shards.load(Ordering::Relaxed);
+        metrics.gauges.shard_msgs_waiting = self.shard_msgs_waiting.load(Ordering::Relaxed) as u64;
+        metrics.gauges.calls_waiting = self.calls_waiting.load(Ordering::Relaxed) as u64;
+        metrics.gauges.peer_bytes_waiting = self.peer_bytes_waiting() as u64;
     }
 }

@@ -15,6 +15,8 @@ extern crate madsim_tokio as tokio;
 
 #[cfg(not(madsim))]
 pub mod cluster;
+#[cfg(not(madsim))]
+pub mod grpc;
 pub mod inbox;
 pub mod peers;
 pub mod reactor;

@@ -2,7 +2,7 @@
 //!
 //! Each feature, such as backup or search, declares its requests as an enum that implements [`Rpc`]. A request is sent
 //! as JSON, and the name of its variant serves as the method name. Variant names are therefore part of the wire format,
-//! and must be unique among all these enums. A response is the JSON of a `Result<T, String>`. `serve_node_rpc` in
+//! and must be unique among all these enums. A response is the JSON of a `Result<T, RpcError>`. `serve_node_rpc` in
 //! `wukong-http` dispatches each request to its handler.
 
 use crate::peers::{FRAME_MAX, RpcTransport, RpcTransportError};
@@ -34,7 +34,9 @@ pub enum RpcClass {
 }
 
 /// The error for a request that got no response, or that the other node rejected.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("{msg}")]
+#[serde(transparent)]
 pub struct RpcError {
     /// A message for the operator that names the node and the cause.
     pub msg: String,
@@ -83,7 +85,9 @@ pub async fn call<T: DeserializeOwned>(
         RpcTransportError::Failed(format!("invalid node RPC message ({e}); check that all nodes run the same version"))
     };
     let response = transport.call(addr, serde_json::to_vec(request).map_err(invalid)?.into(), timeout).await?;
-    serde_json::from_slice::<Result<T, String>>(&response).map_err(invalid)?.map_err(RpcTransportError::Failed)
+    serde_json::from_slice::<Result<T, RpcError>>(&response)
+        .map_err(invalid)?
+        .map_err(|e| RpcTransportError::Failed(e.msg))
 }
 
 /// Decodes a request. Returns `None` if the request is malformed or is not a variant of `R`.
@@ -93,7 +97,7 @@ pub fn decode<R: Rpc + DeserializeOwned>(request: &[u8]) -> Option<R> {
 }
 
 /// Encodes a response. A response that exceeds the frame limit is replaced by an error.
-pub fn encode_response<T: Serialize>(response: Result<T, String>) -> Bytes {
+pub fn encode_response<T: Serialize>(response: Result<T, RpcError>) -> Bytes {
     let bytes = serde_json::to_vec(&response).ok().filter(|bytes| bytes.len() <= FRAME_MAX);
     bytes.map_or(
         Bytes::from_static(br#"{"Err":"the response is too large; request less data, or query that node directly"}"#),

@@ -2,8 +2,9 @@
 
 use crate::inbox::{ConnPage, Control, Inbox, PendingCall, ShardMetrics};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{oneshot, watch};
-use wukong_api::api::{ApiRequest, ApiResponse};
+use wukong_api::api::{ApiRequest, ApiResponse, RequestSpec, ResponseData};
 use wukong_api::error::Refusal;
 use wukong_api::ids::ConnRef;
 use wukong_api::state_machine::LifecycleState;
@@ -27,6 +28,35 @@ pub trait ShardApi: Send + Sync {
     /// Requests one page of a shard's connections, starting at index `from` of its connection table. Returns `None` if
     /// the shard does not exist.
     fn request_connections(&self, shard: usize, from: usize) -> Option<oneshot::Receiver<ConnPage>>;
+}
+
+impl dyn ShardApi {
+    /// Queues a call like [`ShardApi::call`], and returns a future for its typed response. The call is queued before
+    /// the future is polled, so several calls can be in flight while the caller awaits them one by one.
+    ///
+    /// # Errors
+    /// Returns the shard's refusal, [`Refusal::Busy`] if the shard's queue is full or the node is shutting down, or
+    /// [`Refusal::Timeout`] if no response arrives within `timeout` of the first poll.
+    pub fn request<R: RequestSpec>(
+        &self,
+        request: R,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<R::Response, Refusal>> + Send + use<R> {
+        let pending = self.call(request.into());
+        async move {
+            match tokio::time::timeout(timeout, pending?).await {
+                Ok(Ok(ApiResponse::Refused(refusal))) => Err(refusal),
+                Ok(Ok(response)) => R::Response::from_response(response).ok_or_else(|| {
+                    tracing::error!(request = std::any::type_name::<R>(), "shard response has the wrong type");
+                    // The request may have taken effect.
+                    Refusal::Timeout
+                }),
+                // The shard dropped the call, which means that the node is shutting down.
+                Ok(Err(_)) => Err(Refusal::Busy),
+                Err(_) => Err(Refusal::Timeout),
+            }
+        }
+    }
 }
 
 /// The [`ShardApi`] implementation for the shards of a running node.
@@ -63,18 +93,11 @@ impl ShardApi for Shards {
     }
 
     fn request_metrics(&self) -> Vec<oneshot::Receiver<ShardMetrics>> {
-        let request = |inbox: &Arc<Inbox>| {
-            let (reply_to, response) = oneshot::channel();
-            inbox.push_control(Control::Metrics(reply_to));
-            response
-        };
-        self.inboxes.iter().map(request).collect()
+        self.inboxes.iter().map(|inbox| inbox.query(Control::Metrics)).collect()
     }
 
     fn request_connections(&self, shard: usize, from: usize) -> Option<oneshot::Receiver<ConnPage>> {
-        let (reply_to, response) = oneshot::channel();
-        self.inboxes.get(shard)?.push_control(Control::Connections(from, reply_to));
-        Some(response)
+        Some(self.inboxes.get(shard)?.query(|reply_to| Control::Connections(from, reply_to)))
     }
 }
 

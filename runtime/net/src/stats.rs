@@ -1,35 +1,12 @@
 //! Counters for a reactor (the event loop of a shard) and its client sockets.
-//!
-//! The doc comment of each counter is also its Prometheus help text, and must fit on one line.
 
-macro_rules! stats {
-    ($($(#[doc = $doc:literal])? $name:ident,)*) => {
-        /// Monotonic counters since the reactor started. The field names are stable because they are used as metric
-        /// names.
-        #[derive(Clone, Debug, Default, PartialEq, Eq)]
-        pub struct ReactorStats { $($(#[doc = $doc])? pub $name: u64,)* }
-
-        impl ReactorStats {
-            /// Returns the name and value of each counter, in declaration order.
-            pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> {
-                [$((stringify!($name), self.$name),)*].into_iter()
-            }
-
-            /// Returns the help text of the counter `name`, or `None` if the counter is unknown or has no doc comment.
-            #[must_use]
-            pub fn help(name: &str) -> Option<&'static str> {
-                match name {
-                    $($(stringify!($name) => Some($doc.trim_start()),)?)*
-                    _ => None,
-                }
-            }
-        }
-    };
-}
-
-stats! {
+wukong_api::counters! {
+    /// Monotonic counters since the reactor started.
+    ReactorStats:
     /// Iterations of the shard's event loop.
     reactor_turns,
+    /// Times that a message from another shard woke the shard's thread.
+    wakes_by_other_shards,
     /// Connections accepted on the TCP client ports, with or without TLS.
     accepted_tcp,
     /// Connections accepted on the WebSocket ports, with or without TLS.
@@ -66,4 +43,17 @@ stats! {
     socket_written_bytes,
     /// Connections closed with unsent output because the client did not read it in time.
     closed_with_unsent_output,
+}
+
+wukong_api::counters! {
+    /// The gauges of a reactor and its inbox.
+    ReactorGauges:
+    /// Open client sockets, including those that are still in a handshake or are closing.
+    sockets,
+    /// Messages from other shards that wait in the shard's inbox.
+    shard_msgs_waiting,
+    /// API calls that wait in the shard's inbox.
+    calls_waiting,
+    /// Bytes of frames from other nodes that wait in the shard's inbox.
+    peer_bytes_waiting,
 }

@@ -1,10 +1,11 @@
 //! The `wukongim backup`, `restore` and `verify` commands. This module parses their options and prints their results.
 //! The `wukong-backup` crate does the work.
 
-use super::hooks::{format_api_error, format_table};
+use super::api_client::{format_api_error, format_table};
+use super::print_line;
+use anyhow::{Result, anyhow, bail};
 use indicatif::HumanBytes;
 use serde_json::json;
-use std::io::Write;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -74,8 +75,8 @@ struct StoreOptions {
 }
 
 impl StoreOptions {
-    fn open(&self, location: &str, identities: Option<Identities>) -> Result<Repository, String> {
-        Repository::open(location, Duration::from_secs(self.retry_timeout), identities)
+    fn open(&self, location: &str, identities: Option<Identities>) -> Result<Repository> {
+        Ok(Repository::open(location, Duration::from_secs(self.retry_timeout), identities)?)
     }
 }
 
@@ -121,14 +122,16 @@ struct BackupSelector {
 }
 
 impl BackupSelector {
-    fn open(&self) -> Result<(Manifest, Repository), String> {
+    fn open(&self) -> Result<(Manifest, Repository)> {
         let identities = self.identity.as_deref().map(Identities::read).transpose()?;
         let repository = self.store.open(&self.repository, identities)?;
         let name = repository.find(self.backup.as_deref())?;
         let manifest = repository.try_read_manifest(&name)?.ok_or_else(|| {
-            diagnose(&repository, &format!("{}/backups/{name} is corrupt", self.repository.trim_end_matches('/')))
+            let error = format!("{}/backups/{name} is corrupt", self.repository.trim_end_matches('/'));
+            anyhow!(diagnose(&repository, &error))
         })?;
-        repository.check_identity(&manifest).map(|()| (manifest, repository))
+        repository.check_identity(&manifest)?;
+        Ok((manifest, repository))
     }
 }
 
@@ -179,11 +182,6 @@ pub struct VerifyArgs {
     data_dir: Option<PathBuf>,
 }
 
-fn print_line(line: &str) {
-    // Ignore errors: the reader may have closed the pipe.
-    let _ = writeln!(std::io::stdout(), "{line}");
-}
-
 fn describe_backup(manifest: &Manifest) -> String {
     let plural = if manifest.messages == 1 { "" } else { "s" };
     let (size, encrypted) = (HumanBytes(manifest.bytes), if manifest.is_encrypted() { ", encrypted" } else { "" });
@@ -191,14 +189,14 @@ fn describe_backup(manifest: &Manifest) -> String {
 }
 
 /// Prints the error, if any, and returns the matching exit code.
-pub fn exit_code(result: Result<(), String>) -> ExitCode {
+pub fn exit_code(result: Result<()>) -> ExitCode {
     let Err(error) = result else { return ExitCode::SUCCESS };
-    print_error(&error);
+    print_error(&error.to_string());
     ExitCode::FAILURE
 }
 
 fn print_error(error: &str) {
-    let _ = writeln!(std::io::stderr(), "wukongim: {error}{}", if error.ends_with(['.', '?']) { "" } else { "." });
+    super::print_error(&format!("{error}{}", if error.ends_with(['.', '?']) { "" } else { "." }));
 }
 
 /// Prints `error`, which is about missing or corrupt files, and returns a message that names the affected and the
@@ -209,7 +207,7 @@ fn diagnose(repository: &Repository, error: &str) -> String {
 }
 
 /// Runs `wukongim backup` or one of its subcommands.
-pub fn backup(args: &BackupArgs) -> Result<(), String> {
+pub fn backup(args: &BackupArgs) -> Result<()> {
     let repository = match &args.action {
         Some(Action::List { repository, store }) => return list(&store.open(repository, None)?),
         Some(Action::Prune { repository, keep, force, store }) => {
@@ -225,13 +223,13 @@ pub fn backup(args: &BackupArgs) -> Result<(), String> {
     args.keep.map_or(Ok(()), |keep| prune(&repository, keep, false))
 }
 
-fn list(repository: &Repository) -> Result<(), String> {
+fn list(repository: &Repository) -> Result<()> {
     let row = |name: String| match repository.read_manifest(&name) {
         Ok(Manifest { messages, bytes, version, .. }) => {
             let size = HumanBytes(bytes).to_string();
             json!({"name": name, "messages": messages, "size": size, "version": version, "error": ""})
         }
-        Err(error) => json!({"name": name, "messages": "", "size": "", "version": "", "error": error}),
+        Err(error) => json!({"name": name, "messages": "", "size": "", "version": "", "error": error.to_string()}),
     };
     let rows = repository.backup_names()?.into_iter().map(row).collect();
     print_line(
@@ -240,7 +238,7 @@ fn list(repository: &Repository) -> Result<(), String> {
     Ok(())
 }
 
-fn prune(repository: &Repository, keep: NonZeroUsize, force: bool) -> Result<(), String> {
+fn prune(repository: &Repository, keep: NonZeroUsize, force: bool) -> Result<()> {
     let (backups, bytes) = repository
         .prune(keep, |newest, old| if force { Ok(()) } else { backup::check_safe_to_prune(repository, newest, old) })?;
     print_line(&format!("Pruned {backups} backup(s) and freed {}.", HumanBytes(bytes)));
@@ -252,7 +250,7 @@ pub fn restore(args: &RestoreArgs) -> ExitCode {
     try_restore(args).unwrap_or_else(|error| exit_code(Err(error)))
 }
 
-fn try_restore(args: &RestoreArgs) -> Result<ExitCode, String> {
+fn try_restore(args: &RestoreArgs) -> Result<ExitCode> {
     let (mut manifest, repository) = args.selector.open()?;
     let mut loss = None;
     if args.salvage {
@@ -263,10 +261,10 @@ fn try_restore(args: &RestoreArgs) -> Result<ExitCode, String> {
     }
     let skipped_slots = backup::restore(&repository, &manifest, &args.data_dir, args.seq_skip).map_err(|error| {
         if args.salvage || repository.faults().is_empty() {
-            return error;
+            return error.into();
         }
         let advice = format!("Empty {} before you restore another backup", args.data_dir.display());
-        format!("{}\n{advice}", diagnose(&repository, &error))
+        anyhow!("{}\n{advice}", diagnose(&repository, &error.to_string()))
     })?;
     if skipped_slots > 0 {
         print_line(&format!("Resumed an interrupted restore; {skipped_slots} slot(s) were already restored."));
@@ -287,13 +285,13 @@ fn try_restore(args: &RestoreArgs) -> Result<ExitCode, String> {
 }
 
 /// Runs `wukongim verify`.
-pub fn verify(args: &VerifyArgs) -> Result<(), String> {
+pub fn verify(args: &VerifyArgs) -> Result<()> {
     let (manifest, repository) = args.selector.open()?;
     let problems = backup::verify(&repository, &manifest, args.data_dir.as_deref())?;
     if !problems.is_empty() {
         let (count, listed) = (problems.len(), problems[..problems.len().min(LISTED_PROBLEMS_MAX)].join(".\n  "));
         let error = format!("verification of backup {} failed with {count} problem(s):\n  {listed}", manifest.name);
-        return Err(if repository.faults().is_empty() { error } else { diagnose(&repository, &error) });
+        bail!(if repository.faults().is_empty() { error } else { diagnose(&repository, &error) });
     }
     let match_note = args.data_dir.as_ref().map(|dir| format!(", and {} matches it", dir.display()));
     print_line(&format!("{} is valid{}.", describe_backup(&manifest), match_note.unwrap_or_default()));

@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::{env, fs};
-use wukong_storage::SelfCheck;
+use wukong_storage::{free_space, measure_sync_latency};
 use wukong_util::access::Host;
 
 /// The banner shows a warning if the open file limit is below this value.
@@ -174,15 +174,15 @@ fn is_placeholder(address: &str) -> bool {
 /// Prints the disk's sync latency, its free space and the open file limit, with a warning and a remedy for each
 /// problem. A `files_limit` of `None` means unlimited.
 pub fn print_self_check(config: &NodeConfig, files_limit: Option<u64>, budget: FileBudget) {
-    match SelfCheck::run(&config.data_dir) {
-        Ok(check) => {
-            let sync_ms = check.sync.p50.as_secs_f64() * 1e3;
-            let free_gib = check.space.available as f64 / (1_u64 << 30) as f64;
+    match free_space(&config.data_dir).and_then(|space| Ok((space, measure_sync_latency(&config.data_dir)?))) {
+        Ok((space, sync)) => {
+            let sync_ms = sync.p50.as_secs_f64() * 1e3;
+            let free_gib = space.available as f64 / (1_u64 << 30) as f64;
             print_line(&format!(
                 "disk        sync latency {sync_ms:.2} ms (median of 32 writes), {free_gib:.1} GiB free"
             ));
             let reserve = config.storage.reserve_bytes;
-            [check.space.warning(reserve), check.sync.warning()].into_iter().flatten().for_each(|w| warn(&w));
+            [space.warning(reserve), sync.warning()].into_iter().flatten().for_each(|w| warn(&w));
         }
         Err(e) => warn(&format!("failed to check the disk of the data directory: {e}")),
     }

@@ -1,6 +1,6 @@
 //! The `wukongim check-data` command: an offline integrity check of a data directory.
 
-use std::io::Write;
+use anyhow::Result;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -25,7 +25,7 @@ pub struct Args {
 }
 
 /// Runs the check. Prints progress to standard error and the report to standard output.
-pub fn run(args: &Args) -> ExitCode {
+pub fn run(args: &Args) -> Result<ExitCode> {
     let started_at = Instant::now();
     let mut last_printed = started_at;
     let mut on_progress = |progress: wukong_storage::CheckProgress| {
@@ -34,23 +34,10 @@ pub fn run(args: &Args) -> ExitCode {
             eprintln!("slot {}, {} rows read, {} s", progress.slot, progress.rows, started_at.elapsed().as_secs());
         }
     };
-    match check_data(&args.dir, &mut on_progress) {
-        Ok((identity, report)) => {
-            let text = format!(
-                "data        {} (node {}, store {:032x})\n",
-                args.dir.display(),
-                identity.node,
-                identity.store.0
-            );
-            // Ignore errors: the reader may have closed the pipe.
-            let _ = std::io::stdout().write_all((text + &format_report(&report)).as_bytes());
-            if report.problem_count == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-        }
-        Err(e) => {
-            eprintln!("wukongim: {e}");
-            ExitCode::FAILURE
-        }
-    }
+    let (identity, report) = check_data(&args.dir, &mut on_progress)?;
+    let (dir, node, store) = (args.dir.display(), identity.node, identity.store.0);
+    super::print_line(&format!("data        {dir} (node {node}, store {store:032x})\n{}", format_report(&report)));
+    Ok(if report.problem_count == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn format_report(report: &CheckReport) -> String {
@@ -67,7 +54,7 @@ fn format_report(report: &CheckReport) -> String {
     } else {
         lines.extend(remedies(report));
     }
-    lines.join("\n") + "\n"
+    lines.join("\n")
 }
 
 /// Returns the closing lines of a report with problems: a summary and advice on recovery.

@@ -1,8 +1,8 @@
 //! The `wukongim cluster` command: a terminal client for the `/cluster` routes of the HTTP API.
 
-use super::hooks::{format_api_error, format_cell, format_table, get_json};
+use super::api_client::{ApiArgs, format_cell, format_table, get_json};
+use anyhow::Result;
 use serde_json::{Value, json};
-use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
 use wukong_client::ApiError;
@@ -30,13 +30,8 @@ pub struct Args {
     #[command(subcommand)]
     action: Option<Action>,
 
-    /// HTTP API address of any node
-    #[arg(long, global = true, value_name = "HOST:PORT", default_value = "127.0.0.1:5001")]
-    http: String,
-
-    /// Manager token, if the HTTP API requires one
-    #[arg(long, global = true, value_name = "TOKEN", env = "WK_MANAGERTOKEN", hide_env_values = true)]
-    manager_token: Option<String>,
+    #[command(flatten)]
+    api: ApiArgs,
 }
 
 #[derive(Clone, Copy, Debug, clap::Subcommand)]
@@ -61,15 +56,10 @@ enum Action {
 }
 
 /// Runs `wukongim cluster` and prints the result.
-pub fn run(args: &Args) -> ExitCode {
-    let api = Api::new(&args.http).with_manager_token(args.manager_token.as_deref().unwrap_or_default());
-    let result = execute(&api, args.action.unwrap_or(Action::Status));
-    // Ignore errors: the reader may have closed the pipe.
-    let _ = match &result {
-        Ok((text, _)) => writeln!(std::io::stdout(), "{text}"),
-        Err(error) => writeln!(std::io::stderr(), "wukongim: {}", format_api_error(error, &args.http)),
-    };
-    ExitCode::from(result.map_or(1, |(_, code)| code))
+pub fn run(args: &Args) -> Result<ExitCode> {
+    let (text, code) = args.api.call(|api| execute(api, args.action.unwrap_or(Action::Status)))?;
+    super::print_line(&text);
+    Ok(ExitCode::from(code))
 }
 
 /// Performs `action` and returns the text to print and the exit code.

@@ -1,27 +1,8 @@
 //! Parses the YAML configuration file into a flat list of dotted keys with their values and line numbers.
 
+use anyhow::{Result, bail};
 use marked_yaml::{LoadError, Node, parse_yaml_with_options, types::MarkedScalarNode};
-use std::fmt;
-use std::path::{Path, PathBuf};
-
-/// The origin of a configuration value.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Source {
-    /// A line of a configuration file. `line` starts at 1; 0 means unknown.
-    File { path: PathBuf, line: usize },
-    /// The environment variable with this name.
-    EnvVar(String),
-}
-
-impl fmt::Display for Source {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::File { path, line: 0 } => path.display().fmt(f),
-            Self::File { path, line } => write!(f, "{}:{line}", path.display()),
-            Self::EnvVar(name) => f.write_str(name),
-        }
-    }
-}
+use std::path::Path;
 
 /// One key of the configuration file with its values.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,7 +12,8 @@ pub struct Entry {
     /// One value for a scalar, or one per element of a YAML sequence.
     pub values: Vec<String>,
     pub shape: ValueShape,
-    pub source: Source,
+    /// The path of the file and, if it is known, the line: `PATH:LINE`.
+    pub location: String,
 }
 
 /// The YAML structure of a key's value.
@@ -47,7 +29,7 @@ pub enum ValueShape {
 ///
 /// # Errors
 /// Fails if `text` is not valid YAML, is not a mapping, or has duplicate keys.
-pub fn parse(path: &Path, text: &str) -> Result<Vec<Entry>, String> {
+pub fn parse(path: &Path, text: &str) -> Result<Vec<Entry>> {
     // Some Windows editors start a file with a byte order mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let options = marked_yaml::LoaderOptions::default().error_on_duplicate_keys(true);
@@ -55,7 +37,7 @@ pub fn parse(path: &Path, text: &str) -> Result<Vec<Entry>, String> {
         Ok(tree) => tree,
         // An empty file is valid and sets nothing.
         Err(LoadError::TopLevelMustBeMapping(_)) if text.lines().all(is_blank_line) => return Ok(Vec::new()),
-        Err(e) => return Err(format!("{}: {e}", path.display())),
+        Err(e) => bail!("{}: {e}", path.display()),
     };
     let mut entries = Vec::new();
     flatten(path, "", &tree, &mut entries);
@@ -69,11 +51,11 @@ fn is_blank_line(line: &str) -> bool {
 
 /// Appends an entry for each leaf under `node`. `key` is the dotted path of `node`.
 fn flatten(path: &Path, key: &str, node: &Node, entries: &mut Vec<Entry>) {
-    let line = node.span().start().map_or(0, marked_yaml::Marker::line);
-    let source = Source::File { path: path.to_path_buf(), line };
+    let line = node.span().start().map(|start| format!(":{}", start.line()));
+    let location = format!("{}{}", path.display(), line.unwrap_or_default());
     let add = |values: Vec<String>, shape| {
         if shape == ValueShape::Nested || !values.is_empty() {
-            entries.push(Entry { key: key.to_owned(), values, shape, source });
+            entries.push(Entry { key: key.to_owned(), values, shape, location });
         }
     };
     match node {
@@ -102,9 +84,9 @@ fn scalar_value(scalar: &MarkedScalarNode) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn entries(text: &str) -> Result<Vec<String>, String> {
+    fn entries(text: &str) -> Result<Vec<String>> {
         let parsed = parse(Path::new("wk.yaml"), text)?;
-        Ok(parsed.iter().map(|e| format!("{} {}={}", e.source, e.key, e.values.join("|"))).collect())
+        Ok(parsed.iter().map(|e| format!("{} {}={}", e.location, e.key, e.values.join("|"))).collect())
     }
 
     #[test]
@@ -125,7 +107,7 @@ mod tests {
     #[test]
     fn invalid_yaml_is_rejected_with_descriptive_error() {
         for (text, expected) in [("addr: [a\nb: c\n", "wk.yaml"), ("a: 1\na: 2\n", "uplicate"), ("- a\n", "wk.yaml")] {
-            let error = entries(text).unwrap_err();
+            let error = entries(text).unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");
         }
     }

@@ -1,10 +1,10 @@
-//! The `wukongim hooks` command: a terminal client for the `/hooks` routes of the HTTP API. Other commands share its
-//! table and error formatting.
+//! The `wukongim hooks` command: a terminal client for the `/hooks` routes of the HTTP API.
 //!
 //! A hook *receiver* is a target that the server calls: a webhook, a plugin or the search index.
 
+use super::api_client::{ApiArgs, format_cell, format_table, get_json};
+use anyhow::Result;
 use serde_json::{Value, json};
-use std::io::Write as _;
 use std::process::ExitCode;
 use wukong_api::ids::DeadLetterId;
 use wukong_client::ApiError;
@@ -28,13 +28,8 @@ pub struct Args {
     #[command(subcommand)]
     action: Option<Action>,
 
-    /// HTTP API address of the server
-    #[arg(long, global = true, value_name = "HOST:PORT", default_value = "127.0.0.1:5001")]
-    http: String,
-
-    /// Manager token, if the HTTP API requires one
-    #[arg(long, global = true, value_name = "TOKEN", env = "WK_MANAGERTOKEN", hide_env_values = true)]
-    manager_token: Option<String>,
+    #[command(flatten)]
+    api: ApiArgs,
 }
 
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -73,43 +68,22 @@ struct DeadLetterSelector {
 }
 
 /// Runs `wukongim hooks` and prints the result.
-pub fn run(args: &Args) -> ExitCode {
-    let api = Api::new(&args.http).with_manager_token(args.manager_token.as_deref().unwrap_or_default());
-    let result = match &args.action {
-        None | Some(Action::Status) => status(&api),
-        Some(Action::List { limit, after }) => list(&api, *limit, *after),
+pub fn run(args: &Args) -> Result<ExitCode> {
+    let text = args.api.call(|api| match &args.action {
+        None | Some(Action::Status) => status(api),
+        Some(Action::List { limit, after }) => list(api, *limit, *after),
         Some(Action::Show { id }) => {
-            get_json(&api, &format!("/hooks/dead_letter?id={id}")).map(|dead_letter| format!("{dead_letter:#}"))
+            get_json(api, &format!("/hooks/dead_letter?id={id}")).map(|dead_letter| format!("{dead_letter:#}"))
         }
         Some(Action::Retry(selector)) => {
-            update_dead_letters(&api, "/hooks/retry", selector).map(|n| format!("{n} will be retried"))
+            update_dead_letters(api, "/hooks/retry", selector).map(|n| format!("{n} will be retried"))
         }
         Some(Action::Drop(selector)) => {
-            update_dead_letters(&api, "/hooks/drop", selector).map(|n| format!("{n} dropped"))
+            update_dead_letters(api, "/hooks/drop", selector).map(|n| format!("{n} dropped"))
         }
-    };
-    // Ignore errors: the reader may have closed the pipe.
-    let _ = match &result {
-        Ok(text) => writeln!(std::io::stdout(), "{}", text.trim()),
-        Err(error) => writeln!(std::io::stderr(), "wukongim: {}", format_api_error(error, &args.http)),
-    };
-    ExitCode::from(u8::from(result.is_err()))
-}
-
-/// Turns an error of the HTTP API at address `http` into a message for the operator.
-pub(super) fn format_api_error(error: &ApiError, http: &str) -> String {
-    match error {
-        ApiError::Status(401, _) => "the manager token is missing or wrong: set WK_MANAGERTOKEN".to_owned(),
-        ApiError::Status(_, body) => {
-            serde_json::from_str::<Value>(body).map_or_else(|_| error.to_string(), |v| format_cell(&v["msg"]))
-        }
-        _ => format!("{error}. Check that the server is running with its HTTP API at {http}, or set --http."),
-    }
-}
-
-/// Sends a GET request and parses the response as JSON.
-pub(super) fn get_json(api: &Api, path: &str) -> Result<Value, ApiError> {
-    serde_json::from_str(&api.get(path)?).map_err(|_| ApiError::Malformed("the body is not JSON"))
+    })?;
+    super::print_line(text.trim());
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Formats the state of all hook receivers as two tables. The first lists the feeds, each of which is one kind of event
@@ -168,31 +142,4 @@ fn update_dead_letters(api: &Api, path: &str, selector: &DeadLetterSelector) -> 
             return Ok(count);
         }
     }
-}
-
-/// Formats a JSON value as a table cell. An object is shown as its `channel_id` or `uid`.
-///
-/// Control characters are replaced with spaces, because users choose their IDs and could inject terminal escape
-/// sequences.
-pub(super) fn format_cell(value: &Value) -> String {
-    match value {
-        Value::Null => String::new(),
-        Value::String(text) => text.replace(char::is_control, " "),
-        Value::Object(object) => object.get("channel_id").or(object.get("uid")).map(format_cell).unwrap_or_default(),
-        other => other.to_string(),
-    }
-}
-
-/// Formats an array of JSON objects as an aligned table. `columns` lists the field names, separated by spaces. Returns
-/// `None` if there are no rows.
-pub(super) fn format_table(rows: &Value, columns: &str) -> Option<String> {
-    let rows = rows.as_array().filter(|rows| !rows.is_empty())?;
-    let mut lines = vec![String::new(); rows.len() + 1];
-    for name in columns.split(' ') {
-        let column: Vec<String> =
-            [name.to_uppercase()].into_iter().chain(rows.iter().map(|r| format_cell(&r[name]))).collect();
-        let width = column.iter().map(|text| text.chars().count()).max().unwrap_or(0);
-        lines.iter_mut().zip(column).for_each(|(line, text)| *line += &format!("{text:width$}  "));
-    }
-    Some(lines.iter().map(|line| line.trim_end()).collect::<Vec<_>>().join("\n"))
 }

@@ -1,34 +1,38 @@
 //! The command line of the `wukongim` binary. This module parses the arguments and dispatches to the subcommands.
 
+mod api_client;
 mod backup;
 mod banner;
 mod check_data;
 mod cluster;
+mod completions;
 mod config;
 mod config_file;
-mod demo;
-mod duration;
-mod help;
+mod formats;
 mod hooks;
 mod keys;
 mod layers;
-mod manager;
-mod monitor;
 mod peers;
-mod plugins;
 mod reload;
 mod run;
 mod search;
+mod settings;
 mod show_config;
-mod tls;
+mod spec;
+mod stop;
+#[cfg(test)]
+mod tests;
 mod webhook;
 
-use clap::error::ErrorKind;
-use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
-use layers::ConfigLayers;
+use anyhow::Result;
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::ffi::OsString;
+use std::io::Write as _;
 use std::process::ExitCode;
 use wukong_tools::{bench, chat};
+
+/// Exit code for an invalid configuration. clap uses the same code for invalid arguments.
+const EXIT_INVALID_CONFIG: u8 = 2;
 
 /// An instant messaging server compatible with WuKongIM
 ///
@@ -40,16 +44,17 @@ use wukong_tools::{bench, chat};
 ///
 /// Run `wukongim COMMAND --help` for details on a command. The default command is `run`, so
 /// `wukongim --config wk.yaml` starts the server.
-#[derive(Debug, Parser)]
-#[command(name = "wukongim", version, verbatim_doc_comment, subcommand_required = true)]
+#[derive(Parser)]
+#[command(name = "wukongim", verbatim_doc_comment, subcommand_required = true)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
 }
 
-#[derive(Debug, Subcommand)]
+#[derive(Subcommand)]
 enum Command {
-    Run(Box<config::RunArgs>),
+    Run(Box<run::RunArgs>),
+    Stop(stop::Args),
     Config(Box<show_config::Args>),
     Cluster(cluster::Args),
     Hooks(hooks::Args),
@@ -61,11 +66,19 @@ enum Command {
     Import(wukong_tools::import::Args),
     Search(search::Args),
     Bench(Box<bench::Args>),
+    Completions(completions::Args),
+    /// Print the OpenAPI document of the HTTP API, for example to generate a client
+    Openapi {
+        /// Include the routes of the benchmark API
+        #[arg(long)]
+        bench: bool,
+    },
 }
 
-/// Parses the command line, runs the selected command and returns its exit code.
+/// Parses the command line, runs the selected command and returns its exit code. `commit` is the git commit of this
+/// build.
 #[must_use]
-pub fn main() -> ExitCode {
+pub fn main(commit: &'static str) -> ExitCode {
     // The files that this program writes contain messages and tokens, so only their owner may access them.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     if !is_cpu_supported() {
@@ -75,24 +88,57 @@ pub fn main() -> ExitCode {
         );
         return ExitCode::from(2);
     }
-    let argv = with_default_command(std::env::args_os().collect());
-    match parse(&argv) {
-        Ok((cli, layers, cli_matches)) => match cli.command {
-            Command::Run(args) => run::run(*args, &layers),
-            Command::Config(args) => show_config::run(&args, &layers, &cli_matches),
-            Command::Cluster(args) => cluster::run(&args),
-            Command::Hooks(args) => hooks::run(&args),
-            Command::Backup(args) => backup::exit_code(backup::backup(&args)),
-            Command::Restore(args) => backup::restore(&args),
-            Command::Verify(args) => backup::exit_code(backup::verify(&args)),
-            Command::CheckData(args) => check_data::run(&args),
-            Command::Chat(args) => chat::run(&args),
-            Command::Import(args) => wukong_tools::import::run(&args),
-            Command::Search(args) => search::run(&args),
-            Command::Bench(args) => bench::run(&args),
+    let version: &str = format!("{} (commit {commit})", env!("CARGO_PKG_VERSION")).leak();
+    let command = || Cli::command().version(version);
+    let parsed =
+        Cli::from_arg_matches(&command().get_matches_from(with_default_command(std::env::args_os().collect())));
+    match parsed.unwrap_or_else(|e| e.exit()).command {
+        Command::Run(args) => run::run(&args, commit).unwrap_or_else(invalid_config),
+        Command::Stop(args) => match args.settings.load() {
+            Ok((settings, _)) => exit_code(stop::run(&settings.data_dir(), args.timeout)),
+            Err(error) => invalid_config(error),
         },
-        Err(errors) => show_config::report_errors(&errors),
+        Command::Config(args) => show_config::run(*args).unwrap_or_else(invalid_config),
+        Command::Cluster(args) => exit_code(cluster::run(&args)),
+        Command::Hooks(args) => exit_code(hooks::run(&args)),
+        Command::Backup(args) => backup::exit_code(backup::backup(&args)),
+        Command::Restore(args) => backup::restore(&args),
+        Command::Verify(args) => backup::exit_code(backup::verify(&args)),
+        Command::CheckData(args) => exit_code(check_data::run(&args)),
+        Command::Chat(args) => chat::run(&args),
+        Command::Import(args) => wukong_tools::import::run(&args),
+        Command::Search(args) => exit_code(search::run(&args)),
+        Command::Bench(args) => bench::run(&args),
+        Command::Openapi { bench } => {
+            print_line(&wukong_http::api::openapi_document(bench));
+            ExitCode::SUCCESS
+        }
+        Command::Completions(args) => {
+            print_line(completions::script(&args, &command()).trim_end());
+            ExitCode::SUCCESS
+        }
     }
+}
+
+/// Prints `line` to standard output. Ignores errors, because the reader may have closed the pipe.
+fn print_line(line: &str) {
+    let _ = writeln!(std::io::stdout(), "{line}");
+}
+
+/// Prints `error` to standard error. If that is not writable, the exit code still reports the failure.
+fn print_error(error: &str) {
+    let _ = writeln!(std::io::stderr(), "wukongim: {error}");
+}
+
+/// Returns the exit code of a command. If the command failed, prints the error and returns 1.
+fn exit_code(result: Result<ExitCode>) -> ExitCode {
+    result.inspect_err(|error| print_error(&error.to_string())).unwrap_or(ExitCode::FAILURE)
+}
+
+/// Prints each line of `error` as a separate problem, and returns [`EXIT_INVALID_CONFIG`].
+fn invalid_config(error: anyhow::Error) -> ExitCode {
+    error.to_string().lines().for_each(print_error);
+    ExitCode::from(EXIT_INVALID_CONFIG)
 }
 
 /// Inserts `run` if `argv` has no subcommand. The container images and systemd units of upstream WuKongIM rely on this
@@ -116,73 +162,4 @@ fn is_cpu_supported() -> bool {
     return std::arch::is_x86_feature_detected!("sse4.2") && std::arch::is_x86_feature_detected!("pclmulqdq");
     #[cfg(not(target_arch = "x86_64"))]
     true
-}
-
-/// Parses `argv`, merged with the environment and the configuration file. Exits the process on a usage error, `--help`
-/// or `--version`.
-///
-/// Returns three values: the merged options, the settings from the environment and the file, and the matches of the
-/// command line alone. The last two are empty for all commands except `run` and `config`.
-fn parse(argv: &[OsString]) -> Result<(Cli, ConfigLayers, ArgMatches), layers::ConfigErrors> {
-    let first_parse = command_with_help().try_get_matches_from(argv);
-    if let Err(e) = &first_parse
-        && matches!(e.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion)
-    {
-        // Print the help from this first parse. The definition that is used below lacks the help layout and the names
-        // of the environment variables.
-        e.exit();
-    }
-    let without_env = Cli::command()
-        .mut_subcommands(|sub| if is_layered(sub.get_name()) { layers::without_environment(sub) } else { sub });
-    let matches = without_env.clone().try_get_matches_from(argv).unwrap_or_else(|e| e.exit());
-    let Some((name, cli_matches)) = matches.subcommand().filter(|(name, _)| is_layered(name)) else {
-        return Ok((cli_from_matches(&matches), ConfigLayers::default(), ArgMatches::default()));
-    };
-    let command = without_env.find_subcommand(name).cloned().unwrap_or_default();
-    let environment = layers::read_environment();
-    let layers = ConfigLayers::read(&config::run_command(), cli_matches, &environment)?;
-    let merged = layers.merge_into_args(&command, cli_matches, argv, &environment);
-    let matches = without_env.try_get_matches_from(merged).unwrap_or_else(|e| e.exit());
-    Ok((cli_from_matches(&matches), layers, cli_matches.clone()))
-}
-
-/// Returns the clap definition with the help layout applied to the commands that take the server's options.
-fn command_with_help() -> clap::Command {
-    Cli::command().mut_subcommands(|sub| if is_layered(sub.get_name()) { help::apply_layout(sub) } else { sub })
-}
-
-/// Returns `true` if `subcommand` takes the server's options, which [`ConfigLayers`] also reads from the environment
-/// and the configuration file.
-fn is_layered(subcommand: &str) -> bool {
-    matches!(subcommand, "run" | "config")
-}
-
-fn cli_from_matches(matches: &ArgMatches) -> Cli {
-    Cli::from_arg_matches(matches).unwrap_or_else(|e| e.exit())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::ffi::OsStr;
-
-    #[test]
-    fn missing_subcommand_defaults_to_run() {
-        for (argv, expected) in [
-            ("wukongim", "wukongim run"),
-            (
-                "wukongim --config=wk.yaml --ignoreMissingConfig=true",
-                "wukongim run --config=wk.yaml --ignoreMissingConfig=true",
-            ),
-            ("wukongim -i", "wukongim run -i"),
-            ("wukongim run --config wk.yaml", "wukongim run --config wk.yaml"),
-            ("wukongim chat --uid ann", "wukongim chat --uid ann"),
-            ("wukongim --help", "wukongim --help"),
-            ("wukongim -V", "wukongim -V"),
-            ("wukongim fly", "wukongim fly"),
-        ] {
-            let argv = with_default_command(argv.split(' ').map(OsString::from).collect());
-            assert_eq!(argv.join(OsStr::new(" ")), OsStr::new(expected));
-        }
-    }
 }

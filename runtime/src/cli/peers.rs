@@ -2,6 +2,7 @@
 //! `--cluster-secret`.
 
 use crate::node::PeerOptions;
+use anyhow::{Context as _, Result, bail};
 use std::net::SocketAddr;
 use wukong_api::bootstrap::BootstrapPlan;
 use wukong_api::ids::NodeId;
@@ -19,14 +20,14 @@ pub type PeerArg = (NodeId, String);
 pub type SeedArg = (Option<NodeId>, String);
 
 /// Parses `ID=HOST:PORT`, or upstream's `ID@HOST:PORT`. The port defaults to 11110.
-pub fn parse_peer(text: &str) -> Result<PeerArg, String> {
-    let (id, addr) = text.split_once(['=', '@']).ok_or("expected ID=HOST:PORT, such as 1002=10.0.0.2:11110")?;
-    let id = id.parse().ok().filter(|id| (1..=1023).contains(id)).ok_or("the node ID must be from 1 to 1023")?;
+pub fn parse_peer(text: &str) -> Result<PeerArg> {
+    let (id, addr) = text.split_once(['=', '@']).context("expected ID=HOST:PORT, such as 1002=10.0.0.2:11110")?;
+    let id = id.parse().ok().filter(|id| (1..=1023).contains(id)).context("the node ID must be from 1 to 1023")?;
     Ok((NodeId(id), parse_peer_addr(addr)?))
 }
 
 /// Parses one value of `--join`: a peer address, optionally prefixed with a node ID as in upstream's configuration.
-pub fn parse_seed(text: &str) -> Result<SeedArg, String> {
+pub fn parse_seed(text: &str) -> Result<SeedArg> {
     if text.contains(['=', '@']) {
         parse_peer(text).map(|(id, addr)| (Some(id), addr))
     } else {
@@ -35,25 +36,24 @@ pub fn parse_seed(text: &str) -> Result<SeedArg, String> {
 }
 
 /// Parses `HOST` or `HOST:PORT` and returns `HOST:PORT`. The port defaults to 11110.
-pub fn parse_peer_addr(text: &str) -> Result<String, String> {
+pub fn parse_peer_addr(text: &str) -> Result<String> {
     let addr = text.strip_prefix("tcp://").unwrap_or(text);
     // In `[fd00::1:2]` and in `::1`, the last colon belongs to the IPv6 address, and no port follows.
     let port = addr.rsplit_once(':').filter(|(host, _)| !host.ends_with(':') && !addr.ends_with(']'));
     let port = port.map(|(_, port)| port.parse::<u16>());
     match port {
-        _ if addr.is_empty() || addr.starts_with(':') => Err("the address has no host".to_owned()),
+        _ if addr.is_empty() || addr.starts_with(':') => bail!("the address has no host"),
         Some(Ok(1..)) => Ok(addr.to_owned()),
         None => Ok(format!("{addr}:{DEFAULT_PEER_PORT}")),
-        _ => Err(format!("the port of {addr} must be from 1 to 65535")),
+        _ => bail!("the port of {addr} must be from 1 to 65535"),
     }
 }
 
 /// Parses a cluster ID of 32 hexadecimal digits.
-pub fn parse_cluster_id(text: &str) -> Result<ClusterId, String> {
+pub fn parse_cluster_id(text: &str) -> Result<ClusterId> {
     let is_hex = text.len() == 32 && text.bytes().all(|b| b.is_ascii_hexdigit());
     let id = if is_hex { u128::from_str_radix(text, 16).ok() } else { None };
-    id.map(ClusterId)
-        .ok_or_else(|| "expected 32 hexadecimal digits; generate them with `openssl rand -hex 16`".to_owned())
+    id.map(ClusterId).context("expected 32 hexadecimal digits; generate them with `openssl rand -hex 16`")
 }
 
 /// The options that define cluster membership.
@@ -80,10 +80,10 @@ impl MembershipArgs<'_> {
         listen: SocketAddr,
         addr: Option<&String>,
         secret: Option<&str>,
-    ) -> Result<Option<PeerOptions>, String> {
+    ) -> Result<Option<PeerOptions>> {
         for (n, (id, addr)) in self.peers.iter().enumerate() {
             if let Some((_, other)) = self.peers[..n].iter().find(|(other, _)| other == id) {
-                return Err(format!("node {id} is listed twice ({other} and {addr}). Give each --peer a unique ID."));
+                bail!("node {id} is listed twice ({other} and {addr}). Give each --peer a unique ID.");
             }
         }
         let (mut own_entries, nodes): (Vec<_>, Vec<_>) =
@@ -92,9 +92,9 @@ impl MembershipArgs<'_> {
             self.seeds.iter().filter(|(id, _)| *id != Some(self.node)).map(|(_, addr)| addr.clone()).collect();
         let Some(plan) = self.plan(&nodes, !join.is_empty())? else { return Ok(None) };
         if let Some(size) = plan.size().filter(|size| *size > BOOTSTRAP_NODES_MAX) {
-            return Err(format!(
+            bail!(
                 "a cluster can have at most {BOOTSTRAP_NODES_MAX} nodes, but {size} are configured. Three is typical."
-            ));
+            );
         }
         let Some(secret) = secret.filter(|secret| secret.len() >= SECRET_LEN_MIN) else {
             // If `--peer` has only one entry and that entry is not this node, the operator may want a standalone node
@@ -105,11 +105,11 @@ impl MembershipArgs<'_> {
                 }
                 _ => String::new(),
             };
-            return Err(format!(
+            bail!(
                 "a cluster needs --cluster-secret with at least {SECRET_LEN_MIN} characters, the same on all nodes. \
                  Generate one with `openssl rand -hex 32`, and pass it in WK_CLUSTER_SECRET to keep it out of the \
                  process list.{hint}"
-            ));
+            );
         };
         let addr = addr.cloned().or(own_entries.pop().map(|(_, addr)| addr));
         Ok(Some(PeerOptions { listen, secret: secret.to_owned(), addr, plan, nodes, join }))
@@ -117,7 +117,7 @@ impl MembershipArgs<'_> {
 
     /// Selects the bootstrap plan, or returns `None` for a standalone node. `others` is the `--peer` list without this
     /// node. `has_seeds` is `true` if `--join` names another node.
-    fn plan(&self, others: &[PeerArg], has_seeds: bool) -> Result<Option<BootstrapPlan>, String> {
+    fn plan(&self, others: &[PeerArg], has_seeds: bool) -> Result<Option<BootstrapPlan>> {
         match (others.is_empty(), self.count, has_seeds) {
             (true, None | Some(1), false) => Ok(None),
             (true, Some(count), false) => Ok(Some(BootstrapPlan::Count(count.into()))),
@@ -127,10 +127,10 @@ impl MembershipArgs<'_> {
                 all.sort_unstable();
                 Ok(Some(BootstrapPlan::List(all)))
             }
-            _ => Err("--peer, --nodes and --join (cluster.initNodes, cluster.nodes, cluster.seed) are mutually \
-                      exclusive. Either give all nodes the same --peer list, or give --nodes to one node and \
-                      --join to the others."
-                .to_owned()),
+            _ => bail!(
+                "--peer, --nodes and --join (cluster.initNodes, cluster.nodes, cluster.seed) are mutually exclusive. \
+                 Either give all nodes the same --peer list, or give --nodes to one node and --join to the others."
+            ),
         }
     }
 }
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn peer_accepts_native_and_upstream_syntax() {
-        let parsed = |text: &str| parse_peer(text).map(|(id, addr)| format!("{id} {addr}"));
+        let parsed = |text: &str| parse_peer(text).map(|(id, addr)| format!("{id} {addr}")).map_err(|e| e.to_string());
         assert_eq!(parsed("1002=10.0.0.2:7").as_deref(), Ok("1002 10.0.0.2:7"));
         assert_eq!(parsed("2=[::1]:7").as_deref(), Ok("2 [::1]:7"));
         assert_eq!(parsed("2=[fd00::1:2]").as_deref(), Ok("2 [fd00::1:2]:11110"));
@@ -157,7 +157,8 @@ mod tests {
             let peers: Vec<_> = peers.split_whitespace().map(|text| parse_peer(text).unwrap()).collect();
             let seeds: Vec<_> = seeds.split_whitespace().map(|text| parse_seed(text).unwrap()).collect();
             let members = MembershipArgs { node: NodeId(2), peers: &peers, seeds: &seeds, count };
-            members.options(([127, 0, 0, 1], 0).into(), None, secret).map(|options| options.map(|o| o.plan))
+            let options = members.options(([127, 0, 0, 1], 0).into(), None, secret);
+            options.map(|options| options.map(|o| o.plan)).map_err(|e| e.to_string())
         };
         let secret = Some("sixteen letters!");
         assert_eq!(plan_for("2@b", "2@b", None, None), Ok(None), "a list with only this node means standalone");

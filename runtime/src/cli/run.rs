@@ -1,34 +1,124 @@
 //! The `wukongim run` command: sets up logging and signal handling, starts the node, and shuts it down.
 
 use super::banner;
-use super::config::{RunArgs, log_filter};
-use super::layers::ConfigLayers;
+use super::formats::{log_filter, parse_duration};
+use super::layers::{Layers, SettingsArgs};
 use super::reload::{self, LogFilterHandle};
-use super::show_config::EXIT_INVALID_CONFIG;
+use super::settings::Settings;
+use super::stop::PidFile;
 use crate::logging;
-use crate::node::{ListenAddrs, Node, OnHalt, ShutdownOutcome};
+use crate::node::{ListenAddrs, Node, NodeConfig, ShutdownOutcome};
+use anyhow::{Context as _, Result, anyhow};
 use serde_json::json;
 use std::fs;
-use std::io::{self, IsTerminal, Write};
-use std::path::Path;
+use std::io::{self, IsTerminal};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tracing_subscriber::Layer as _;
-use tracing_subscriber::layer::SubscriberExt as _;
-use tracing_subscriber::util::SubscriberInitExt as _;
 use wukong_api::bootstrap::ClusterJoinError;
 use wukong_api::error::StoreFault;
+use wukong_net::reactor::HaltCallback;
+use wukong_storage::FaultInjection;
 
 const EXIT_SUCCESS: u8 = 0;
 const EXIT_FAILURE: u8 = 1;
 /// Exit code after a disk failure, when the node can no longer guarantee durability.
 const EXIT_HALTED: u8 = 70;
 
-/// Runs the server until it is stopped, and then exits the process.
-pub fn run(args: RunArgs, layers: &ConfigLayers) -> ! {
-    exit(run_until_stopped(args, layers))
+/// Run the server
+///
+/// No configuration is required. By default, clients connect to port 5100 (TCP) or 5200 (WebSocket),
+/// data is stored in ./wukongim-data, and the HTTP API for your backend listens on 127.0.0.1:5001.
+///
+/// Options can also be set with the environment variable or the YAML key shown below each of them.
+/// Flags override variables, and variables override the file. `wukongim config` prints the effective
+/// configuration and the source of each value.
+///
+/// Signals:
+///   SIGINT, SIGTERM  Finish and store accepted work, then exit. A second signal exits immediately.
+///   SIGUSR1          Finish and store accepted work, then exit. Has no effect if the server is
+///                    already stopping. `wukongim stop` sends this signal and waits for the exit.
+///   SIGHUP           Reload certificates, the log level and limits. If the server was started in
+///                    a terminal, SIGHUP means that the terminal was closed, and the server stops.
+///
+/// Exit codes: 0 stopped, 1 failed to start, 2 invalid options, 70 disk failure.
+#[derive(clap::Args)]
+#[command(
+    verbatim_doc_comment,
+    disable_help_flag = true,
+    after_help = "These are the most common options. For all, use --help or see docs/reference/configuration.md.",
+    after_long_help = "For the full reference, see docs/reference/configuration.md."
+)]
+pub struct RunArgs {
+    #[command(flatten)]
+    pub settings: SettingsArgs,
+
+    // This replaces clap's built-in help flag, which would be listed alone under a heading of its own.
+    #[arg(short, long, action = clap::ArgAction::Help, help_heading = "General", help = "Print help",
+          long_help = "Print help. -h shows only the most common options.")]
+    help: Option<bool>,
+
+    /// Acknowledge writes without syncing them. A power loss then loses acknowledged messages.
+    #[arg(long, hide = true)]
+    test_unsafe_no_sync: bool,
+
+    /// Stall disk syncs: no new sync starts while this file exists.
+    #[arg(long, hide = true, value_name = "FILE")]
+    test_stall_file: Option<PathBuf>,
+
+    /// Delay each sync by this many milliseconds.
+    #[arg(long, hide = true, value_name = "MS", default_value_t = 0)]
+    test_sync_delay_ms: u64,
+
+    /// Fail every sync while this file exists.
+    #[arg(long, hide = true, value_name = "FILE")]
+    test_fail_sync_file: Option<PathBuf>,
+
+    /// While this file exists, use the number in it as the free disk space in bytes.
+    #[arg(long, hide = true, value_name = "FILE")]
+    test_free_space_file: Option<PathBuf>,
+
+    /// Shorten a timeout, for example kick-close=100ms.
+    #[arg(long, hide = true, value_name = "NAME=TIME")]
+    test_timeout: Vec<String>,
+}
+
+impl RunArgs {
+    /// Builds the node's configuration from `settings` and the `--test-*` flags.
+    pub fn node_config(&self, settings: &Settings) -> Result<NodeConfig> {
+        let mut config = settings.node_config()?;
+        config.storage.faults = FaultInjection {
+            unsafe_no_sync: self.test_unsafe_no_sync,
+            stall: self.test_stall_file.clone(),
+            sync_delay: Duration::from_millis(self.test_sync_delay_ms),
+            fail_sync: self.test_fail_sync_file.clone(),
+            free_space: self.test_free_space_file.clone(),
+        };
+        for text in &self.test_timeout {
+            let (name, time) = text.split_once('=').context("--test-timeout: expected NAME=TIME, such as send=2s")?;
+            config.timeouts.shorten(name, parse_duration(time)?).map_err(|e| anyhow!("--test-timeout: {e}"))?;
+        }
+        Ok(config)
+    }
+}
+
+/// Runs the server until it is stopped, and then exits the process. `commit` is the git commit of this build.
+///
+/// # Errors
+/// Fails if the configuration is invalid. That is the only case in which this function returns.
+pub fn run(args: &RunArgs, commit: &'static str) -> Result<ExitCode> {
+    let (settings, layers) = args.settings.load()?;
+    let mut config = args.node_config(&settings)?;
+    config.http_settings.commit = commit;
+    let log = logging::init(log_filter(settings.log_spec())?, settings.log_format);
+    abort_on_panic();
+    match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => exit(runtime.block_on(serve(args, &settings, &layers, config, log))),
+        Err(e) => exit(fail(&format!("failed to start the async runtime: {e}"))),
+    }
 }
 
 /// Exits the process without running the destructors of C++ static objects.
@@ -44,54 +134,38 @@ fn exit(code: u8) -> ! {
     _exit(code.into())
 }
 
-fn run_until_stopped(args: RunArgs, layers: &ConfigLayers) -> u8 {
-    let log = match log_to_stderr(args.log_spec()) {
-        Ok(log) => log,
-        Err(e) => return fail(&format!("--log {}: {e}. Try --log info.", args.log_spec())),
-    };
-    abort_on_panic();
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(e) => return fail(&format!("failed to start the async runtime: {e}")),
-    };
-    runtime.block_on(serve(&args, layers, log))
-}
-
 /// Prints `error` and returns exit code 1.
 fn fail(error: &str) -> u8 {
-    // If standard error is not writable, the exit code still reports the failure.
-    let _ = writeln!(io::stderr(), "wukongim: {error}");
+    logging::print_error(error);
     EXIT_FAILURE
 }
 
-async fn serve(args: &RunArgs, layers: &ConfigLayers, log: LogFilterHandle) -> u8 {
+async fn serve(args: &RunArgs, settings: &Settings, layers: &Layers, config: NodeConfig, log: LogFilterHandle) -> u8 {
     let started_at = Instant::now();
     let (reload_trigger, hangups) = sync_channel(1);
     let mut signals = match Signals::new(reload_trigger) {
         Ok(signals) => signals,
         Err(e) => return fail(&format!("failed to install signal handlers: {e}")),
     };
-    let config = match args.node_config() {
-        Ok(config) => config,
-        Err(error) => {
-            fail(&error);
-            return EXIT_INVALID_CONFIG;
-        }
-    };
     banner::print_line(&format!("wukongim    {}", env!("CARGO_PKG_VERSION")));
     let files_limit = banner::raise_open_files_limit();
     if let Some(path) = &layers.file {
         banner::print_line(&format!("config      {}", path.display()));
     }
-    layers.warnings.iter().chain(&args.webhooks.unused_setting_warnings()).for_each(|warning| banner::warn(warning));
-    args.tls.unused_setting_warning().iter().for_each(|warning| banner::warn(warning));
+    layers.warnings.iter().chain(&settings.warnings()).for_each(|warning| banner::warn(warning));
     layers.unknown.iter().for_each(|unknown| tracing::warn!(details = %unknown, "unknown setting"));
-    if args.unsafe_no_sync() {
+    if args.test_unsafe_no_sync {
         banner::warn("writes are not synced (--test-unsafe-no-sync): a power loss can lose acknowledged messages.");
     }
+    // The PID file is removed when this function returns. A call of `exit` leaves it, because the disk may hang.
+    let mut pid_file = None;
+    let create_pid_file = || match PidFile::create(&config.data_dir) {
+        Ok(file) => pid_file = Some(file),
+        Err(e) => banner::warn(&format!("failed to write the PID file, so `wukongim stop` will not work: {e}")),
+    };
     let start_result = tokio::select! {
         biased;
-        start_result = Node::start(config.clone(), on_halt()) => start_result,
+        start_result = Node::start(config.clone(), on_halt(), create_pid_file) => start_result,
         () = signals.wait_for_shutdown() => {
             banner::print_line("stopped");
             return EXIT_SUCCESS;
@@ -101,7 +175,7 @@ async fn serve(args: &RunArgs, layers: &ConfigLayers, log: LogFilterHandle) -> u
         Ok(node) => node,
         Err(e) => return fail(&e.to_string()),
     };
-    if let Err(e) = reload::spawn(hangups, layers, node.reload_handle(), log) {
+    if let Err(e) = reload::spawn(hangups, &args.settings, layers, node.reload_handle(), log) {
         banner::warn(&format!("configuration reload on SIGHUP is unavailable: {e}"));
     }
     banner::print_startup(&config, &node);
@@ -116,7 +190,7 @@ async fn serve(args: &RunArgs, layers: &ConfigLayers, log: LogFilterHandle) -> u
         () = banner::report_missing_peers(&node) => false,
     };
     if ready {
-        if let Some(path) = &args.ready_file
+        if let Some(path) = &settings.ready_file
             && let Err(e) = write_ready_file(path, node.listen_addrs)
         {
             return fail(&format!("failed to write the ready file {}: {e}", path.display()));
@@ -129,7 +203,9 @@ async fn serve(args: &RunArgs, layers: &ConfigLayers, log: LogFilterHandle) -> u
             error = node.wait_for_cluster_mismatch() => return shutdown_on_mismatch(node, &error).await,
         }
     }
-    banner::print_line("stopping: finishing accepted work (send the signal again to exit immediately)");
+    // tokio keeps its handler installed, so SIGUSR1 is ignored from here on.
+    signals.stop = None;
+    banner::print_line("stopping: finishing accepted work (send SIGINT or SIGTERM to exit immediately)");
     tokio::select! {
         biased;
         () = signals.wait_for_shutdown() => {
@@ -168,6 +244,8 @@ struct Signals {
     term: Signal,
     int: Signal,
     hangup: Signal,
+    /// The signal of `wukongim stop`. `None` once the shutdown has begun, so that the command never interrupts it.
+    stop: Option<Signal>,
     reload_trigger: SyncSender<()>,
     /// `true` if the process was started in a terminal and has not received SIGHUP yet. The next SIGHUP then means that
     /// the terminal was closed, and triggers a shutdown instead of a reload.
@@ -181,6 +259,7 @@ impl Signals {
             term: signal(SignalKind::terminate())?,
             int: signal(SignalKind::interrupt())?,
             hangup: signal(SignalKind::hangup())?,
+            stop: Some(signal(SignalKind::user_defined1())?),
             reload_trigger,
             in_terminal,
         })
@@ -193,6 +272,7 @@ impl Signals {
                 biased;
                 _ = self.term.recv() => return,
                 _ = self.int.recv() => return,
+                Some(()) = async { self.stop.as_mut()?.recv().await } => return,
                 _ = self.hangup.recv() => {
                     // A closing terminal can send SIGHUP several times. Only the first counts as a shutdown signal,
                     // because a second shutdown signal would make the process exit without finishing its work.
@@ -207,19 +287,6 @@ impl Signals {
     }
 }
 
-/// Installs the global log subscriber and returns a handle for changing its filter.
-fn log_to_stderr(filter: &str) -> Result<LogFilterHandle, String> {
-    let (filter, handle) = tracing_subscriber::reload::Layer::new(log_filter(filter)?);
-    let fmt_layer = tracing_subscriber::fmt::layer()
-        .with_ansi(io::stderr().is_terminal())
-        .fmt_fields(logging::escaped_fields())
-        .with_writer(|| logging::LogWriter)
-        // The layer would print its internal errors with `eprintln!`, which panics if standard error is not writable.
-        .log_internal_errors(false);
-    tracing_subscriber::registry().with(fmt_layer.with_filter(filter)).init();
-    Ok(handle)
-}
-
 /// Makes a panic on any thread abort the process, even in builds that unwind. Otherwise, the node could keep running
 /// with one of its threads dead.
 fn abort_on_panic() {
@@ -231,7 +298,7 @@ fn abort_on_panic() {
 }
 
 /// Returns the callback that logs a fatal storage error and exits the process.
-fn on_halt() -> OnHalt {
+fn on_halt() -> HaltCallback {
     Arc::new(|shard, fault| {
         tracing::error!(shard = shard.0, error = %fault, remedy = remedy(fault), "disk failed; exiting");
         exit(EXIT_HALTED);

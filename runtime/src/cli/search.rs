@@ -1,5 +1,7 @@
 //! The `wukongim search` command: shows or rebuilds the search index of a running server through its HTTP API.
 
+use super::api_client::ApiArgs;
+use anyhow::Result;
 use std::process::ExitCode;
 use std::time::Duration;
 use wukong_client::ApiError;
@@ -17,13 +19,8 @@ pub struct Args {
     #[command(subcommand)]
     action: Action,
 
-    /// HTTP API address of the server
-    #[arg(long, global = true, value_name = "HOST:PORT", default_value = "127.0.0.1:5001")]
-    http: String,
-
-    /// Manager token, if the HTTP API requires one
-    #[arg(long, global = true, env = "WK_MANAGERTOKEN", value_name = "TOKEN", hide_env_values = true)]
-    manager_token: Option<String>,
+    #[command(flatten)]
+    api: ApiArgs,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -35,26 +32,12 @@ enum Action {
 }
 
 /// Runs `wukongim search` and prints the result.
-pub fn run(args: &Args) -> ExitCode {
-    let api = Api::new(&args.http).with_manager_token(args.manager_token.as_deref().unwrap_or_default());
-    let result = match args.action {
-        Action::Status => fetch_status(&api).map(|status| println!("{}", format_status(&status))),
-        Action::Rebuild => rebuild(&api),
-    };
-    let message = match result {
-        Ok(()) => return ExitCode::SUCCESS,
-        Err(ApiError::Unreachable(error)) => {
-            format!("failed to reach the server at {} ({error}); set --http to its HTTP API address", args.http)
-        }
-        Err(ApiError::Status(401, _)) => "the manager token is missing or wrong: set --manager-token".to_owned(),
-        Err(ApiError::Status(code, body)) => {
-            let envelope: serde_json::Value = serde_json::from_str(&body).unwrap_or_default();
-            envelope["msg"].as_str().map_or_else(|| format!("status {code}: {body}"), str::to_owned)
-        }
-        Err(other) => other.to_string(),
-    };
-    eprintln!("wukongim: {message}");
-    ExitCode::FAILURE
+pub fn run(args: &Args) -> Result<ExitCode> {
+    match args.action {
+        Action::Status => println!("{}", format_status(&args.api.call(fetch_status)?)),
+        Action::Rebuild => args.api.call(rebuild)?,
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 fn fetch_status(api: &Api) -> Result<Status, ApiError> {

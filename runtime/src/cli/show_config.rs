@@ -1,13 +1,13 @@
 //! The `wukongim config` command: prints the effective configuration of `wukongim run`, or validates a configuration
 //! file.
 
-use super::config::{RunArgs, run_command};
-use super::config_file::Source;
-use super::keys::{self, Key, KeyKind};
-use super::layers::ConfigLayers;
-use clap::ArgMatches;
-use clap::parser::ValueSource;
-use std::fmt::Write as _;
+use super::keys::{self, Key};
+use super::layers::Layers;
+use super::run::RunArgs;
+use super::settings::{SPECS, Settings};
+use super::spec::Spec;
+use crate::node::NodeConfig;
+use anyhow::Result;
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -21,136 +21,92 @@ use std::process::ExitCode;
 /// host, with the same flags and variables.
 ///
 /// Exit codes: 0 valid, 2 invalid.
-#[derive(Clone, Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {
     /// Validate this file instead of printing the configuration.
-    #[arg(long, help_heading = super::help::GENERAL, value_name = "FILE", conflicts_with = "config")]
-    pub check: Option<PathBuf>,
+    #[arg(long, help_heading = "General", value_name = "FILE", conflicts_with = "config")]
+    check: Option<PathBuf>,
 
     #[command(flatten)]
-    pub run: RunArgs,
+    run: RunArgs,
 }
 
-/// Exit code for an invalid configuration.
-pub const EXIT_INVALID_CONFIG: u8 = 2;
-
-/// Prints `errors` to standard error and returns [`EXIT_INVALID_CONFIG`].
-pub fn report_errors(errors: &[String]) -> ExitCode {
-    for error in errors {
-        // If standard error is not writable, the exit code still reports the failure.
-        let _ = writeln!(std::io::stderr(), "wukongim: {error}");
-    }
-    ExitCode::from(EXIT_INVALID_CONFIG)
-}
-
-/// Runs `wukongim config`. `cli_matches` holds only the options that are on the command line.
-pub fn run(args: &Args, layers: &ConfigLayers, cli_matches: &ArgMatches) -> ExitCode {
-    for warning in layers
-        .warnings
-        .iter()
-        .chain(&args.run.webhooks.unused_setting_warnings())
-        .chain(&args.run.tls.unused_setting_warning())
-        .chain(&layers.unknown)
-    {
+/// Runs `wukongim config`.
+///
+/// # Errors
+/// Fails if the configuration is invalid.
+pub fn run(Args { check, run: mut args }: Args) -> Result<ExitCode> {
+    args.settings.config = check.clone().or(args.settings.config);
+    let (settings, layers) = args.settings.load()?;
+    for warning in layers.warnings.iter().chain(&settings.warnings()).chain(&layers.unknown) {
         let _ = writeln!(std::io::stderr(), "warning: {warning}");
     }
-    let config = match args
-        .run
-        .node_config()
-        .and_then(|config| config.webhooks.check_root_certs().and_then(|()| config.tls.check()).map(|()| config))
-    {
-        Ok(config) => config,
-        Err(error) => return report_errors(&[error]),
+    let config = args.node_config(&settings)?;
+    config.webhooks.check_root_certs()?;
+    config.tls.check()?;
+    let text = match (check, layers.unknown.len()) {
+        (Some(path), 0) => format!("{}: valid", path.display()),
+        (Some(path), unknown) => format!("{}: valid, but {unknown} unknown setting(s) are ignored", path.display()),
+        (None, _) => render(&settings, &layers, &config),
     };
-    let text = match &args.check {
-        Some(path) if layers.unknown.is_empty() => format!("{}: valid\n", path.display()),
-        Some(path) => {
-            format!("{}: valid, but {} unknown setting(s) are ignored\n", path.display(), layers.unknown.len())
-        }
-        None => {
-            // These defaults are computed at run time, so clap does not know them.
-            let computed = [
-                ("data_dir", config.data_dir.display().to_string()),
-                ("http_addr", config.http.to_string()),
-                ("shards", config.shards.to_string()),
-                ("log", args.run.log_spec().to_owned()),
-            ];
-            render(layers, cli_matches, &computed, args.run.webhooks.checks_tokens())
-        }
-    };
-    // Ignore errors: the reader may have closed the pipe.
-    let _ = std::io::stdout().write_all(text.as_bytes());
-    ExitCode::SUCCESS
+    super::print_line(text.trim_end());
+    Ok(ExitCode::SUCCESS)
 }
 
-/// Renders all supported keys as YAML. `computed` maps option IDs to defaults that are computed at run time.
-/// `checks_tokens` is `true` if the backend verifies login tokens, which implies `tokenAuthOn`.
-fn render(layers: &ConfigLayers, cli_matches: &ArgMatches, computed: &[(&str, String)], checks_tokens: bool) -> String {
-    let mut text = match &layers.file {
-        Some(path) => format!("# Configuration file: {}\n", path.display()),
-        None => "# Configuration file: none\n".to_owned(),
-    };
-    let mut section = "";
-    for key in keys::supported() {
-        let (key_section, name) = key.name.split_once('.').unwrap_or(("", key.name));
-        if key_section != section {
-            section = key_section;
-            let _ = writeln!(text, "{key_section}:");
+/// Splits a key into its section and the rest. The section is empty for a top-level key, and for a key such as
+/// `log.format`, because YAML does not allow `log` to be both a value and a section.
+fn split_section(spec: &Spec) -> (&'static str, &'static str) {
+    let is_key = |section: &str| matches!(keys::find(section), Some(Key::Setting(_)));
+    spec.key.split_once('.').filter(|(section, _)| !is_key(section)).unwrap_or(("", spec.key))
+}
+
+/// Renders all settings as YAML, with the source of each value in a comment. A key without a value is commented out.
+fn render(settings: &Settings, layers: &Layers, config: &NodeConfig) -> String {
+    let file = layers.file.as_ref().map_or("none".into(), |path| path.to_string_lossy());
+    let mut text = format!("# Configuration file: {file}\n");
+    let mut specs: Vec<&Spec> = SPECS.iter().collect();
+    specs.sort_by_cached_key(|spec| split_section(spec).0);
+    let mut current_section = "";
+    for spec in specs {
+        let (section, name) = split_section(spec);
+        if section != std::mem::replace(&mut current_section, section) {
+            text += &format!("{section}:\n");
         }
-        let indent = if key_section.is_empty() { "" } else { "  " };
-        let line = match key.option_id() {
-            Some("token_auth") if checks_tokens => format!("{name}: true # because tokenCheck has an address"),
-            _ => render_key(key, name, layers, cli_matches, computed),
+        let computed_default = match spec.key {
+            "dataDir" => Some(config.data_dir.display().to_string()),
+            "httpAddr" => Some(config.http.to_string()),
+            "shards" => Some(config.shards.to_string()),
+            "log" => Some(settings.log_spec().to_owned()),
+            _ => None,
         };
-        let _ = writeln!(text, "{indent}{line}");
+        let unset = spec.unset.map(|behavior| format!(": {behavior}")).unwrap_or_default();
+        let line = match (layers.values(spec), computed_default) {
+            _ if spec.key == "tokenAuthOn" && settings.checks_tokens() => {
+                format!("{name}: true # because tokenCheck has an address")
+            }
+            (Some(values), _) => {
+                let masked: Vec<String> = values.iter().map(|value| (spec.mask)(value)).collect();
+                format!("{name}: {} # {}", yaml_value(spec, &masked), layers.source(spec))
+            }
+            (None, Some(value)) => format!("{name}: {} # default{unset}", yaml_scalar(&value)),
+            (None, None) => format!("# {name}: # not set{unset}"),
+        };
+        text += &format!("{}{line}\n", if section.is_empty() { "" } else { "  " });
     }
     text
 }
 
-/// Renders the line of one key, with the source of its value in a comment. A key without a value is commented out.
-fn render_key(
-    key: &Key,
-    name: &str,
-    layers: &ConfigLayers,
-    cli_matches: &ArgMatches,
-    computed: &[(&str, String)],
-) -> String {
-    let id = key.option_id().unwrap_or_default();
-    let (values, source) = if cli_matches.value_source(id) == Some(ValueSource::CommandLine) {
-        let raw = cli_matches.get_raw(id).into_iter().flatten();
-        (raw.map(|v| v.to_string_lossy().into_owned()).collect(), "flag".to_owned())
-    } else if let Some(setting) = layers.settings.iter().find(|s| s.key == *key) {
-        let kind = if matches!(setting.source, Source::EnvVar(_)) { "env" } else { "file" };
-        (setting.values.clone(), format!("{kind} {}", setting.source))
-    } else {
-        let command = run_command();
-        let arg = command.get_arguments().find(|arg| arg.get_id() == id);
-        let values = arg.map_or_else(Vec::new, |arg| arg.get_default_values().to_vec());
-        (values.iter().map(|v| v.to_string_lossy().into_owned()).collect(), "default".to_owned())
-    };
-    let value = computed.iter().find(|(computed, _)| *computed == id).map(|(_, value)| value);
-    let text = match (key.kind, values.as_slice()) {
-        (KeyKind::Option { default_text, .. } | KeyKind::List { default_text, .. }, []) => {
-            return match value {
-                Some(value) => format!("{name}: {} # default: {default_text}", yaml_scalar(value)),
-                None => format!("# {name}: # not set: {default_text}"),
-            };
-        }
-        (_, []) => return format!("# {name}: # not set"),
-        (KeyKind::List { .. }, _) => {
-            format!("[{}]", values.iter().map(|v| yaml_scalar(v)).collect::<Vec<_>>().join(", "))
-        }
-        (_, [value, ..]) => yaml_scalar(&key.mask(value)),
-    };
-    format!("{name}: {text} # {source}")
+/// Formats the values of a setting as YAML.
+pub fn yaml_value(spec: &Spec, values: &[String]) -> String {
+    let scalars = values.iter().map(|value| yaml_scalar(value)).collect::<Vec<_>>().join(", ");
+    if spec.is_list { format!("[{scalars}]") } else { scalars }
 }
 
 /// Formats `value` as a YAML scalar. Booleans are not quoted, and neither are unsigned integers with up to nine digits
 /// and no leading zero. All other values use JSON quoting, which is valid YAML.
 fn yaml_scalar(value: &str) -> String {
-    let is_plain = matches!(value, "true" | "false")
-        || value.len() < 10 && !value.starts_with('0') && value.bytes().all(|b| b.is_ascii_digit())
-        || value == "0";
+    let is_plain = matches!(value, "true" | "false" | "0")
+        || value.len() < 10 && !value.starts_with('0') && value.bytes().all(|b| b.is_ascii_digit());
     if is_plain { value.to_owned() } else { serde_json::Value::from(value).to_string() }
 }

@@ -330,13 +330,13 @@ impl BootstrapDriver<'_> {
 fn to_start_error(error: ClusterJoinError) -> StartError {
     match error {
         ClusterJoinError::SettingMismatch { node, key, local, remote } if key == BACKUP_KEY => {
-            StartError::Restore(format!(
+            StartError::Cluster(format!(
                 "this node begins with {local}, and node {node} with {remote}. Restore the same backup into an empty \
                  data directory for every node of the new cluster."
             ))
         }
         ClusterJoinError::SettingMismatch { node, key, local, remote } if key == SKIPPED_SEQS_KEY => {
-            StartError::Restore(format!(
+            StartError::Cluster(format!(
                 "the number of skipped seqs is {local} on this node, and {remote} on node {node}. Restore the backup \
                  with the same --seq-skip for every node of the new cluster."
             ))

@@ -1,7 +1,6 @@
 //! Opens the port of the web console during node startup.
 
-use super::NodeConfig;
-use super::start::StartError;
+use super::{NodeConfig, StartError};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use wukong_http::auth::Revocations;

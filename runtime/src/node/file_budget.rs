@@ -5,7 +5,6 @@
 //! database. For example, with a limit of 1,024 and one shard, the database gets 288 descriptors, the HTTP API gets
 //! 117, and clients get 579. The remaining 40 are fixed overhead.
 
-use std::fmt;
 use wukong_api::limits;
 
 /// Descriptors for standard streams, locks, logs, the event queues of the main and HTTP threads, and short-lived files.
@@ -49,24 +48,16 @@ pub struct FileBudget {
 }
 
 /// The open file limit is too low to run a node. The `Display` text includes the remedy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the open file limit is {limit}, but a node with this number of shards and peers needs at least {required}, plus \
+     one per client. Raise the limit: `ulimit -n` in a shell, LimitNOFILE= in systemd, or --ulimit nofile= in Docker."
+)]
 pub struct FileLimitError {
     /// The number of file descriptors that are available to the node.
     pub limit: u64,
     /// The minimum number that the configured shards and peers need.
     pub required: u64,
-}
-
-impl fmt::Display for FileLimitError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "the open file limit is {}, but a node with this number of shards and peers needs at least {}, plus one \
-             per client. Raise the limit: `ulimit -n` in a shell, LimitNOFILE= in systemd, or --ulimit nofile= in \
-             Docker.",
-            self.limit, self.required
-        )
-    }
 }
 
 impl FileBudget {

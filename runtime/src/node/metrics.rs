@@ -1,31 +1,41 @@
 //! Converts the statistics of the storage, the peer links and the log writer to Prometheus metrics.
 
 use crate::logging;
-use wukong_http::metrics::Metric;
-use wukong_net::peers::{PeerStatus, Peers};
-use wukong_storage::{LatencySample, Storage};
+use std::sync::LazyLock;
+use std::time::Instant;
+use wukong_http::metrics::{Metric, Value};
+use wukong_net::peers::Peers;
+use wukong_storage::{LatencyHistogram, Storage};
+
+/// Returns the nanoseconds since its first call. The shards use it to measure the run time of their handlers.
+pub(super) fn stopwatch() -> u64 {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    START.elapsed().as_nanos() as u64
+}
 
 /// Returns the `wukongim_storage_*` metrics.
 pub(super) fn storage_metrics(storage: &Storage) -> Vec<Metric> {
-    let (stats, gauges) = (storage.sample(), storage.gauges());
+    let (stats, gauges) = (storage.stats(), storage.gauges());
     let (low, free) = storage.space_status();
-    let counter = |name: &str, help, value: u64| {
-        Metric::counter(format_args!("wukongim_storage_{name}"), help).with_value("", value as f64)
-    };
-    let gauge = |name: &str, help, value: u64| {
-        Metric::gauge(format!("wukongim_storage_{name}"), help).with_value("", value as f64)
-    };
+    let counter =
+        |name: &str, help, value: u64| Metric::counter(format!("wukongim_storage_{name}"), help).with_value(value);
+    let gauge =
+        |name: &str, help, value: u64| Metric::gauge(format!("wukongim_storage_{name}"), help).with_value(value);
     vec![
-        counter("batches", "RocksDB write batches. Each combines the pending writes of all shards.", stats.batches),
-        counter("persists", "Write requests from shards that have been written to the database.", stats.persists),
-        counter("rows", "Put and delete operations written.", stats.rows),
-        counter("bytes", "Bytes of put and delete operations written.", stats.bytes),
-        counter("syncs", "Syncs of the write-ahead log.", stats.syncs),
-        counter("loads_inline", "Reads served from memory on the shard thread.", stats.loads_inline),
-        counter("loads_queued", "Reads served by a reader thread.", stats.loads_queued),
-        gauge("queue_ops", "Write requests waiting for the storage thread.", stats.queue_ops),
-        gauge("queue_bytes", "Bytes of write requests waiting for the storage thread.", stats.queue_bytes),
-        gauge("failed", "1 after a write or sync failed; no more writes are acknowledged.", u64::from(stats.failed)),
+        counter(
+            "batches",
+            "RocksDB write batches. Each combines the pending writes of all shards.",
+            stats.batches.get(),
+        ),
+        counter("persists", "Write requests from shards that have been written to the database.", stats.persists.get()),
+        counter("rows", "Put and delete operations written.", stats.rows.get()),
+        counter("bytes", "Bytes of put and delete operations written.", stats.bytes.get()),
+        counter("syncs", "Syncs of the write-ahead log.", stats.syncs.get()),
+        counter("loads_inline", "Reads served from memory on the shard thread.", stats.loads_inline.get()),
+        counter("loads_queued", "Reads served by a reader thread.", stats.loads_queued.get()),
+        gauge("queue_ops", "Write requests waiting for the storage thread.", stats.queue_ops.get()),
+        gauge("queue_bytes", "Bytes of write requests waiting for the storage thread.", stats.queue_bytes.get()),
+        gauge("failed", "1 after a write or sync failed; no more writes are acknowledged.", stats.failed.get()),
         counter(
             "corruption_errors",
             "Reads and compactions that found corrupt data. The log has the details.",
@@ -45,41 +55,30 @@ pub(super) fn storage_metrics(storage: &Storage) -> Vec<Metric> {
 
 /// Returns the counters of the peer links and the state of each link.
 pub(super) fn peer_metrics(peers: &Peers) -> Vec<Metric> {
-    let counter = |(name, value): (&str, u64)| {
-        Metric::counter(format_args!("wukongim_{name}"), "Counter of the links to other nodes.")
-            .with_value("", value as f64)
-    };
-    let mut metrics: Vec<Metric> = peers.stats().iter().map(counter).collect();
+    let links = peers.status().into_iter().map(|peer| ([peer.node.to_string()], u64::from(peer.up.is_some())));
     let up = Metric::gauge("wukongim_peer_link_up", "1 while the link to the given node is up.");
-    let add_peer =
-        |metric: Metric, p: &PeerStatus| metric.with_value(&format!("node=\"{}\"", p.node), f64::from(p.up.is_some()));
-    metrics.push(peers.status().iter().fold(up, add_peer));
-    metrics
+    peers.stats().iter().map(Metric::from).chain([up.with_series(["node"], links)]).collect()
 }
 
 /// Returns the counter of dropped log lines.
 pub(super) fn dropped_log_lines_metric() -> Metric {
     let help = "Log lines dropped because the disk was full or the process that reads the log had exited or stalled.";
-    Metric::counter("wukongim_log_lines_dropped", help).with_value("", logging::dropped_lines() as f64)
+    Metric::counter("wukongim_log_lines_dropped", help).with_value(logging::dropped_lines())
 }
 
 /// Returns the gauge of the restore epoch.
 pub(super) fn restore_epoch_metric(epoch: u64) -> Metric {
     let help = "The restore epoch, which increases each time the data is restored from a backup; 0 if it never was.";
-    Metric::gauge("wukongim_restore_epoch", help).with_value("", epoch as f64)
+    Metric::gauge("wukongim_restore_epoch", help).with_value(epoch)
 }
 
 /// Converts `sample` to a Prometheus histogram. The upper bound of bucket n of `sample` is 2^n µs, except that the last
 /// bucket has no upper bound.
-fn latency_histogram(name: &str, help: &'static str, sample: &LatencySample) -> Metric {
-    let mut cumulative = 0;
-    let mut buckets = Vec::new();
-    for (n, count) in sample.buckets.iter().enumerate() {
-        cumulative += count;
-        // Export only every second bucket bound (1 µs, 4 µs, 16 µs and so on), which gives enough resolution.
-        if n % 2 == 0 && n + 1 < sample.buckets.len() {
-            buckets.push(((1_u64 << n) as f64 / 1e6, cumulative));
-        }
-    }
-    Metric::histogram(name, help, &buckets, cumulative, sample.sum.as_secs_f64())
+fn latency_histogram(name: &str, help: &'static str, latency: &LatencyHistogram) -> Metric {
+    // Export only every second bound (1 µs, 4 µs, 16 µs and so on), which gives enough resolution.
+    let exported = (latency.buckets.len() - 1).div_ceil(2);
+    let mut counts = vec![0; exported + 1];
+    latency.buckets.iter().enumerate().for_each(|(n, count)| counts[n.div_ceil(2)] += count.get());
+    let bounds = (0..exported).map(|n| (1_u64 << (2 * n)) as f64 / 1e6);
+    Metric::histogram(name, help).with_value(Value::histogram(bounds, &counts, latency.sum_us.get() as f64 / 1e6))
 }

@@ -6,6 +6,7 @@ mod advertise;
 mod bootstrap;
 mod chat_page;
 mod console;
+mod error;
 mod file_budget;
 mod metrics;
 mod reload;
@@ -15,9 +16,9 @@ mod tests;
 mod timeouts;
 mod tls_ports;
 
-pub use file_budget::{FileBudget, FileLimitError};
+pub use error::StartError;
+pub use file_budget::FileBudget;
 pub use reload::ReloadHandle;
-pub use start::StartError;
 pub use timeouts::Timeouts;
 
 use std::fmt;
@@ -31,7 +32,7 @@ use tokio::sync::{oneshot, watch};
 use wukong_api::bootstrap::{BootstrapPlan, ClusterIdentity, ClusterJoinError, Member};
 use wukong_api::config::{AddressLimits, UserLimits};
 use wukong_api::error::StoreFault;
-use wukong_api::ids::{Incarnation, NodeId, ShardId, SlotId, shard_of};
+use wukong_api::ids::{Incarnation, NodeId, SlotId, shard_of};
 use wukong_api::limits;
 use wukong_api::state_machine::LifecycleState;
 use wukong_hooks::Hub;
@@ -41,6 +42,7 @@ use wukong_http::retention::RetentionOptions;
 use wukong_net::cluster::{Addresses, Cluster};
 use wukong_net::inbox::{Control, Inbox};
 use wukong_net::peers::{PeerStatus, Peers};
+use wukong_net::reactor::HaltCallback;
 use wukong_storage::{ClusterId, Identity, Storage, StorageOptions};
 use wukong_util::access::AccessConfig;
 use wukong_util::limits::SLOTS;
@@ -234,17 +236,19 @@ struct Links {
     thread: JoinHandle<io::Result<()>>,
 }
 
-/// The callback that runs when a shard halts after a fatal storage error. It must terminate the process.
-pub type OnHalt = Arc<dyn Fn(ShardId, StoreFault) + Send + Sync>;
-
 impl Node {
     /// Starts a node. For a cluster node, this waits until the cluster is bootstrapped, and the caller may drop the
     /// future during that wait. Afterwards, use [`Node::wait_until_ready`] to wait until the node serves requests.
+    /// `on_dir_locked` runs as soon as this process has locked the data directory.
     ///
     /// # Errors
     /// Returns a [`StartError`], whose message gives the cause and the remedy.
-    pub async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Self, StartError> {
-        start::start(config, on_halt).await
+    pub async fn start(
+        config: NodeConfig,
+        on_halt: HaltCallback,
+        on_dir_locked: impl FnOnce(),
+    ) -> Result<Self, StartError> {
+        start::start(config, on_halt, on_dir_locked).await
     }
 
     /// Waits until every shard is ready and every slot has a leader.

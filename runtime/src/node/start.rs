@@ -6,26 +6,22 @@
 use super::bootstrap::{self, BootstrapResult};
 use super::chat_page;
 use super::console::{ConsolePort, open_revocations};
-use super::file_budget::{FileBudget, FileLimitError};
+use super::file_budget::FileBudget;
 use super::tls_ports::TlsPorts;
 use super::{
-    ExternalAddrs, Links, ListenAddrs, Node, NodeConfig, OnHalt, PeerOptions, advertise, for_cluster_slot, metrics,
+    ExternalAddrs, Links, ListenAddrs, Node, NodeConfig, PeerOptions, StartError, advertise, for_cluster_slot, metrics,
 };
 use crate::recorder::{Recorder, RecordingStateMachine};
-use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Duration;
 use tokio::sync::watch;
-use wukong_api::bootstrap::ClusterJoinError;
-use wukong_api::error::BootError;
 use wukong_api::ids::{ShardId, SlotId};
 use wukong_api::limits;
 use wukong_api::raft::config::Replica;
 use wukong_api::rng::Seed;
-use wukong_api::state_machine::{LifecycleState, StateMachine};
+use wukong_api::state_machine::LifecycleState;
 use wukong_api::{BootInfo, ShardConfig};
 use wukong_backup as backup;
 use wukong_backup::BackupSnapshots;
@@ -41,147 +37,32 @@ use wukong_http::inspect::Inspector;
 use wukong_http::monitor::{Monitor, MonitorConfig};
 use wukong_http::retention::Retention;
 use wukong_net::cluster::Cluster;
-use wukong_net::inbox::{Control, Inbox, SharedHookSink};
+use wukong_net::inbox::{Control, Inbox};
 use wukong_net::peers::{
     Admission, IncomingRpcs, LocalProcess, PeerLimits, Peers, PeersConfig, thread as links_thread,
 };
 use wukong_net::reactor::keepalive::KEEPALIVE_INTERVAL;
 use wukong_net::reactor::listen::{Acceptor, Port, bind};
 use wukong_net::reactor::refusals::RefusalLog;
-use wukong_net::reactor::{ReactorParts, thread};
+use wukong_net::reactor::{HaltCallback, ReactorParts, thread};
 use wukong_net::shards::Shards;
 use wukong_net::tls::{Credentials, HttpPort, Tls};
 use wukong_proto::Text;
-use wukong_storage::{DataDir, OpenError, ShardStore, Storage, StorageOptions, file_limit};
-use wukong_util::access::{CrossOriginPolicy, Host, Origins, TrustedProxies};
+use wukong_storage::{DataDir, Storage, StorageOptions, file_limit};
+use wukong_util::access::{CrossOriginPolicy, Host};
 use wukong_util::clock::Clock;
 use wukong_util::limits::SLOTS;
 
-/// The reason why a node failed to start. The `Display` text gives the cause and the remedy.
-#[derive(Debug)]
-pub enum StartError {
-    /// The open file limit is too low.
-    Files(FileLimitError),
-    /// The clients for webhooks and other backend calls could not be set up.
-    Webhooks(String),
-    /// A certificate, key or CA file could not be loaded.
-    Tls(String),
-    /// The data directory or the database could not be opened.
-    Storage(OpenError),
-    /// The node could not bootstrap or join its cluster.
-    Cluster(String),
-    /// A listen address could not be bound.
-    Listen {
-        /// The purpose of the port, such as "the HTTP API".
-        purpose: &'static str,
-        /// The flag that sets the address, such as `--http-addr`.
-        option: &'static str,
-        /// The configured address.
-        addr: SocketAddr,
-        /// The error from the operating system.
-        error: io::Error,
-    },
-    /// A shard's state machine rejected its configuration.
-    Boot(BootError),
-    /// The plugin host could not be set up.
-    Plugins(String),
-    /// A data directory that was restored from a backup cannot be used.
-    Restore(String),
-    /// Monitoring could not be set up.
-    Monitor(String),
-    /// The web console could not load its state.
-    Console(String),
-    /// The flight recording could not be created.
-    Recorder(io::Error),
-    /// A thread or its runtime could not be started.
-    Threads(io::Error),
-    /// The operating system's random number generator failed.
-    Entropy(getrandom::Error),
-}
-
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Files(e) => e.fmt(f),
-            Self::Webhooks(error) | Self::Tls(error) | Self::Cluster(error) => f.write_str(error),
-            Self::Storage(e) => e.fmt(f),
-            Self::Listen { purpose, option, addr, error } => {
-                write!(f, "cannot listen on {addr} for {purpose}: {error}. ")?;
-                match error.kind() {
-                    io::ErrorKind::AddrInUse => write!(
-                        f,
-                        "Another program uses this port (see `ss -ltnp`). Stop it, or choose another address with \
-                         {option}."
-                    ),
-                    io::ErrorKind::PermissionDenied => {
-                        write!(f, "Ports below 1024 require privileges. Choose a higher port with {option}.")
-                    }
-                    io::ErrorKind::AddrNotAvailable => {
-                        write!(
-                            f,
-                            "This host has no such address. Choose another with {option}; 0.0.0.0 means all interfaces."
-                        )
-                    }
-                    _ => write!(f, "Choose another address with {option}."),
-                }
-            }
-            Self::Plugins(error) | Self::Restore(error) | Self::Monitor(error) | Self::Console(error) => {
-                f.write_str(error)
-            }
-            Self::Boot(e) => write!(f, "{e}."),
-            Self::Recorder(e) => write!(
-                f,
-                "failed to write the flight recording: {e}. Set --record to a writable directory, or omit it."
-            ),
-            Self::Threads(e) => {
-                write!(f, "failed to start a thread: {e}. Raise this user's thread limit (`ulimit -u`).")
-            }
-            Self::Entropy(e) => write!(f, "failed to get random numbers from the operating system: {e}."),
-        }
-    }
-}
-
-impl std::error::Error for StartError {}
-
-impl From<OpenError> for StartError {
-    fn from(e: OpenError) -> Self {
-        Self::Storage(e)
-    }
-}
-
-impl From<ClusterJoinError> for StartError {
-    fn from(error: ClusterJoinError) -> Self {
-        Self::Cluster(error.to_string())
-    }
-}
-
-/// The resources that a shard thread needs in addition to its state machine.
-struct ShardResources {
-    shard: ShardId,
-    store: ShardStore,
-    clock: Clock,
-    inboxes: Vec<Arc<Inbox>>,
-    tcp: std::net::TcpListener,
-    websocket: std::net::TcpListener,
-    tls_ports: Vec<Port<std::net::TcpListener>>,
-    sockets_max: usize,
-    handshake_timeout: Duration,
-    origins: Arc<Origins>,
-    proxies: Arc<TrustedProxies>,
-    refusal_log: Arc<RefusalLog>,
-    peers: Option<Peers>,
-    hooks: SharedHookSink,
-    state: watch::Sender<LifecycleState>,
-    on_halt: OnHalt,
-}
-
 /// Runs the startup sequence for [`Node::start`].
-pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartError> {
+pub(super) async fn start(
+    config: NodeConfig,
+    on_halt: HaltCallback,
+    on_dir_locked: impl FnOnce(),
+) -> Result<Node, StartError> {
     // A node that starts with `--join` does not know the size of the cluster yet, so assume the maximum.
     let peer_count =
         config.peers.as_ref().map_or(0, |peers| peers.plan.size().unwrap_or(limits::BOOTSTRAP_NODES_MAX) - 1);
-    let files_limit =
-        file_limit().soft.saturating_sub(if config.search { search::limits::FILE_DESCRIPTORS } else { 0 });
+    let files_limit = file_limit().saturating_sub(if config.search { search::limits::FILE_DESCRIPTORS } else { 0 });
     let file_budget = FileBudget::new(files_limit, config.shards, peer_count).map_err(StartError::Files)?;
     let file_budget = file_budget
         .with_hooks(config.webhooks.file_descriptors())
@@ -189,6 +70,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     let timeouts = config.timeouts;
     let tls = Tls::start(&config.tls, timeouts.tls_reload).map_err(StartError::Tls)?;
     let mut dir = DataDir::open(&config.data_dir, config.node_id, config.cluster)?;
+    on_dir_locked();
     bootstrap::check_directory(&dir, config.peers.is_some())?;
     let index = config.search.then(|| Index::new(&dir));
     if index.is_none() {
@@ -311,6 +193,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     let monitor = MonitorConfig {
         node_id,
         data_dir: &config.data_dir,
+        storage: Arc::downgrade(&storage),
         reserve_bytes: config.storage.reserve_bytes,
         settings: &config.monitor,
         webhooks: &config.webhooks,
@@ -354,32 +237,39 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
         let seed = Seed { keys: random_seed()?, jitter: random_seed()? };
         let header = Header { config: shard_config, boot, seed, started_at: clock.now() };
         let Header { config, boot, seed, started_at } = header.clone();
-        let state_machine =
-            Shard::new(config, boot, seed, started_at).map_err(StartError::Boot)?.with_timeline(timeline_bytes);
-        let inboxes = inboxes.clone();
-        let resources = ShardResources {
-            tls_ports: tls_ports.by_shard.remove(0),
-            sockets_max,
-            handshake_timeout: timeouts.handshake,
-            origins: origins.clone(),
-            proxies: proxies.clone(),
-            refusal_log: refusal_log.clone(),
-            peers: peers(),
-            hooks: hub.clone(),
-            shard,
-            store,
-            clock,
-            inboxes,
-            tcp,
-            websocket,
-            state,
-            on_halt: on_halt.clone(),
+        let state_machine = Shard::new(config, boot, seed, started_at).map_err(StartError::Boot)?;
+        let state_machine = state_machine.with_timeline(timeline_bytes).with_stopwatch(metrics::stopwatch);
+        let (inboxes, tls_ports, peers) = (inboxes.clone(), tls_ports.by_shard.remove(0), peers());
+        let (origins, proxies, refusal_log) = (origins.clone(), proxies.clone(), refusal_log.clone());
+        let (hub, on_halt) = (hub.clone(), on_halt.clone());
+        // This closure runs on the shard's thread, because the listeners must be registered with its runtime.
+        let parts = move || {
+            Ok(ReactorParts {
+                shard,
+                store,
+                clock,
+                inboxes,
+                tcp: Acceptor::new(tcp)?,
+                websocket: Acceptor::new(websocket)?,
+                tls_ports: tls_ports.into_iter().map(Port::register).collect::<io::Result<_>>()?,
+                sockets_max,
+                origins,
+                proxies,
+                refusal_log,
+                keepalive_interval: KEEPALIVE_INTERVAL,
+                handshake_timeout: timeouts.handshake,
+                peers,
+                hooks: Some(hub),
+                state,
+                on_halt,
+            })
         };
+        let name = format!("shard-{shard}");
         let thread = match &recorder {
-            None => spawn_shard(resources, state_machine),
+            None => thread::spawn(name, state_machine, parts),
             Some(recorder) => {
                 let writer = recorder.start_recording(&header).map_err(StartError::Recorder)?;
-                spawn_shard(resources, RecordingStateMachine::new(state_machine, writer))
+                thread::spawn(name, RecordingStateMachine::new(state_machine, writer), parts)
             }
         };
         shard_threads.push(thread.map_err(StartError::Threads)?);
@@ -504,31 +394,6 @@ fn random_seed() -> Result<[u8; 32], StartError> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes).map_err(StartError::Entropy)?;
     Ok(bytes)
-}
-
-/// Starts the reactor thread of one shard.
-fn spawn_shard<M: StateMachine>(resources: ShardResources, state_machine: M) -> io::Result<JoinHandle<io::Result<()>>> {
-    thread::spawn(format!("shard-{}", resources.shard), state_machine, move || {
-        Ok(ReactorParts {
-            shard: resources.shard,
-            store: resources.store,
-            clock: resources.clock,
-            inboxes: resources.inboxes,
-            tcp: Acceptor::new(resources.tcp)?,
-            websocket: Acceptor::new(resources.websocket)?,
-            tls_ports: resources.tls_ports.into_iter().map(Port::register).collect::<io::Result<_>>()?,
-            sockets_max: resources.sockets_max,
-            origins: resources.origins,
-            proxies: resources.proxies,
-            refusal_log: resources.refusal_log,
-            keepalive_interval: KEEPALIVE_INTERVAL,
-            handshake_timeout: resources.handshake_timeout,
-            peers: resources.peers,
-            hooks: Some(resources.hooks),
-            state: resources.state,
-            on_halt: resources.on_halt,
-        })
-    })
 }
 
 fn hook_context(hub: Arc<Hub>, config: &NodeConfig) -> http::HookContext {

@@ -8,7 +8,7 @@ use serde_json::json;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::num::NonZeroU64;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use wukong_api::Input;
@@ -24,22 +24,6 @@ use wukong_storage::{ClusterId, StorageOptions};
 use wukong_util::access::AccessConfig;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-struct TempDir(PathBuf);
-
-impl TempDir {
-    fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("wukongim-node-{name}-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&path);
-        Self(path)
-    }
-}
-
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
-}
 
 fn config(dir: &Path, shards: u8) -> NodeConfig {
     let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
@@ -92,7 +76,8 @@ fn block_on<F: Future>(future: F) -> F::Output {
 }
 
 fn start(config: NodeConfig) -> Node {
-    let node = block_on(Node::start(config, Arc::new(|shard, fault| panic!("shard {shard} halted: {fault}")))).unwrap();
+    let node =
+        block_on(Node::start(config, Arc::new(|shard, fault| panic!("shard {shard} halted: {fault}")), || {})).unwrap();
     block_on(node.wait_until_ready());
     node
 }
@@ -135,8 +120,8 @@ fn latest_message(addrs: ListenAddrs, uid: &str, peer: &str) -> serde_json::Valu
 
 #[test]
 fn recorded_two_shard_run_stops_cleanly_and_replays() {
-    let dir = TempDir::new("replay");
-    let node = start(config(&dir.0, 2));
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(config(dir.path(), 2));
     let addrs = node.listen_addrs;
     exchange_messages(addrs, 6, 20);
     let page = latest_message(addrs, "person-0", "person-1");
@@ -145,7 +130,7 @@ fn recorded_two_shard_run_stops_cleanly_and_replays() {
     assert!(metrics.contains("wukongim_wakes_by_other_shards_total{shard=\"1\"}"), "{metrics}");
     assert_eq!(block_on(node.shutdown()), Ok(ShutdownOutcome::Clean));
 
-    let run = dir.0.join("flight/run-1");
+    let run = dir.path().join("flight/run-1");
     let hex = fs::read_to_string(run.join(KEY_FILE)).unwrap();
     let key = RecorderKey::from_hex(&hex).unwrap();
     let open = |n| Recording::open(fs::read(run.join(format!("flight-{n}.rec"))).unwrap().into(), &key).unwrap();
@@ -165,9 +150,9 @@ fn recorded_two_shard_run_stops_cleanly_and_replays() {
 
 #[test]
 fn messages_survive_restart_with_different_shard_count() {
-    let dir = TempDir::new("restart");
+    let dir = tempfile::tempdir().unwrap();
     for (round, shards) in [2, 1, 3].into_iter().enumerate() {
-        let node = start(NodeConfig { record_dir: None, ..config(&dir.0, shards) });
+        let node = start(NodeConfig { record_dir: None, ..config(dir.path(), shards) });
         let addrs = node.listen_addrs;
         let before = latest_message(addrs, "person-0", "person-1");
         assert_eq!(before["messages"].as_array().map(Vec::len), Some(usize::from(round > 0)), "{before}");
@@ -203,7 +188,7 @@ fn free_addr(host: u8) -> SocketAddr {
 
 #[test]
 fn nodes_link_and_changed_cluster_id_is_rejected() {
-    let (dirs, addrs) = ([1, 2].map(|n| TempDir::new(&format!("peer-{n}"))), [free_addr(2), free_addr(3)]);
+    let (dirs, addrs) = ([1, 2].map(|_| tempfile::tempdir().unwrap()), [free_addr(2), free_addr(3)]);
     let peer_config = |index: usize, cluster| {
         let (own_id, other) = (index as u16 + 1, 2 - index as u16);
         let peers = PeerOptions {
@@ -214,7 +199,7 @@ fn nodes_link_and_changed_cluster_id_is_rejected() {
             secret: "a secret for tests".into(),
             nodes: vec![(NodeId(other), addrs[1 - index].to_string())],
         };
-        let config = config(&dirs[index].0, 2);
+        let config = config(dirs[index].path(), 2);
         NodeConfig {
             node_id: NodeId(own_id),
             record_dir: None,
@@ -234,7 +219,7 @@ fn nodes_link_and_changed_cluster_id_is_rejected() {
     assert!(metrics.contains("wukongim_peer_link_up{node=\"2\"} 1\n"), "{metrics}");
     assert_eq!(block_on(one.shutdown()), Ok(ShutdownOutcome::Clean));
     assert_eq!(block_on(two.shutdown()), Ok(ShutdownOutcome::Clean));
-    match block_on(Node::start(peer_config(0, 8), Arc::new(|_, _| {}))) {
+    match block_on(Node::start(peer_config(0, 8), Arc::new(|_, _| {}), || {})) {
         Ok(_) => panic!("the node started with a different cluster ID"),
         Err(e) => assert!(e.to_string().contains("belongs to cluster 00000000000000000000000000000007"), "{e}"),
     }
@@ -242,17 +227,17 @@ fn nodes_link_and_changed_cluster_id_is_rejected() {
 
 #[test]
 fn second_node_on_same_data_dir_or_port_fails_to_start() {
-    let dir = TempDir::new("twice");
-    let node = start(NodeConfig { record_dir: None, ..config(&dir.0, 1) });
-    let start_error = |config: NodeConfig| match block_on(Node::start(config, Arc::new(|_, _| {}))) {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(NodeConfig { record_dir: None, ..config(dir.path(), 1) });
+    let start_error = |config: NodeConfig| match block_on(Node::start(config, Arc::new(|_, _| {}), || {})) {
         Ok(_) => panic!("the second node started"),
         Err(e) => e.to_string(),
     };
-    let same_data = start_error(NodeConfig { record_dir: None, ..config(&dir.0, 1) });
+    let same_data = start_error(NodeConfig { record_dir: None, ..config(dir.path(), 1) });
     assert!(same_data.contains("in use by process"), "{same_data}");
-    let other = TempDir::new("twice-other");
+    let other = tempfile::tempdir().unwrap();
     for shards in [1, 2] {
-        let same_port = NodeConfig { tcp: node.listen_addrs.tcp, record_dir: None, ..config(&other.0, shards) };
+        let same_port = NodeConfig { tcp: node.listen_addrs.tcp, record_dir: None, ..config(other.path(), shards) };
         let same_port = start_error(same_port);
         assert!(same_port.contains("--tcp-addr"), "{same_port}");
     }

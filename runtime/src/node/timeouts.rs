@@ -41,6 +41,17 @@ impl Default for Timeouts {
     }
 }
 
+/// The reason why a timeout cannot be shortened.
+#[derive(Debug, thiserror::Error)]
+pub enum TimeoutError {
+    /// No timeout has this name. `known` lists the valid names.
+    #[error("unknown timeout {name:?}; use one of {known}")]
+    Unknown { name: String, known: String },
+    /// The new value exceeds the current one.
+    #[error("{name}={value:?} is too long; use at most {max:?}")]
+    TooLong { name: String, value: Duration, max: Duration },
+}
+
 impl Timeouts {
     /// Returns each timeout with its name for `--test-timeout`.
     fn by_name(&mut self) -> [(&'static str, &mut Duration); 12] {
@@ -65,12 +76,12 @@ impl Timeouts {
     /// # Errors
     /// Fails if `name` is unknown or `value` exceeds the current value. A timeout cannot be extended, because other
     /// code assumes that it is never longer than its default.
-    pub fn shorten(&mut self, name: &str, value: Duration) -> Result<(), String> {
+    pub fn shorten(&mut self, name: &str, value: Duration) -> Result<(), TimeoutError> {
         let known = self.by_name().map(|(known, _)| known).join(", ");
         let entry = self.by_name().into_iter().find(|(known, _)| *known == name);
-        let (_, timeout) = entry.ok_or_else(|| format!("unknown timeout {name:?}; use one of {known}"))?;
+        let (_, timeout) = entry.ok_or_else(|| TimeoutError::Unknown { name: name.to_owned(), known })?;
         if value > *timeout {
-            return Err(format!("{name}={value:?} is too long; use at most {timeout:?}"));
+            return Err(TimeoutError::TooLong { name: name.to_owned(), value, max: *timeout });
         }
         *timeout = value;
         Ok(())
@@ -95,8 +106,11 @@ mod tests {
     #[test]
     fn only_known_timeouts_can_be_shortened_and_none_extended() {
         let (mut timeouts, second) = (Timeouts::default(), Duration::from_secs(1));
-        assert_eq!(timeouts.shorten("send", 11 * second).unwrap_err(), "send=11s is too long; use at most 10s");
-        assert!(timeouts.shorten("sned", second).unwrap_err().contains("use one of refused-close, "));
+        assert_eq!(
+            timeouts.shorten("send", 11 * second).unwrap_err().to_string(),
+            "send=11s is too long; use at most 10s"
+        );
+        assert!(timeouts.shorten("sned", second).unwrap_err().to_string().contains("use one of refused-close, "));
         timeouts.shorten("handshake", second).unwrap();
         assert_eq!(timeouts, Timeouts { handshake: second, ..Timeouts::default() });
     }

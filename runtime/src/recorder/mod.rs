@@ -54,12 +54,6 @@ impl Recorder {
         Ok(Self { folder, key: RecorderKey(key) })
     }
 
-    /// Returns the `run-<incarnation>` directory.
-    #[must_use]
-    pub fn folder(&self) -> &Path {
-        &self.folder
-    }
-
     /// Creates the recording file for one shard and writes `header` to it.
     ///
     /// # Errors

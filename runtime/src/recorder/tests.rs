@@ -15,7 +15,8 @@ use wukong_core::flight::{Header, RecorderKey, Recording, replay};
 
 #[test]
 fn startup_recording_is_private_and_replays_with_its_key() {
-    let parent = std::env::temp_dir().join(format!("wukongim-recorder-{}", std::process::id()));
+    let dir = tempfile::tempdir().unwrap();
+    let parent = dir.path().join("flight");
     let recorder = Recorder::create(&parent, Incarnation(4)).unwrap();
     let header = Header {
         config: ShardConfig::default(),
@@ -48,16 +49,15 @@ fn startup_recording_is_private_and_replays_with_its_key() {
     }
     drop(state_machine);
 
-    let file = recorder.folder().join("flight-0.rec");
-    for path in [&file, &recorder.folder().join(KEY_FILE)] {
+    let file = recorder.folder.join("flight-0.rec");
+    for path in [&file, &recorder.folder.join(KEY_FILE)] {
         assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o600);
     }
-    let hex = fs::read_to_string(recorder.folder().join(KEY_FILE)).unwrap();
+    let hex = fs::read_to_string(recorder.folder.join(KEY_FILE)).unwrap();
     let key = RecorderKey::from_hex(&hex).unwrap();
     let recording = Recording::open(fs::read(&file).unwrap().into(), &key).unwrap();
     let summary = replay(vec![recording], &mut |_, _, _| {}).unwrap();
     assert!(summary.inputs > 0 && summary.drains > 1, "{summary:?}");
-    fs::remove_dir_all(&parent).unwrap();
 }
 
 fn empty_result(query: &Query) -> QueryResult {

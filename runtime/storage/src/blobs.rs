@@ -10,7 +10,8 @@
 //! key length u64 | value length u64 | expiration u64 | header crc u32 | key and value crc u32 | key | value
 //! ```
 
-use crate::wal::{crc32c, unmask_crc};
+use crate::wal::unmask_crc;
+use crc32c::crc32c;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;

@@ -8,12 +8,20 @@ use crate::precheck::{self, to_open_error};
 use crate::rocks::{Rocks, cf_options};
 use crate::synced_seq::SyncedSeqFile;
 use rocksdb::{Cache, IngestExternalFileOptions, ReadOptions, Snapshot, SstFileWriter};
+use std::io;
 use std::path::{Path, PathBuf};
 use wukong_api::ids::SlotId;
 use wukong_api::store::Family;
 
-fn read_error(family: Family, error: &rocksdb::Error) -> String {
-    format!("failed to read column family `{}`: {error}", family.name())
+/// The failure of a bulk read or write.
+#[derive(Debug, thiserror::Error)]
+pub enum BulkError {
+    /// RocksDB cannot read this column family.
+    #[error("failed to read column family `{name}`: {1}", name = .0.name())]
+    Read(Family, rocksdb::Error),
+    /// The database in this data directory cannot be written.
+    #[error("cannot write to {0}: {1}. Check that the disk has free space, and run the command again")]
+    Write(PathBuf, io::Error),
 }
 
 /// A RocksDB snapshot: a consistent read-only view of the database.
@@ -49,31 +57,14 @@ impl<'a> DbSnapshot<'a> {
         family: Family,
         (from, to): (&[u8], &[u8]),
         reverse: bool,
-        mut visit: impl FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<bool, String> {
-        if from >= to {
-            return Ok(true);
-        }
+        visit: impl FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<bool, BulkError> {
         let mut options = ReadOptions::default();
         options.set_snapshot(&self.snapshot);
         // A bulk scan reads each message in `log` only once. Caching the messages would evict the blocks that clients
         // need.
         options.fill_cache(family != Family::Log);
-        options.set_iterate_lower_bound(from);
-        options.set_iterate_upper_bound(to);
-        let mut rows = self.rocks.db().raw_iterator_cf_opt(self.rocks.cf_handle(family), options);
-        if reverse {
-            rows.seek_to_last()
-        } else {
-            rows.seek_to_first()
-        }
-        while let Some((key, value)) = rows.item() {
-            if !visit(key, value) {
-                return Ok(false);
-            }
-            if reverse { rows.prev() } else { rows.next() }
-        }
-        rows.status().map(|()| true).map_err(|e| read_error(family, &e))
+        self.rocks.scan(family, options, (from, to), reverse, visit).map_err(|e| BulkError::Read(family, e))
     }
 }
 
@@ -129,8 +120,8 @@ impl BulkDb {
     ///
     /// # Errors
     /// Fails if RocksDB cannot read the row.
-    pub fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, String> {
-        self.rocks.db().get_cf(self.rocks.cf_handle(family), key).map_err(|e| read_error(family, &e))
+    pub fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, BulkError> {
+        self.rocks.db().get_cf(self.rocks.cf_handle(family), key).map_err(|e| BulkError::Read(family, e))
     }
 
     /// Writes `rows` to an SST file and ingests the file atomically.
@@ -145,12 +136,12 @@ impl BulkDb {
         slot: SlotId,
         family: Family,
         mut rows: impl Iterator<Item = (&'r [u8], &'r [u8])>,
-    ) -> Result<(), String> {
+    ) -> Result<(), BulkError> {
         let path = self.dir.join(format!("slot-{slot}.tmp"));
         // A temporary file left by a killed process may be a hard link to a live SST file. Delete it first, because
         // overwriting it would corrupt that SST file.
         match std::fs::remove_file(&path) {
-            Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(self.write_error(e)),
+            Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(BulkError::Write(self.dir.clone(), e)),
             _ => {}
         }
         let options = cf_options(family, &Cache::new_lru_cache(0));
@@ -170,7 +161,7 @@ impl BulkDb {
     ///
     /// # Errors
     /// Fails if the database cannot be written.
-    pub fn write<'r>(&self, rows: impl Iterator<Item = (Family, &'r [u8], &'r [u8])>) -> Result<(), String> {
+    pub fn write<'r>(&self, rows: impl Iterator<Item = (Family, &'r [u8], &'r [u8])>) -> Result<(), BulkError> {
         let (mut batch, mut options) = (rocksdb::WriteBatch::default(), rocksdb::WriteOptions::default());
         rows.for_each(|(family, key, value)| batch.put_cf(self.rocks.cf_handle(family), key, value));
         options.set_sync(true);
@@ -181,7 +172,7 @@ impl BulkDb {
     ///
     /// # Errors
     /// Fails if the database cannot be written.
-    pub fn delete_slot(&self, slot: SlotId) -> Result<(), String> {
+    pub fn delete_slot(&self, slot: SlotId) -> Result<(), BulkError> {
         let (db, from, to) = (self.rocks.db(), slot.0.to_be_bytes(), (slot.0 + 1).to_be_bytes());
         let delete_in_family = |family| {
             let (family, mut batch) = (self.rocks.cf_handle(family), rocksdb::WriteBatch::default());
@@ -193,10 +184,7 @@ impl BulkDb {
         Family::ALL.into_iter().try_for_each(delete_in_family).map_err(|e| self.write_error(e))
     }
 
-    fn write_error(&self, reason: impl std::fmt::Display) -> String {
-        format!(
-            "cannot write to {}: {reason}. Check that the disk has free space, and run the command again",
-            self.dir.display()
-        )
+    fn write_error(&self, error: rocksdb::Error) -> BulkError {
+        BulkError::Write(self.dir.clone(), io::Error::other(error))
     }
 }

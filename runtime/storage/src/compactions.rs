@@ -3,11 +3,11 @@
 //! A compaction writes its output files before it deletes its input files, so it temporarily needs extra space. RocksDB
 //! does not report the progress of a compaction, so this module estimates the progress from the files on disk.
 
-use crate::queue::lock;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::sync::Mutex;
+use wukong_util::sync::lock;
 
 /// The input size in bytes of each running compaction, keyed by RocksDB job id. The input size is an upper bound for
 /// the output size.

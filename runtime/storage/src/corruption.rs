@@ -2,7 +2,6 @@
 
 use crate::blobs;
 use crate::error::DATA_LOSS_REMEDY;
-use crate::queue::lock;
 use crate::stats::Counter;
 use bytes::Bytes;
 use rocksdb::ErrorKind;
@@ -14,6 +13,7 @@ use wukong_api::error::StoreFault;
 use wukong_api::store::Family;
 use wukong_api::store::keys::{self, NODE_SLOT, table};
 use wukong_util::log_limiter::LogLimiter;
+use wukong_util::sync::lock;
 
 /// Converts a RocksDB error into the fault that is reported to a shard.
 ///

@@ -1,7 +1,6 @@
 //! Errors that prevent a data directory from being opened. Each message tells the operator what to do.
 
 use crate::cluster_id::ClusterId;
-use std::fmt;
 use std::io;
 use std::path::PathBuf;
 use wukong_api::ids::NodeId;
@@ -16,9 +15,10 @@ pub const DATA_LOSS_REMEDY: &str = "On a cluster node, keep the data directory a
      restore the last backup";
 
 /// The reason why a data directory or its database cannot be opened. `Display` prints the cause and the remedy.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// An operating system call failed.
+    #[error("cannot {operation}: {error}. {}", io_remedy(error))]
     Io {
         /// The failed operation as a verb phrase, such as `read /data/IDENTITY`.
         operation: String,
@@ -26,6 +26,11 @@ pub enum OpenError {
         error: io::Error,
     },
     /// Another process holds the directory lock.
+    #[error(
+        "the data directory {path} is in use by {}. Stop that process, or give this node its own data directory. (The \
+         lock is released when the process exits; no file needs to be deleted.)",
+        holder.map_or("another process".to_owned(), |pid| format!("process {pid}"))
+    )]
     Locked {
         /// The data directory.
         path: PathBuf,
@@ -33,6 +38,10 @@ pub enum OpenError {
         holder: Option<u32>,
     },
     /// The directory belongs to a different node than the configured one.
+    #[error(
+        "the data directory {path} belongs to node {stored}, but this node is configured as node {requested}. Set the \
+         node id to {stored}, or give node {requested} its own data directory."
+    )]
     NodeMismatch {
         /// The data directory.
         path: PathBuf,
@@ -42,6 +51,10 @@ pub enum OpenError {
         requested: NodeId,
     },
     /// The directory belongs to a different cluster than the configured one.
+    #[error(
+        "the data directory {path} belongs to cluster {stored}, but this node is configured for cluster {requested}. \
+         Start it with --cluster-id {stored}, or give it an empty data directory."
+    )]
     ClusterMismatch {
         /// The data directory.
         path: PathBuf,
@@ -51,11 +64,19 @@ pub enum OpenError {
         requested: ClusterId,
     },
     /// The directory contains data of upstream WuKongIM v2, which has an incompatible format.
+    #[error(
+        "{path} contains the data of a WuKongIM v2 server, which this server cannot read. Nothing was changed, so v2 \
+         can still use it. Give this server its own data directory (dataDir, WK_DATADIR, --data-dir)."
+    )]
     UpstreamData {
         /// The upstream data directory.
         path: PathBuf,
     },
     /// The directory has a format version that this server cannot read.
+    #[error(
+        "the data directory {path} has format {stored}, but this version only supports formats up to {supported}. Use \
+         the version that wrote it, or a later one."
+    )]
     UnsupportedFormat {
         /// The data directory.
         path: PathBuf,
@@ -65,21 +86,30 @@ pub enum OpenError {
         supported: u32,
     },
     /// The directory does not exist, or no server has written to it.
+    #[error("{path} contains no server data. Specify the server's data directory (dataDir, WK_DATADIR, --data-dir).")]
     NoData {
         /// The path that was expected to be a data directory.
         path: PathBuf,
     },
     /// A restore into the directory has not finished.
+    #[error("{path} contains an incomplete restore. Run the same `wukongim restore` command again to resume it.")]
     RestoreIncomplete {
         /// The data directory.
         path: PathBuf,
     },
     /// The directory was restored, but has no identity yet because no server has started on it.
+    #[error(
+        "{path} was restored, but no server has started on it yet. Check it with `wukongim verify --data-dir` instead."
+    )]
     RestoredNotStarted {
         /// The data directory.
         path: PathBuf,
     },
     /// A metadata file such as `IDENTITY` is missing or invalid.
+    #[error(
+        "{path} cannot be used: {reason}. Restore this file from a copy of the data directory. Without a copy, treat \
+         the store as lost. {DATA_LOSS_REMEDY}."
+    )]
     BadFile {
         /// The metadata file.
         path: PathBuf,
@@ -87,6 +117,11 @@ pub enum OpenError {
         reason: String,
     },
     /// Acknowledged data is missing or corrupt.
+    #[error(
+        "the data in {path} is corrupt: {reason}. The node will not start, because acknowledged writes may be missing. \
+         Make a copy of the data directory and check the disk. {}",
+        corruption_remedy(repair_hint.as_deref(), accept_loss_hint.as_deref())
+    )]
     Corrupt {
         /// The database directory or the corrupt file.
         path: PathBuf,
@@ -98,6 +133,7 @@ pub enum OpenError {
         accept_loss_hint: Option<String>,
     },
     /// RocksDB failed to open for a reason other than corruption or a full disk.
+    #[error("failed to open the database in {path}: {reason}. {remedy}")]
     Rocks {
         /// The database directory.
         path: PathBuf,
@@ -125,116 +161,23 @@ impl OpenError {
     }
 }
 
-impl fmt::Display for OpenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io { operation, error } => {
-                write!(f, "cannot {operation}: {error}.")?;
-                match error.kind() {
-                    io::ErrorKind::PermissionDenied => {
-                        f.write_str(" Give the server's user write permission there, or choose another data directory.")
-                    }
-                    io::ErrorKind::StorageFull => f.write_str(" Free some space on that disk, then start again."),
-                    io::ErrorKind::ReadOnlyFilesystem => f.write_str(
-                        " Remount the disk read-write (a disk error may have made it read-only), or choose \
-                             another data directory.",
-                    ),
-                    _ => f.write_str(" Check the system log for disk errors, or choose another data directory."),
-                }
-            }
-            Self::Locked { path, holder } => {
-                write!(f, "the data directory {} is in use by ", path.display())?;
-                match holder {
-                    Some(pid) => write!(f, "process {pid}. Stop that process")?,
-                    None => f.write_str("another process. Stop that process")?,
-                }
-                f.write_str(
-                    ", or give this node its own data directory. (The lock is released when the process exits; no \
-                     file needs to be deleted.)",
-                )
-            }
-            Self::NodeMismatch { path, stored, requested } => write!(
-                f,
-                "the data directory {} belongs to node {stored}, but this node is configured as node {requested}. \
-                 Set the node id to {stored}, or give node {requested} its own data directory.",
-                path.display()
-            ),
-            Self::ClusterMismatch { path, stored, requested } => write!(
-                f,
-                "the data directory {} belongs to cluster {stored}, but this node is configured for cluster \
-                 {requested}. Start it with --cluster-id {stored}, or give it an empty data directory.",
-                path.display()
-            ),
-            Self::UpstreamData { path } => write!(
-                f,
-                "{} contains the data of a WuKongIM v2 server, which this server cannot read. Nothing was changed, \
-                 so v2 can still use it. Give this server its own data directory (dataDir, WK_DATADIR, --data-dir).",
-                path.display()
-            ),
-            Self::UnsupportedFormat { path, stored, supported } => write!(
-                f,
-                "the data directory {} has format {stored}, but this version only supports formats up to \
-                 {supported}. Use the version that wrote it, or a later one.",
-                path.display()
-            ),
-            Self::NoData { path } => write!(
-                f,
-                "{} contains no server data. Specify the server's data directory (dataDir, WK_DATADIR, --data-dir).",
-                path.display()
-            ),
-            Self::RestoreIncomplete { path } => write!(
-                f,
-                "{} contains an incomplete restore. Run the same `wukongim restore` command again to resume it.",
-                path.display()
-            ),
-            Self::RestoredNotStarted { path } => write!(
-                f,
-                "{} was restored, but no server has started on it yet. Check it with `wukongim verify --data-dir` \
-                 instead.",
-                path.display()
-            ),
-            Self::BadFile { path, reason } => write!(
-                f,
-                "{} cannot be used: {reason}. Restore this file from a copy of the data directory. Without a copy, \
-                 treat the store as lost. {DATA_LOSS_REMEDY}.",
-                path.display()
-            ),
-            Self::Corrupt { path, reason, repair_hint, accept_loss_hint } => {
-                write!(
-                    f,
-                    "the data in {} is corrupt: {reason}. The node will not start, because acknowledged writes may \
-                     be missing. Make a copy of the data directory and check the disk.",
-                    path.display()
-                )?;
-                if let Some(hint) = repair_hint {
-                    write!(f, " To repair it without data loss, {hint}. If that is not possible, do the following.")?;
-                }
-                write!(f, " {DATA_LOSS_REMEDY}")?;
-                match accept_loss_hint {
-                    Some(hint) => {
-                        write!(f, ". If the backup would lose more data, accept the loss instead: {hint}.")
-                    }
-                    None => f.write_str("."),
-                }
-            }
-            Self::Rocks { path, reason, remedy } => {
-                write!(f, "failed to open the database in {}: {reason}. {remedy}", path.display())
-            }
+fn io_remedy(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::PermissionDenied => {
+            "Give the server's user write permission there, or choose another data directory."
         }
+        io::ErrorKind::StorageFull => "Free some space on that disk, then start again.",
+        io::ErrorKind::ReadOnlyFilesystem => {
+            "Remount the disk read-write (a disk error may have made it read-only), or choose another data directory."
+        }
+        _ => "Check the system log for disk errors, or choose another data directory.",
     }
 }
 
-impl From<OpenError> for String {
-    fn from(error: OpenError) -> Self {
-        error.to_string()
-    }
-}
-
-impl std::error::Error for OpenError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Io { error, .. } => Some(error),
-            _ => None,
-        }
-    }
+fn corruption_remedy(repair: Option<&str>, accept_loss: Option<&str>) -> String {
+    let repair = repair
+        .map(|hint| format!("To repair it without data loss, {hint}. If that is not possible, do the following. "));
+    let accept_loss =
+        accept_loss.map(|hint| format!(" If the backup would lose more data, accept the loss instead: {hint}."));
+    format!("{}{DATA_LOSS_REMEDY}.{}", repair.unwrap_or_default(), accept_loss.unwrap_or_default())
 }

@@ -38,17 +38,17 @@ mod wal;
 #[cfg(test)]
 mod tests;
 
-pub use bulk::{BulkDb, DbSnapshot};
+pub use bulk::{BulkDb, BulkError, DbSnapshot};
 pub use cluster_id::ClusterId;
 pub use dir::{DataDir, Identity};
 pub use dir::{PLUGINS_FILE, RESTORE_INFO_FILE, RESTORED_FILE, RESTORING_FILE, store_created_ms};
-pub use engine::compact::CompactionSummary;
+pub use engine::compact::{CompactionError, CompactionSummary};
 pub use engine::shard::ShardStore;
 pub use engine::{CompletionSink, Storage};
 pub use error::{DATA_LOSS_REMEDY, OpenError};
 pub use options::{FaultInjection, StorageOptions};
 pub use rocks::RocksGauges;
-pub use self_check::{FileLimit, FreeSpace, SelfCheck, SyncLatency, file_limit, free_space, measure_sync_latency};
+pub use self_check::{FreeSpace, SyncLatency, file_limit, free_space, measure_sync_latency};
 pub use space::OnLowSpace;
-pub use stats::{LATENCY_BUCKETS, LatencySample, StorageSample};
+pub use stats::{Counter, LATENCY_BUCKETS, LatencyHistogram, Stats};
 pub use verify::{CheckProgress, CheckReport, check_data};

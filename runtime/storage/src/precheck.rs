@@ -11,10 +11,10 @@ use crate::options::StorageOptions;
 use crate::rocks::Rocks;
 use crate::synced_seq::{self, SyncedSeqFile};
 use crate::wal::{self, TornTail};
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use wukong_api::error::StoreFault;
 
 /// The results of the checks that run before RocksDB opens the database.
@@ -83,30 +83,13 @@ pub fn open_read_only(db: &Path, torn: Option<&TornTail>, scratch: &Path) -> Res
         |wal_dir| Rocks::open_read_only(db, &StorageOptions::default(), wal_dir).map_err(|e| to_open_error(db, &e));
     let Some(torn) = torn else { return open(None) };
     let operation = || format!("copy the WAL to a temporary directory in {}", scratch.display());
-    let tmp_dir = TempDir::new(scratch).map_err(OpenError::io(operation()))?;
-    torn.copy_valid_wal(&tmp_dir.0).map_err(OpenError::io(operation()))?;
+    let mut builder = tempfile::Builder::new();
+    // The WAL contains private messages, so only the owner gets access.
+    builder.prefix("wukongim-check-").permissions(fs::Permissions::from_mode(0o700));
+    let tmp_dir = builder.tempdir_in(scratch).map_err(OpenError::io(operation()))?;
+    torn.copy_valid_wal(tmp_dir.path()).map_err(OpenError::io(operation()))?;
     // Opening the database replays the WAL into memtables, so the copy can be deleted afterwards.
-    open(Some(&tmp_dir.0))
-}
-
-/// A temporary directory that is deleted on drop.
-struct TempDir(PathBuf);
-
-impl TempDir {
-    fn new(parent: &Path) -> io::Result<Self> {
-        let mut random = [0; 8];
-        getrandom::fill(&mut random).map_err(|e| io::Error::other(e.to_string()))?;
-        let path = parent.join(format!("wukongim-check-{:016x}", u64::from_be_bytes(random)));
-        // The WAL contains private messages, so only the owner gets access.
-        DirBuilder::new().mode(0o700).create(&path)?;
-        Ok(Self(path))
-    }
-}
-
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
+    open(Some(tmp_dir.path()))
 }
 
 /// Converts an error from opening RocksDB into an `OpenError` with a suitable remedy.

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use wukong_api::PersistClass;
 use wukong_api::ids::{OpId, ShardId};
 use wukong_api::store::{Load, WriteBatch};
+use wukong_util::sync::lock;
 
 /// Maximum size of one round, so that the backlog after a disk stall does not become one huge batch. A persist that is
 /// larger than this gets its own round.
@@ -36,11 +37,6 @@ pub struct BlockedLoad {
     pub load: Load,
     /// The number of persists of `shard`, counted since startup, that must be written before the load runs.
     pub persists_required: u64,
-}
-
-/// Locks `mutex` and ignores poisoning, because a panic in a storage thread aborts the process anyway.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A multi-producer queue of persists and blocked loads, consumed by the storage thread.

@@ -111,6 +111,35 @@ impl Rocks {
         self.db.cf_handle(family.name()).expect("all column families are opened with the database")
     }
 
+    /// Calls `visit` with each key and value in `[from, to)` until it returns `false`. Returns `true` if the scan
+    /// reached the end of the range.
+    pub fn scan(
+        &self,
+        family: Family,
+        mut options: rocksdb::ReadOptions,
+        (from, to): (&[u8], &[u8]),
+        reverse: bool,
+        mut visit: impl FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<bool, rocksdb::Error> {
+        if from >= to {
+            return Ok(true);
+        }
+        options.set_iterate_range(from..to);
+        let mut rows = self.db.raw_iterator_cf_opt(self.cf_handle(family), options);
+        if reverse {
+            rows.seek_to_last()
+        } else {
+            rows.seek_to_first()
+        }
+        while let Some((key, value)) = rows.item() {
+            if !visit(key, value) {
+                return Ok(false);
+            }
+            if reverse { rows.prev() } else { rows.next() }
+        }
+        rows.status().map(|()| true)
+    }
+
     /// Writes `batches` in order as one atomic RocksDB batch, to the WAL and the memtables. Does not sync.
     pub fn write<'a>(
         &self,
@@ -266,7 +295,7 @@ fn db_options(options: &StorageOptions) -> Result<Options, rocksdb::Error> {
     // Sync SST files incrementally. One large sync at the end of a file would delay WAL syncs.
     o.set_bytes_per_sync(MIB as u64);
     o.set_avoid_unnecessary_blocking_io(true);
-    let files = options.open_files.min(file_limit().soft / 4).max(64);
+    let files = options.open_files.min(file_limit() / 4).max(64);
     o.set_max_open_files(i32::try_from(files).unwrap_or(i32::MAX));
     o.set_max_log_file_size(4 * MIB);
     o.set_keep_log_file_num(4);

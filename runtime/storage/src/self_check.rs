@@ -1,6 +1,5 @@
-//! Startup checks of the environment: free disk space, sync latency and the file descriptor limit.
-//!
-//! Each check returns its measurements, and can produce a warning for the operator.
+//! Startup checks of the environment: free disk space and sync latency, each with a warning for the operator, and the
+//! file descriptor limit.
 
 use std::fs::{self, File};
 use std::io;
@@ -16,9 +15,6 @@ const FREE_BYTES_MIN: u64 = 2 * GIB;
 const SYNC_LATENCY_MAX: Duration = Duration::from_millis(20);
 /// Lower warning threshold for sync latency. No non-volatile device syncs this fast.
 const SYNC_LATENCY_MIN: Duration = Duration::from_micros(5);
-/// Warning threshold for the file descriptor limit. Each connection needs one descriptor, and the rest of the server
-/// needs several hundred.
-const FD_LIMIT_MIN: u64 = 4096;
 
 /// The free and total space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,11 +73,10 @@ fn format_size(bytes: u64) -> String {
 pub struct SyncLatency {
     /// The median latency.
     pub p50: Duration,
-    /// The highest latency.
-    pub max: Duration,
 }
 
-/// Measures the latency of 32 synced 4 KiB appends to a temporary file in `dir`.
+/// Measures the latency of 32 synced 4 KiB appends to a temporary file in `dir`. This takes a few milliseconds on an
+/// SSD and about half a second on a hard disk.
 ///
 /// # Errors
 /// Fails if the file cannot be written or removed.
@@ -105,7 +100,7 @@ fn measure(path: &Path) -> io::Result<SyncLatency> {
         *time = start.elapsed();
     }
     times.sort_unstable();
-    Ok(SyncLatency { p50: times[times.len() / 2], max: times[times.len() - 1] })
+    Ok(SyncLatency { p50: times[times.len() / 2] })
 }
 
 impl SyncLatency {
@@ -127,60 +122,8 @@ impl SyncLatency {
     }
 }
 
-/// The file descriptor limit of this process (`RLIMIT_NOFILE`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FileLimit {
-    /// The limit in effect. `u64::MAX` means unlimited.
-    pub soft: u64,
-    /// The highest value to which the process may raise the soft limit. `u64::MAX` means unlimited.
-    pub hard: u64,
-}
-
-/// Returns the current soft and hard file descriptor limits of this process.
+/// Returns the soft limit on the open files of this process (`RLIMIT_NOFILE`). `u64::MAX` means unlimited.
 #[must_use]
-pub fn file_limit() -> FileLimit {
-    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
-    FileLimit { soft: limit.current.unwrap_or(u64::MAX), hard: limit.maximum.unwrap_or(u64::MAX) }
-}
-
-impl FileLimit {
-    /// Returns a warning if the soft limit is below 4096.
-    #[must_use]
-    pub fn warning(&self) -> Option<String> {
-        (self.soft < FD_LIMIT_MIN).then(|| {
-            format!(
-                "this process may open only {} files, and each connection needs one. Raise the limit (ulimit -n, or \
-                 LimitNOFILE= in the systemd unit).",
-                self.soft
-            )
-        })
-    }
-}
-
-/// The results of all startup checks.
-#[derive(Clone, Copy, Debug)]
-pub struct SelfCheck {
-    /// The free space on the data directory's disk.
-    pub space: FreeSpace,
-    /// The sync latency of the data directory's disk.
-    pub sync: SyncLatency,
-    /// The file descriptor limit of the process.
-    pub files: FileLimit,
-}
-
-impl SelfCheck {
-    /// Runs all checks for the data directory `dir`.
-    ///
-    /// This performs 32 syncs, which take a few milliseconds on an SSD and about half a second on a hard disk.
-    ///
-    /// # Errors
-    /// Fails if the directory cannot be written.
-    pub fn run(dir: &Path) -> io::Result<Self> {
-        Ok(Self { space: free_space(dir)?, sync: measure_sync_latency(dir)?, files: file_limit() })
-    }
-
-    /// Returns the warnings of all checks. `reserve` is the configured disk space reserve in bytes.
-    pub fn warnings(&self, reserve: u64) -> impl Iterator<Item = String> {
-        [self.space.warning(reserve), self.sync.warning(), self.files.warning()].into_iter().flatten()
-    }
+pub fn file_limit() -> u64 {
+    rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX)
 }

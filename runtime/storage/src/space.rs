@@ -7,7 +7,6 @@
 //!
 //! The monitor has its own thread, because the storage thread may be blocked on the disk or idle for hours.
 
-use crate::queue::lock;
 use crate::self_check::{FreeSpace, free_space};
 use std::fs;
 use std::io;
@@ -16,6 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
+use wukong_util::sync::lock;
 
 /// Interval between measurements. A disk would have to write more than 2.5 GiB/s to use up the default reserve (512
 /// MiB) in this time.

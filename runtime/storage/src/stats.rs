@@ -16,118 +16,65 @@ pub const LATENCY_BUCKETS: usize = 24;
 pub struct Counter(AtomicU64);
 
 impl Counter {
-    pub fn add(&self, n: u64) {
+    pub(crate) fn add(&self, n: u64) {
         self.0.fetch_add(n, Relaxed);
     }
 
-    pub fn set(&self, n: u64) {
+    pub(crate) fn set(&self, n: u64) {
         self.0.store(n, Relaxed);
     }
 
+    /// Returns the current value.
     pub fn get(&self) -> u64 {
         self.0.load(Relaxed)
     }
 }
 
+/// A latency histogram whose bucket bounds are powers of two in microseconds.
 #[derive(Debug, Default)]
 pub struct LatencyHistogram {
-    buckets: [Counter; LATENCY_BUCKETS],
-    sum_us: Counter,
-    max_us: AtomicU64,
+    /// The count in each bucket (not cumulative). See [`LATENCY_BUCKETS`] for the bounds.
+    pub buckets: [Counter; LATENCY_BUCKETS],
+    /// The sum of all recorded latencies in microseconds.
+    pub sum_us: Counter,
 }
 
 impl LatencyHistogram {
-    pub fn record(&self, time: Duration) {
+    pub(crate) fn record(&self, time: Duration) {
         let us = time.as_micros() as u64;
         let bucket = (u64::BITS - us.leading_zeros()) as usize;
         self.buckets[bucket.min(LATENCY_BUCKETS - 1)].add(1);
         self.sum_us.add(us);
-        self.max_us.fetch_max(us, Relaxed);
-    }
-
-    fn sample(&self) -> LatencySample {
-        LatencySample {
-            buckets: std::array::from_fn(|n| self.buckets[n].get()),
-            sum: Duration::from_micros(self.sum_us.get()),
-            max: Duration::from_micros(self.max_us.load(Relaxed)),
-        }
     }
 }
 
-/// The live storage metrics. [`StorageSample`] documents each field.
+/// The storage metrics. Counters start at 0 when the storage is opened.
 #[derive(Debug, Default)]
 pub struct Stats {
-    pub batches: Counter,
-    pub persists: Counter,
-    pub rows: Counter,
-    pub bytes: Counter,
-    pub syncs: Counter,
-    pub loads_inline: Counter,
-    pub loads_queued: Counter,
-    pub queue_ops: Counter,
-    pub queue_bytes: Counter,
-    pub failed: Counter,
-    pub write: LatencyHistogram,
-    pub sync: LatencyHistogram,
-}
-
-impl Stats {
-    pub fn sample(&self) -> StorageSample {
-        StorageSample {
-            batches: self.batches.get(),
-            persists: self.persists.get(),
-            rows: self.rows.get(),
-            bytes: self.bytes.get(),
-            syncs: self.syncs.get(),
-            loads_inline: self.loads_inline.get(),
-            loads_queued: self.loads_queued.get(),
-            queue_ops: self.queue_ops.get(),
-            queue_bytes: self.queue_bytes.get(),
-            failed: self.failed.get() != 0,
-            write: self.write.sample(),
-            sync: self.sync.sample(),
-        }
-    }
-}
-
-/// A copy of the storage metrics. Counters start at 0 when the storage is opened.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StorageSample {
     /// Number of RocksDB write batches. Each batch combines the queued persists of all shards.
-    pub batches: u64,
+    pub batches: Counter,
     /// Number of persists written.
-    pub persists: u64,
+    pub persists: Counter,
     /// Number of puts, deletes and range deletes written.
-    pub rows: u64,
+    pub rows: Counter,
     /// Total size of the write batches.
-    pub bytes: u64,
+    pub bytes: Counter,
     /// Number of successful WAL syncs.
-    pub syncs: u64,
+    pub syncs: Counter,
     /// Number of loads served from memory on the shard's own thread.
-    pub loads_inline: u64,
+    pub loads_inline: Counter,
     /// Number of loads queued for a reader thread.
-    pub loads_queued: u64,
+    pub loads_queued: Counter,
     /// Current number of persists in the write queue.
-    pub queue_ops: u64,
+    pub queue_ops: Counter,
     /// Current total size of the persists in the write queue.
-    pub queue_bytes: u64,
-    /// Whether a write or sync has failed. If true, all further persists fail.
-    pub failed: bool,
+    pub queue_bytes: Counter,
+    /// 1 if a write or sync has failed, and otherwise 0. After a failure, all further persists fail.
+    pub failed: Counter,
     /// Latency of writing a batch to the WAL and the memtables, without the sync.
-    pub write: LatencySample,
+    pub write: LatencyHistogram,
     /// Latency of a WAL sync.
-    pub sync: LatencySample,
-}
-
-/// A copy of a latency histogram whose bucket bounds are powers of two in microseconds.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LatencySample {
-    /// The count in each bucket (not cumulative). See [`LATENCY_BUCKETS`] for the bounds.
-    pub buckets: [u64; LATENCY_BUCKETS],
-    /// The sum of all recorded latencies.
-    pub sum: Duration,
-    /// The highest recorded latency.
-    pub max: Duration,
+    pub sync: LatencyHistogram,
 }
 
 #[cfg(test)]
@@ -140,9 +87,9 @@ mod tests {
         for us in [0, 1, 2, 3, 4, 1 << 40] {
             l.record(Duration::from_micros(us));
         }
-        let s = l.sample();
-        assert_eq!(s.buckets[..4], [1, 1, 2, 1]);
-        assert_eq!(s.buckets[LATENCY_BUCKETS - 1], 1);
-        assert_eq!(s.max, Duration::from_micros(1 << 40));
+        let counts = l.buckets.each_ref().map(Counter::get);
+        assert_eq!(counts[..4], [1, 1, 2, 1]);
+        assert_eq!(counts[LATENCY_BUCKETS - 1], 1);
+        assert_eq!(l.sum_us.get(), 10 + (1 << 40));
     }
 }

@@ -81,25 +81,8 @@ impl Snapshot for ReadView<'_> {
         if self.incomplete.get() {
             return Err(StoreFault::Io);
         }
-        if from >= to {
-            return Ok(());
-        }
-        let mut options = self.options();
-        options.set_iterate_lower_bound(from);
-        options.set_iterate_upper_bound(to);
-        let mut rows = self.rocks.db().raw_iterator_cf_opt(self.rocks.cf_handle(family), options);
-        if reverse {
-            rows.seek_to_last()
-        } else {
-            rows.seek_to_first()
-        }
-        while let Some((key, value)) = rows.item() {
-            if !visit(key, value) {
-                return Ok(());
-            }
-            if reverse { rows.prev() } else { rows.next() }
-        }
-        rows.status().map_err(|e| self.handle_error(&e, family, from, to))
+        let result = self.rocks.scan(family, self.options(), (from, to), reverse, visit);
+        result.map(drop).map_err(|e| self.handle_error(&e, family, from, to))
     }
 }
 

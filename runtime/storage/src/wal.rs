@@ -22,10 +22,8 @@ use std::io::{self, BufReader, Read};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-mod crc32c;
 mod log;
 
-pub use crc32c::crc32c;
 pub use log::unmask_crc;
 use log::{ScanOutcome, WalScanner};
 
@@ -154,30 +152,18 @@ fn list_wal_files(db: &Path) -> io::Result<Vec<PathBuf>> {
 fn scan_file(path: &Path) -> io::Result<WalScanner> {
     let mut file = File::open(path)?;
     let mut scan = WalScanner::default();
-    let mut buffer = vec![0; 32 * log::BLOCK_BYTES];
+    let chunk_bytes = 32 * log::BLOCK_BYTES;
+    let mut buffer = Vec::with_capacity(chunk_bytes);
     loop {
-        let n = read_full(&mut file, &mut buffer)?;
-        for block in buffer[..n].chunks(log::BLOCK_BYTES) {
+        buffer.clear();
+        let n = (&mut file).take(chunk_bytes as u64).read_to_end(&mut buffer)?;
+        for block in buffer.chunks(log::BLOCK_BYTES) {
             scan.feed_block(block);
         }
         // A short read means end of file. After a full read, the next read may return 0 bytes.
-        if n < buffer.len() || scan.is_done() {
+        if n < chunk_bytes || scan.is_done() {
             scan.finish();
             return Ok(scan);
         }
     }
-}
-
-/// Reads until `buffer` is full or the file ends. Returns the number of bytes read.
-fn read_full(file: &mut File, buffer: &mut [u8]) -> io::Result<usize> {
-    let mut n = 0;
-    while n < buffer.len() {
-        match file.read(&mut buffer[n..]) {
-            Ok(0) => break,
-            Ok(count) => n += count,
-            Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-            Err(e) => return Err(e),
-        }
-    }
-    Ok(n)
 }

@@ -1,33 +1,19 @@
 //! Formatting of timestamps and durations for output that operators read.
 
+use jiff::Timestamp;
 use std::time::Duration;
 
 /// Formats milliseconds since the Unix epoch as an RFC 3339 timestamp in UTC, such as `2023-11-14T22:13:20.000Z`.
+/// RFC 3339 ends with the year 9999, so a later time is reduced to the end of that year.
 #[must_use]
 pub fn rfc3339(ms: u64) -> String {
-    let (seconds, ms) = (ms / 1_000, ms % 1_000);
-    let (days, second_of_day) = (seconds / 86_400, seconds % 86_400);
-    let (year, month, day) = civil_from_days(days);
-    let (hour, minute, second) = (second_of_day / 3_600, second_of_day / 60 % 60, second_of_day % 60);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
-}
-
-/// Converts days since 1970-01-01 to `(year, month, day)`, using Howard Hinnant's `civil_from_days` algorithm.
-///
-/// The algorithm starts each year in March, so that the leap day is the last day of the year. It counts days from
-/// 0000-03-01, which is 719,468 days before 1970-01-01. An era is a 400-year cycle of 146,097 days.
-fn civil_from_days(days: u64) -> (u64, u64, u64) {
-    let days = days + 719_468;
-    let (era, day_of_era) = (days / 146_097, days % 146_097);
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    (era * 400 + year_of_era + u64::from(month <= 2), month, day)
+    let time = i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    format!("{:.3}", time.unwrap_or(Timestamp::MAX))
 }
 
 /// Formats a duration in whole seconds, such as `1d2h3m4s`, starting with the largest nonzero unit.
+///
+/// The HTTP API must keep the smaller units that are zero, as in `1h0m0s`. The printer of `jiff` omits them.
 #[must_use]
 pub fn format_duration(time: Duration) -> String {
     let seconds = time.as_secs();
@@ -53,6 +39,7 @@ mod tests {
             assert_eq!(rfc3339(at * 1_000), text);
         }
         assert_eq!(rfc3339(7), "1970-01-01T00:00:00.007Z");
+        assert!(rfc3339(u64::MAX).starts_with("9999-12-"));
     }
 
     #[test]

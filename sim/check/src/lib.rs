@@ -7,7 +7,6 @@
 
 pub mod clock;
 pub mod external;
-pub mod generations;
 pub mod history;
 pub mod oracle;
 pub mod rng;

@@ -12,6 +12,7 @@ use super::load;
 use super::seeds::run_process;
 use crate::run::{Outcome, run};
 use crate::world::RunOptions;
+use anyhow::{Result, anyhow};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use wukong_check::scenario::{Scenario, plan};
@@ -43,7 +44,7 @@ pub enum TraceSource {
 ///
 /// # Errors
 /// Returns an error if the scenario file cannot be read or parsed.
-pub fn print_trace(source: &TraceSource, hash_seed: u64, print_range: Option<(u64, u64)>) -> Result<(), String> {
+pub fn print_trace(source: &TraceSource, hash_seed: u64, print_range: Option<(u64, u64)>) -> Result<()> {
     let mut scenario = load_scenario(source)?;
     scenario.node.hash_seed = hash_seed;
     let o: Outcome = run::<Shard>(
@@ -57,7 +58,7 @@ pub fn print_trace(source: &TraceSource, hash_seed: u64, print_range: Option<(u6
     Ok(())
 }
 
-fn load_scenario(source: &TraceSource) -> Result<Scenario, String> {
+fn load_scenario(source: &TraceSource) -> Result<Scenario> {
     match source {
         TraceSource::Seed { nodes, seed, events } => Ok(plan::generate_on(*nodes, *seed, *events)),
         TraceSource::File(path) => load(path),
@@ -70,7 +71,7 @@ fn trace_in_child(
     source: &TraceSource,
     hash_seed: u64,
     print_range: Option<(u64, u64)>,
-) -> Result<Vec<String>, String> {
+) -> Result<Vec<String>> {
     let mut args = vec!["trace".to_owned(), "--hash".to_owned(), hash_seed.to_string()];
     match source {
         TraceSource::Seed { nodes, seed, events } => {
@@ -107,9 +108,9 @@ pub fn check_determinism(seeds: Range<u64>, nodes: u8, events: u64, other_binary
     }
 }
 
-fn check_seeds(seeds: Range<u64>, nodes: u8, events: u64, other_binary: Option<&Path>) -> Result<(), String> {
+fn check_seeds(seeds: Range<u64>, nodes: u8, events: u64, other_binary: Option<&Path>) -> Result<()> {
     let current_exe =
-        std::env::current_exe().map_err(|e| format!("failed to find the path of the current executable: {e}"))?;
+        std::env::current_exe().map_err(|e| anyhow!("failed to find the path of the current executable: {e}"))?;
     for seed in seeds {
         let source = TraceSource::Seed { nodes, seed, events };
         let first = trace_in_child(&current_exe, &source, 0, None)?;
@@ -121,7 +122,7 @@ fn check_seeds(seeds: Range<u64>, nodes: u8, events: u64, other_binary: Option<&
         // Any hash seed other than 0 would do here.
         let rehashed = trace_in_child(&current_exe, &source, 0xDEC0_DE00 + seed, None)?;
         if visible_hash(&first) != visible_hash(&rehashed) {
-            return Err(format!(
+            return Err(anyhow!(
                 "seed {seed}: a different hash seed changes the behavior that clients see\n  {:?}\n  {:?}",
                 first.last(),
                 rehashed.last()
@@ -133,12 +134,7 @@ fn check_seeds(seeds: Range<u64>, nodes: u8, events: u64, other_binary: Option<&
 
 /// Runs `second_binary` and compares its trace with `first`, the trace of `first_binary`. On a mismatch, runs both
 /// binaries again to find the first event that differs.
-fn compare_traces(
-    first_binary: &Path,
-    second_binary: &Path,
-    source: &TraceSource,
-    first: &[String],
-) -> Result<(), String> {
+fn compare_traces(first_binary: &Path, second_binary: &Path, source: &TraceSource, first: &[String]) -> Result<()> {
     let second = trace_in_child(second_binary, source, 0, None)?;
     if first == second {
         return Ok(());
@@ -148,7 +144,7 @@ fn compare_traces(
     let (a, b) = (trace_in_child(first_binary, source, 0, range)?, trace_in_child(second_binary, source, 0, range)?);
     let line = a.iter().zip(&b).position(|(x, y)| x != y).unwrap_or_else(|| a.len().min(b.len()));
     let show = |lines: &[String]| lines.get(line).cloned().unwrap_or_else(|| "(end of trace)".into());
-    Err(format!(
+    Err(anyhow!(
         "traces of {source:?} differ\n  {}: {}\n  {}: {}",
         first_binary.display(),
         show(&a),

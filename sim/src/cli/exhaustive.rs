@@ -2,8 +2,6 @@
 //!
 //! The bounds apply to each *execution*, which is one sequence of steps from the initial state.
 
-use super::mutants::find_raft_mutant;
-use super::seeds::report_error;
 use crate::raft::exhaustive::{Bounds, search};
 use clap::Args;
 use std::time::Instant;
@@ -39,9 +37,6 @@ pub struct ExhaustiveArgs {
     /// Maximum number of states to visit in each search
     #[arg(long, default_value_t = 1_000_000)]
     states: u64,
-    /// Enable this mutant (requires a build with `--features mutants`)
-    #[arg(long)]
-    mutant: Option<String>,
 }
 
 impl ExhaustiveArgs {
@@ -49,13 +44,6 @@ impl ExhaustiveArgs {
     /// even if a search stopped at the state limit.
     #[must_use]
     pub fn run(&self) -> bool {
-        let mutant = match self.mutant.as_deref().map(find_raft_mutant).transpose() {
-            Ok(mutant) => mutant,
-            Err(error) => return report_error(&error),
-        };
-        if mutant.is_some() && !cfg!(feature = "mutants") {
-            return report_error("--mutant requires a build with `--features mutants`");
-        }
         let modes = MODES.into_iter().filter(|n| self.mode.as_ref().is_none_or(|m| m == n));
         modes.fold(true, |passed, name| {
             let started = Instant::now();
@@ -70,7 +58,7 @@ impl ExhaustiveArgs {
                 reads: self.reads.unwrap_or(defaults.reads),
                 start_with_leader: !boot,
             };
-            let result = search(assigned, bounds, mutant, self.states);
+            let result = search(assigned, bounds, self.states);
             println!(
                 "{name:<9} {} states, {} steps, depth {}, {:.1} s: {}",
                 result.states,

@@ -1,19 +1,18 @@
 //! `sim raft explain` prints the events that caused a failure. `sim raft explore` stops a run at a given event and
 //! continues it in several *branches*, each with different random choices and faults.
 //!
-//! Both commands run a [`Plan`], which is the scenario of a Raft simulation run. They can also enable a *mutant*, which
-//! is a deliberate bug in the Raft code.
+//! Both commands run a [`Plan`], which is the scenario of a Raft simulation run.
 
 use super::seeds::save_failure;
 use crate::raft::cluster::RunOptions;
 use crate::raft::explain::{ExplainTarget, explain};
 use crate::raft::explore::explore;
 use crate::raft::plan::Plan;
+use anyhow::Result;
 use clap::Args;
 use std::path::PathBuf;
-use wukong_core::mutants::RaftMutant;
 
-/// Arguments that select a plan and a mutant.
+/// Arguments that select a plan.
 #[derive(Args)]
 pub struct PlanArgs {
     /// Scenario file. If omitted, a plan is generated from `--seed`
@@ -24,35 +23,19 @@ pub struct PlanArgs {
     /// Duration of the fault phase of the generated plan, in milliseconds
     #[arg(long, default_value_t = super::raft::DEFAULT_DURATION_MS)]
     ms: u64,
-    /// Enable this mutant (requires a build with `--features mutants`)
-    #[arg(long)]
-    mutant: Option<String>,
 }
 
 impl PlanArgs {
     /// Loads or generates the plan, and returns it with its run options.
     ///
     /// # Errors
-    /// Returns an error if the file cannot be read or parsed, if the mutant is unknown, or if a mutant is requested in
-    /// a build without the `mutants` feature.
-    pub fn load(&self) -> Result<(Plan, RunOptions), String> {
+    /// Returns an error if the file cannot be read or parsed.
+    pub fn load(&self) -> Result<(Plan, RunOptions)> {
         let plan = match &self.file {
             Some(file) => super::raft::load(file)?,
             None => Plan::generate(self.seed, self.ms),
         };
-        let mutant = match &self.mutant {
-            Some(_) if !cfg!(feature = "mutants") => {
-                return Err("--mutant requires a build with `--features mutants`".into());
-            }
-            Some(name) => {
-                let found = RaftMutant::ALL.into_iter().find(|m| format!("{m:?}") == *name);
-                Some(found.ok_or_else(|| {
-                    format!("unknown Raft mutant `{name}`; see `RaftMutant` in core/base/src/mutants.rs")
-                })?)
-            }
-            None => None,
-        };
-        Ok((plan, RunOptions { mutant, ..RunOptions::default() }))
+        Ok((plan, RunOptions::default()))
     }
 }
 
@@ -85,7 +68,7 @@ impl ExplainArgs {
     /// # Errors
     /// Returns an error if the plan cannot be loaded, or if the run does not contain the requested violation or
     /// replica.
-    pub fn run(&self) -> Result<(), String> {
+    pub fn run(&self) -> Result<()> {
         let (plan, options) = self.plan_args.load()?;
         let target = match self.node {
             Some(node) => ExplainTarget::Replica { node, group: self.group, until: self.at },
@@ -117,7 +100,7 @@ impl ExploreArgs {
     ///
     /// # Errors
     /// Returns an error if the plan cannot be loaded, or if the run fails or ends before the branch point.
-    pub fn run(&self) -> Result<bool, String> {
+    pub fn run(&self) -> Result<bool> {
         let (plan, options) = self.plan_args.load()?;
         let result = explore(&plan, options, self.at, self.branches, self.steps)?;
         let (n, failed) = (result.branches, result.failures.len());

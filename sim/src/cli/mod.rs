@@ -5,9 +5,9 @@
 pub mod determinism;
 pub mod exhaustive;
 pub mod explain;
-pub mod mutants;
 pub mod raft;
 pub mod recording;
+pub mod search;
 pub mod seeds;
 pub mod shrink;
 pub mod speed;
@@ -16,6 +16,7 @@ pub mod sweep;
 use crate::report;
 use crate::run::{Outcome, run_catching_panics};
 use crate::world::RunOptions;
+use anyhow::Result;
 use std::path::{Path, PathBuf};
 use wukong_check::scenario::Scenario;
 use wukong_core::Shard;
@@ -45,7 +46,7 @@ pub fn scenarios_in(folder: &str) -> Vec<PathBuf> {
 ///
 /// # Errors
 /// Returns an error if the file cannot be read or is not a valid scenario.
-pub fn load(path: &Path) -> Result<Scenario, String> {
+pub fn load(path: &Path) -> Result<Scenario> {
     seeds::load(path, Scenario::parse)
 }
 

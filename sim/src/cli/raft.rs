@@ -9,6 +9,7 @@ use crate::raft::cluster::RunOptions;
 use crate::raft::coverage::REQUIRED;
 use crate::raft::plan::Plan;
 use crate::raft::run::run;
+use anyhow::Result;
 use clap::Subcommand;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -92,18 +93,6 @@ pub enum Command {
         #[arg(long, default_value_t = 10_000)]
         ms: u64,
     },
-    /// Enable each mutant (deliberate bug) in turn, and fail if one is not detected
-    Mutants {
-        /// Test only the mutant with this name
-        #[arg(long)]
-        only: Option<String>,
-        /// Generated seeds per mutant; 0 runs only its handwritten scenarios
-        #[arg(long, default_value_t = 400)]
-        seeds: u64,
-        /// Duration of the fault phase of each generated plan, in milliseconds
-        #[arg(long, default_value_t = 20_000)]
-        ms: u64,
-    },
 }
 
 /// Runs a `sim raft` subcommand. Returns `true` on success.
@@ -153,7 +142,6 @@ pub fn main(command: Command) -> bool {
             true
         }
         Command::Determinism { seeds, ms } => check_determinism(seeds, ms),
-        Command::Mutants { only, seeds, ms } => run_mutants(only.as_deref(), seeds, ms),
     }
 }
 
@@ -161,11 +149,11 @@ pub fn main(command: Command) -> bool {
 ///
 /// # Errors
 /// Returns an error if the file cannot be read or is not a valid plan.
-pub fn load(path: &Path) -> Result<Plan, String> {
+pub fn load(path: &Path) -> Result<Plan> {
     seeds::load(path, Plan::parse)
 }
 
-fn report_result(result: Result<bool, String>) -> bool {
+fn report_result(result: Result<bool>) -> bool {
     result.unwrap_or_else(|error| report_error(&error))
 }
 
@@ -287,55 +275,4 @@ pub fn shrink(plan: &Plan, options: RunOptions, budget: Duration) -> Option<Plan
         }
     }
     Some(best)
-}
-
-/// Tests all Raft mutants, or only the one named by `only`. Returns `true` if all were caught.
-#[cfg(feature = "mutants")]
-fn run_mutants(only: Option<&str>, seeds: u64, ms: u64) -> bool {
-    use super::mutants::{find_raft_mutant, mutant_scenarios, test_raft_mutant};
-    use wukong_core::mutants::RaftMutant;
-    // Number of seeds with which each handwritten scenario is run.
-    const SCENARIO_SEEDS: u64 = 24;
-
-    let selected = match only.map(find_raft_mutant) {
-        None => RaftMutant::ALL.to_vec(),
-        Some(Ok(mutant)) => vec![mutant],
-        Some(Err(error)) => return report_error(&error),
-    };
-    let mut all_caught = true;
-    let mut timings: Vec<(f64, String)> = Vec::new();
-    for mutant in selected {
-        let name = format!("{mutant:?}");
-        let options = RunOptions { mutant: Some(mutant), ..RunOptions::default() };
-        let paths = mutant_scenarios("raft/mutants", &name);
-        let handwritten: Vec<Plan> = match paths.iter().map(|path| load(path)).collect() {
-            Ok(handwritten) => handwritten,
-            Err(error) => {
-                println!("UNPROVEN {name:<26} {error}");
-                all_caught = false;
-                continue;
-            }
-        };
-        // A handwritten scenario depends on exact timing, which shifts with every change to the core, so try several
-        // seeds.
-        let handwritten = (0..SCENARIO_SEEDS)
-            .flat_map(|offset| handwritten.iter().map(move |p| Plan { seed: p.seed + offset, ..p.clone() }));
-        let plans = handwritten.map(|p| (p, true)).chain((0..seeds).map(|s| (Plan::generate(s, ms), false)));
-        let result = test_raft_mutant(&name, plans, |p| p.seed, |p| run(p, options).violations.into_iter().next());
-        all_caught &= result.is_caught;
-        timings.push((
-            result.elapsed_secs,
-            format!("{name} {:.1} s ({} of {seeds} runs)", result.elapsed_secs, result.runs),
-        ));
-    }
-    timings.sort_by(|a, b| b.0.total_cmp(&a.0));
-    let slowest: Vec<&str> = timings.iter().take(3).map(|(_, line)| line.as_str()).collect();
-    println!("slowest: {}", slowest.join(", "));
-    all_caught
-}
-
-/// Prints an error and returns `false`, because this build does not have the `mutants` feature.
-#[cfg(not(feature = "mutants"))]
-fn run_mutants(_: Option<&str>, _: u64, _: u64) -> bool {
-    report_error("this command requires a build with `--features mutants`; run `make mutants`")
 }

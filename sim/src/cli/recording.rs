@@ -3,6 +3,7 @@
 //! A flight recording contains the inputs of one shard and hashes of its outputs. The replay gives the same inputs to a
 //! new shard and checks that the outputs are the same.
 
+use anyhow::{Result, anyhow};
 use bytes::Bytes;
 use std::path::Path;
 use wukong_core::flight::{RecorderKey, Recording, ReplayEvent, replay};
@@ -51,20 +52,20 @@ fn replay_all(recordings: Vec<Recording>, print_range: Option<(u64, u64)>) -> bo
     }
 }
 
-fn load_recordings(folder: &Path) -> Result<Vec<Recording>, String> {
+fn load_recordings(folder: &Path) -> Result<Vec<Recording>> {
     let key_file = folder.join(KEY_FILE);
-    let hex = std::fs::read_to_string(&key_file).map_err(|e| format!("{}: {e}", key_file.display()))?;
+    let hex = std::fs::read_to_string(&key_file).map_err(|e| anyhow!("{}: {e}", key_file.display()))?;
     let key = RecorderKey(
         parse_key(hex.trim())
-            .ok_or_else(|| format!("{}: invalid key, expected 64 hexadecimal digits", key_file.display()))?,
+            .ok_or_else(|| anyhow!("{}: invalid key, expected 64 hexadecimal digits", key_file.display()))?,
     );
-    let entries = std::fs::read_dir(folder).map_err(|e| format!("{}: {e}", folder.display()))?;
+    let entries = std::fs::read_dir(folder).map_err(|e| anyhow!("{}: {e}", folder.display()))?;
     let mut files: Vec<_> = entries.filter_map(|e| e.ok().map(|e| e.path())).collect();
     files.retain(|f| f.extension().is_some_and(|e| e == "rec"));
     files.sort();
     let open = |file: &std::path::PathBuf| {
-        let bytes = std::fs::read(file).map_err(|e| format!("{}: {e}", file.display()))?;
-        Recording::open(Bytes::from(bytes), &key).map_err(|error| format!("{}: {error}", file.display()))
+        let bytes = std::fs::read(file).map_err(|e| anyhow!("{}: {e}", file.display()))?;
+        Recording::open(Bytes::from(bytes), &key).map_err(|error| anyhow!("{}: {error}", file.display()))
     };
     files.iter().map(open).collect()
 }

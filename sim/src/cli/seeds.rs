@@ -8,6 +8,7 @@
 
 use super::failures_dir;
 use crate::raft::coverage::Coverage;
+use anyhow::{Result, anyhow};
 use clap::Args;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -152,7 +153,7 @@ impl PlanSweepArgs {
 ///
 /// # Errors
 /// Returns an error if `word` is not a number.
-pub fn parse_number(word: &str) -> Result<u64, String> {
+pub fn parse_number(word: &str) -> Result<u64> {
     wukong_check::scenario::line::Value::parse(word)
 }
 
@@ -160,9 +161,9 @@ pub fn parse_number(word: &str) -> Result<u64, String> {
 ///
 /// # Errors
 /// Returns an error if `word` is not a number or is 0.
-pub fn parse_seed_count(word: &str) -> Result<u64, String> {
+pub fn parse_seed_count(word: &str) -> Result<u64> {
     match parse_number(word)? {
-        0 => Err("the number of seeds must be at least 1".to_owned()),
+        0 => Err(anyhow!("the number of seeds must be at least 1")),
         count => Ok(count),
     }
 }
@@ -247,22 +248,22 @@ pub fn save_failure(name: &str, plan: &str, reason: &str) -> PathBuf {
 ///
 /// # Errors
 /// Returns an error if the file cannot be read or parsed. The error includes the path.
-pub fn load<P>(path: &Path, parse: impl Fn(&str) -> Result<P, String>) -> Result<P, String> {
-    let text = std::fs::read_to_string(path).map_err(|e| format!("{}: {e}", path.display()))?;
-    parse(&text).map_err(|e| format!("{}: {e}", path.display()))
+pub fn load<P>(path: &Path, parse: impl Fn(&str) -> Result<P>) -> Result<P> {
+    let text = std::fs::read_to_string(path).map_err(|e| anyhow!("{}: {e}", path.display()))?;
+    parse(&text).map_err(|e| anyhow!("{}: {e}", path.display()))
 }
 
 /// Runs `binary` as a child process and returns its stdout, without trailing whitespace.
 ///
 /// # Errors
 /// Returns an error if the process cannot be started or exits unsuccessfully.
-pub fn run_process(binary: &Path, args: &[String]) -> Result<String, String> {
-    let output = Command::new(binary).args(args).output().map_err(|e| format!("{}: {e}", binary.display()))?;
+pub fn run_process(binary: &Path, args: &[String]) -> Result<String> {
+    let output = Command::new(binary).args(args).output().map_err(|e| anyhow!("{}: {e}", binary.display()))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).trim_end().to_owned());
     }
     let stderr = String::from_utf8_lossy(&output.stderr);
-    Err(format!("{} failed with {}: {stderr}", binary.display(), output.status))
+    Err(anyhow!("{} failed with {}: {stderr}", binary.display(), output.status))
 }
 
 /// Runs the current executable as a child process and returns its stdout. `command_line` holds the arguments, separated
@@ -270,15 +271,15 @@ pub fn run_process(binary: &Path, args: &[String]) -> Result<String, String> {
 ///
 /// # Errors
 /// Returns an error if the process cannot be started or exits unsuccessfully.
-pub fn run_self(command_line: &str) -> Result<String, String> {
+pub fn run_self(command_line: &str) -> Result<String> {
     let current_exe =
-        std::env::current_exe().map_err(|e| format!("failed to find the path of the current executable: {e}"))?;
+        std::env::current_exe().map_err(|e| anyhow!("failed to find the path of the current executable: {e}"))?;
     run_process(&current_exe, &command_line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
 }
 
 /// Prints `error` to stderr and returns `false`, the result of a failed command.
 #[must_use]
-pub fn report_error(error: &str) -> bool {
+pub fn report_error(error: &dyn std::fmt::Display) -> bool {
     eprintln!("{error}");
     false
 }
@@ -315,20 +316,19 @@ mod tests {
 
     #[test]
     fn zero_seeds_are_rejected() {
-        assert_eq!(parse_seed_count("1"), Ok(1));
-        assert!(parse_seed_count("0").unwrap_err().contains("at least 1"));
+        assert_eq!(parse_seed_count("1").ok(), Some(1));
+        assert!(parse_seed_count("0").unwrap_err().to_string().contains("at least 1"));
     }
 
     #[test]
     fn progress_file_returns_next_seed() {
-        let path = std::env::temp_dir().join(format!("wukong-progress-{}", std::process::id()));
-        let _ = std::fs::remove_file(&path);
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("progress");
         assert_eq!(ProgressFile::open(None).next_seed(), None);
         assert_eq!(ProgressFile::open(Some(&path)).next_seed(), None);
         ProgressFile::open(Some(&path)).append("# from to", "0 20");
         ProgressFile::open(Some(&path)).append("# from to", "20 35");
         assert_eq!(ProgressFile::open(Some(&path)).next_seed(), Some(35));
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "# from to\n0 20\n20 35\n");
-        std::fs::remove_file(&path).unwrap();
     }
 }

@@ -26,7 +26,6 @@ use std::sync::Arc;
 use wukong_check::history::Violation;
 use wukong_check::rng::Rng;
 use wukong_core::ids::Incarnation;
-use wukong_core::mutants::RaftMutant;
 use wukong_core::raft::config::{Config, Replica};
 use wukong_core::raft::group::{Input, Report};
 use wukong_core::raft::journal::WriteToken;
@@ -124,8 +123,6 @@ pub enum Event {
 /// Options that control how a plan is run.
 #[derive(Clone, Copy, Debug)]
 pub struct RunOptions {
-    /// The deliberate bug to enable in all nodes, if any.
-    pub mutant: Option<RaftMutant>,
     /// Whether to check invariants.
     pub oracles: bool,
     /// Inclusive range of simulated time, in milliseconds, in which events are printed. `None` prints nothing.
@@ -138,7 +135,7 @@ pub struct RunOptions {
 
 impl Default for RunOptions {
     fn default() -> Self {
-        Self { mutant: None, oracles: true, print: None, trace: true, record: false }
+        Self { oracles: true, print: None, trace: true, record: false }
     }
 }
 
@@ -203,8 +200,6 @@ pub struct Cluster {
     rate_window: (u64, u64),
     /// Number of handled inputs that were messages with log entries.
     pub msgs_with_entries: u64,
-    /// Number of client operations started.
-    pub ops_started: u64,
     /// Inputs that the current step produced for replicas on the same node, and that wait to be handled. Each is stored
     /// with the fact that caused it.
     pub local_inputs: VecDeque<(NodeNo, GroupNo, FactId, Input)>,
@@ -261,7 +256,6 @@ impl Cluster {
             inputs: 0,
             rate_window: (0, 0),
             msgs_with_entries: 0,
-            ops_started: 0,
             local_inputs: VecDeque::new(),
             last_writes: Vec::new(),
             handling_fetch: false,

@@ -25,7 +25,6 @@ pub const REQUIRED: &[&str] = &[
     "woken from quiescence",
     "read ready",
     "read refused",
-    "lease read",
     "unknown outcome",
     "refused Busy",
     "refused NotLeader",
@@ -53,11 +52,6 @@ impl Coverage {
     /// Increments the counter `name`.
     pub fn hit(&mut self, name: &'static str) {
         *self.0.entry(name).or_default() += 1;
-    }
-
-    /// Adds `n` to the counter `name`.
-    pub fn add_hits(&mut self, name: &'static str, n: u64) {
-        *self.0.entry(name).or_default() += n;
     }
 
     /// Adds all counters of `other` to these counters.

@@ -235,9 +235,7 @@ impl Cluster {
         if matches!(message.message, Message::Fence | Message::BeginEpoch { .. }) {
             self.ensure_replica(n, g, generation);
         }
-        let generation_shared = self.options.mutant == Some(wukong_core::mutants::RaftMutant::GenerationShared);
-        let is_current =
-            self.nodes[n].groups[g].as_ref().is_some_and(|l| l.generation == generation || generation_shared);
+        let is_current = self.nodes[n].groups[g].as_ref().is_some_and(|l| l.generation == generation);
         if is_current {
             if matches!(&message.message, Message::Items { items, .. } if !items.is_empty()) {
                 self.msgs_with_entries += 1;
@@ -266,10 +264,6 @@ impl Cluster {
     pub fn ensure_replica(&mut self, n: NodeNo, g: GroupNo, generation: u64) {
         let known_generation = self.nodes[n].groups[g].as_ref().map(|l| l.generation);
         if g == SLOT || known_generation.is_some_and(|k| k >= generation) {
-            return;
-        }
-        let generation_shared = self.options.mutant == Some(wukong_core::mutants::RaftMutant::GenerationShared);
-        if known_generation.is_some() && generation_shared {
             return;
         }
         let mut durable = DurableState::new(generation, Arc::new(Config::default()));
@@ -301,10 +295,8 @@ impl Cluster {
                 catch_up_entries: CATCH_UP_ENTRIES,
                 ..Bounds::default()
             },
-            lease: self.plan.lease && g == SLOT,
             preferred: n == 0,
             seed: self.plan.seed ^ (n as u64) << 40 ^ (g as u64) << 32 ^ node.incarnation,
-            mutant: self.options.mutant,
         };
         let stored = durable.recover();
         let hw = stored.hw;
@@ -414,7 +406,7 @@ impl Cluster {
                 if let Some(c) = self.nodes[n].controllers.get_mut(&group) {
                     c.on_assignment(local_now, a);
                 } else if self.nodes[n].controllers_active {
-                    self.nodes[n].controllers.insert(group, Controller::new(local_now, a, self.options.mutant));
+                    self.nodes[n].controllers.insert(group, Controller::new(local_now, a));
                 }
                 self.drain_controller(n, group);
             }
@@ -440,7 +432,7 @@ impl Cluster {
             if a.leader.is_none() {
                 self.coverage.hit("slot leader changed while electing");
             }
-            self.nodes[n].controllers.insert(g, Controller::new(local_now, a, self.options.mutant));
+            self.nodes[n].controllers.insert(g, Controller::new(local_now, a));
             self.drain_controller(n, g);
         }
         self.create_missing_channels(n);

@@ -17,7 +17,6 @@ use std::collections::{HashSet, VecDeque};
 use std::fmt::Write;
 use std::sync::Arc;
 use wukong_check::history::Violation;
-use wukong_core::mutants::RaftMutant;
 use wukong_core::raft::group::{Input, Role};
 use wukong_core::raft::message::Message;
 use wukong_core::slot::control::Controller;
@@ -114,7 +113,7 @@ struct SearchState {
 fn base_plan(assigned: bool) -> Plan {
     let plan = Plan::generate(1, 0);
     let (nodes, channels) = if assigned { (REPLICAS + 1, 1) } else { (REPLICAS, 0) };
-    Plan { nodes, voters: REPLICAS, channels, clients: 0, lease: false, drift_ppm: 0, episodes: Vec::new(), ..plan }
+    Plan { nodes, voters: REPLICAS, channels, clients: 0, drift_ppm: 0, episodes: Vec::new(), ..plan }
 }
 
 /// Hashes the `Debug` text of a value so that equivalent states get the same hash.
@@ -146,9 +145,8 @@ fn digest(text: &str, now: u64) -> u64 {
 }
 
 impl SearchState {
-    fn new(assigned: bool, bounds: Bounds, mutant: Option<RaftMutant>) -> Self {
-        let mut cluster =
-            Cluster::new(base_plan(assigned), RunOptions { mutant, trace: false, ..RunOptions::default() });
+    fn new(assigned: bool, bounds: Bounds) -> Self {
+        let mut cluster = Cluster::new(base_plan(assigned), RunOptions { trace: false, ..RunOptions::default() });
         let group = usize::from(assigned);
         if assigned {
             for node in &mut cluster.nodes {
@@ -218,11 +216,10 @@ impl SearchState {
 
     fn notify_controller(&mut self, group: GroupNo, a: Arc<Assignment>) {
         let local_now = self.cluster.nodes[SLOT_LEADER].local_time(self.cluster.now);
-        let mutant = self.cluster.options.mutant;
         match self.cluster.nodes[SLOT_LEADER].controllers.get_mut(&group) {
             Some(c) => c.on_assignment(local_now, a),
             None => {
-                let c = Controller::new(local_now, a, mutant);
+                let c = Controller::new(local_now, a);
                 self.cluster.nodes[SLOT_LEADER].controllers.insert(group, c);
             }
         }
@@ -400,7 +397,7 @@ impl SearchState {
             }
             Action::Read(n) => {
                 self.remaining.reads -= 1;
-                let op = self.cluster.start_operation(usize::MAX, usize::from(n), g, true, false, 0);
+                let op = self.cluster.start_operation(usize::MAX, usize::from(n), g, true, 0);
                 self.cluster.step(usize::from(n), g, Input::Read { ctx: op });
                 usize::from(n)
             }
@@ -500,8 +497,8 @@ impl SearchState {
 /// If `assigned` is `true`, the group is a channel whose leader is chosen by the slot leader. Otherwise, the group
 /// elects its own leader.
 #[must_use]
-pub fn search(assigned: bool, bounds: Bounds, mutant: Option<RaftMutant>, states_max: u64) -> SearchResult {
-    let root = SearchState::new(assigned, bounds, mutant);
+pub fn search(assigned: bool, bounds: Bounds, states_max: u64) -> SearchResult {
+    let root = SearchState::new(assigned, bounds);
     let start = root.clone();
     let mut visited: HashSet<u64> = HashSet::from([root.hash()]);
     // For each state, the index of its parent and the action that led to it. The action of the root is a placeholder.

@@ -9,6 +9,7 @@ use super::plan::Plan;
 use super::plan_text::{affected_nodes, format_fault};
 use super::recorder::{CauseKind, Fact, FactId, FactKind, Recorder};
 use super::{GroupNo, MS, NodeNo, SLOT};
+use anyhow::{Context, Result, anyhow};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::fmt::Write;
@@ -60,32 +61,27 @@ pub struct CausalChain {
 ///
 /// # Errors
 /// Returns an error if the requested violation does not occur, or if the requested replica has no recorded change.
-pub fn explain(
-    plan: &Plan,
-    options: RunOptions,
-    target: ExplainTarget,
-    facts_max: usize,
-) -> Result<CausalChain, String> {
+pub fn explain(plan: &Plan, options: RunOptions, target: ExplainTarget, facts_max: usize) -> Result<CausalChain> {
     let mut cluster = Cluster::new(plan.clone(), RunOptions { record: true, ..options });
     let until = if let ExplainTarget::Replica { until, .. } = target { until } else { u64::MAX };
     cluster.run_to(plan.duration_ms.min(until) * MS);
     if cluster.violations.is_empty() && until > plan.duration_ms {
         cluster.run_recovery();
     }
-    let recorder = cluster.recorder.take().ok_or("the run was not recorded")?;
+    let recorder = cluster.recorder.take().context("the run was not recorded")?;
     let (roots, violation) = match target {
         ExplainTarget::Failure(check) => {
             let found = cluster.violations.iter().position(|v| check.is_none_or(|c| c == v.invariant));
             let index = found.ok_or_else(|| match (cluster.violations.first(), check) {
-                (Some(v), Some(c)) => format!("{c} is not violated in this run, but {} is: {}", v.invariant, v.message),
-                _ => "this run has no violation to explain".to_owned(),
+                (Some(v), Some(c)) => anyhow!("{c} is not violated in this run, but {} is: {}", v.invariant, v.message),
+                _ => anyhow!("this run has no violation to explain"),
             })?;
             (recorder.failures[index].clone(), Some(cluster.violations[index].clone()))
         }
         ExplainTarget::Replica { node, group, .. } => {
             let last = recorder
                 .find(FactKind::LastChange(node, group))
-                .ok_or("this replica has no recorded change to explain")?;
+                .context("this replica has no recorded change to explain")?;
             (vec![(last, CauseKind::Failure)], None)
         }
     };

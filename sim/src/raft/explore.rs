@@ -6,6 +6,7 @@
 use super::MS;
 use super::cluster::{Cluster, RunOptions};
 use super::plan::Plan;
+use anyhow::{Result, anyhow};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use wukong_check::history::Violation;
 
@@ -36,20 +37,14 @@ pub struct ExploreResult {
 ///
 /// # Errors
 /// Returns an error if the run fails or ends before the branch point.
-pub fn explore(
-    plan: &Plan,
-    options: RunOptions,
-    event: u64,
-    branches: u64,
-    steps: u64,
-) -> Result<ExploreResult, String> {
+pub fn explore(plan: &Plan, options: RunOptions, event: u64, branches: u64, steps: u64) -> Result<ExploreResult> {
     let mut base = Cluster::new(plan.clone(), options);
     let ended = base.run_until(plan.duration_ms * MS, event);
     if let Some(v) = base.violations.first() {
-        return Err(format!("the run fails before event {event}: {}: {}", v.invariant, v.message));
+        return Err(anyhow!("the run fails before event {event}: {}: {}", v.invariant, v.message));
     }
     if ended {
-        return Err(format!("the run ends at event {}, before the branch point {event}", base.inputs));
+        return Err(anyhow!("the run ends at event {}, before the branch point {event}", base.inputs));
     }
     let (event, now) = (base.inputs, base.now / MS);
     let mut result = ExploreResult { branches, ..ExploreResult::default() };

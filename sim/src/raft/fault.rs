@@ -559,7 +559,6 @@ impl Cluster {
                 && c.desired.as_ref().is_none_or(|w| match w {
                     DesiredState::Voters(old) => *old != target_voters,
                     DesiredState::Leader(target) => wiped.contains(target),
-                    DesiredState::Deleted => false,
                 })
                 && c.assignment.voters_out.is_empty()
                 && !(c.assignment.voters.len() == target_voters.len()

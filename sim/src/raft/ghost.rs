@@ -53,8 +53,6 @@ pub struct GroupGhost {
     pub acked_index: u64,
     /// For each acknowledged proposal: the index of its last entry, its epoch and its operation id.
     pub acks: Vec<(u64, u64, u64)>,
-    /// The highest epoch in which an entry or epoch marker was committed.
-    pub commit_epoch: u64,
     /// The epochs whose leader reported that the epoch marker is committed.
     pub committed_epochs: BTreeSet<u64>,
     /// The config version of the channel's assignment when the oracle last checked it.
@@ -82,9 +80,6 @@ pub struct Operation {
     /// The highest acknowledged index when the operation started. A read must return an index that is at least this
     /// high.
     pub acked_at_start: u64,
-    /// Whether this is a lease read. When a lease read is served, the oracle checks that nothing has been committed in
-    /// a later epoch.
-    pub is_lease_read: bool,
     /// Whether the operation has neither completed nor timed out.
     pub pending: bool,
     /// The key of the first proposed entry. A key is a number that identifies a proposed entry. The other entries of

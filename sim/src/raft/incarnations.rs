@@ -17,7 +17,7 @@ impl IncarnationTracker {
     ///
     /// # Errors
     /// Returns an error if `from` is not `store`, or if that store has already sent a message in a newer incarnation.
-    pub fn check_sender(
+    pub(crate) fn check_sender(
         &mut self,
         n: usize,
         store: Replica,

@@ -456,7 +456,6 @@ impl Cluster {
                 }
             }
         }
-        ghost.commit_epoch = ghost.commit_epoch.max(epoch.0);
         if is_leader && ghost.handover_epochs.contains(&epoch.0) && violation.is_none() {
             violation =
                 Some(("I18", format!("n{n} g{g} commits {hw} in epoch {epoch} after handing over that epoch"), hw));
@@ -581,15 +580,8 @@ impl Cluster {
 
     /// Checks after each input that a quiesced leader (the leader of an idle group that has stopped its timers) has no
     /// deadline (I30).
-    ///
-    /// Also updates `commit_epoch` in the ghost state as soon as the slot's epoch marker is committed. The lease check
-    /// (I22) must know about a new epoch at that point, which is before any entry of the epoch is committed.
     pub fn check_step(&mut self, n: NodeNo, g: GroupNo) {
         let Some(live) = self.nodes[n].groups[g].as_ref() else { return };
-        if self.plan.lease && g == SLOT && live.raft.is_epoch_committed() {
-            let ghost = self.ghost.groups.entry((g, live.generation)).or_default();
-            ghost.commit_epoch = ghost.commit_epoch.max(live.raft.epoch().0);
-        }
         if live.raft.is_quiesced()
             && live.raft.role() == Role::Leader
             && live.raft.deadline() != wukong_core::time::Instant::NEVER

@@ -108,8 +108,6 @@ pub struct Plan {
     pub think_ms: u64,
     /// Probability that an operation is a read, per mille.
     pub read_share: u32,
-    /// Whether the slot group serves lease reads.
-    pub lease: bool,
     /// Whether replicas receive `PeerDown` at the start of a `Crash`, `Isolate` or `Reset` fault.
     pub notify_peer_down: bool,
     /// Maximum number of entries in one proposal.
@@ -142,7 +140,6 @@ impl Plan {
     pub fn generate(seed: u64, duration_ms: u64) -> Self {
         let mut rng = Rng::fork(seed, "plan", 0);
         let voters = *rng.pick(&[2, 3, 3, 4, 5, 5, 5, 5]);
-        let lease = rng.chance(300);
         let mut plan = Self {
             seed,
             nodes: voters + 1,
@@ -151,15 +148,13 @@ impl Plan {
             clients: 2 + rng.index(8),
             think_ms: 0,
             read_share: rng.between(30, 150) as u32,
-            lease,
             notify_peer_down: Rng::fork(seed, "notice", 0).chance(500),
             batch: *rng.pick(&[1, 1, 3, 16]),
             pipeline: *rng.pick(&[1, 32, 64, 64, 64, 128, 128, 128, 128, 128]),
             // Make disks slower than links in most plans, so that one sync covers several appends.
             latency_us: *rng.pick(&[50, 50, 50, 50, 200, 200, 200, 200, 500, 2_000]),
             sync_us: *rng.pick(&[50, 2_000, 5_000, 5_000, 10_000, 10_000, 10_000, 10_000, 10_000, 20_000]),
-            // A lease tolerates a difference of 2% between two clocks, so each clock must drift by less than 1%.
-            drift_ppm: if lease { rng.below(9_000) } else { rng.below(50_000) },
+            drift_ppm: rng.below(50_000),
             quiesce_after_ms: *rng.pick(&[300, 1_000, 10_000]),
             duration_ms,
             episodes: Vec::new(),

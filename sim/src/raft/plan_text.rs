@@ -3,6 +3,7 @@
 //! Each setting, episode and branch is one line, so that a saved failure is easy to read and edit.
 
 use super::plan::{Branch, Episode, FaultKind, Plan};
+use anyhow::{Context, Result, anyhow};
 use std::fmt::Write;
 
 impl Plan {
@@ -18,7 +19,6 @@ impl Plan {
         write_line("clients", self.clients as u64);
         write_line("think", self.think_ms);
         write_line("reads", u64::from(self.read_share));
-        write_line("lease", u64::from(self.lease));
         write_line("notify-peer-down", u64::from(self.notify_peer_down));
         write_line("batch", self.batch);
         write_line("pipeline", self.pipeline);
@@ -48,21 +48,20 @@ impl Plan {
     /// # Errors
     /// Returns an error if the header is missing, a line is invalid, the cluster size is out of range, or a fault
     /// refers to a node or channel that does not exist.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self> {
         let mut lines = text.lines().map(|l| l.split('#').next().unwrap_or("").trim()).enumerate();
         let first = lines.by_ref().find(|(_, l)| !l.is_empty());
         if first.is_none_or(|(_, l)| l != "raft scenario v1") {
-            return Err("the first line must be `raft scenario v1`".into());
+            return Err(anyhow!("the first line must be `raft scenario v1`"));
         }
         let mut plan = Self { episodes: Vec::new(), pipeline: 1, notify_peer_down: false, ..Self::generate(0, 0) };
         for (n, line) in lines.filter(|(_, l)| !l.is_empty()) {
-            plan.parse_line(line).map_err(|error| format!("line {}: `{line}`: {error}", n + 1))?;
+            plan.parse_line(line).map_err(|error| anyhow!("line {}: `{line}`: {error}", n + 1))?;
         }
         if plan.voters == 0 || plan.voters > plan.nodes || plan.nodes > 9 || plan.channels > 64 {
-            return Err(
+            return Err(anyhow!(
                 "a plan must have 1 to 9 nodes, at least 1 voter, no more voters than nodes, and at most 64 channels"
-                    .into(),
-            );
+            ));
         }
         let in_range = |k: &FaultKind| {
             fault_args(*k).iter().zip(arg_types(*k)).all(|(v, arg_type)| match arg_type {
@@ -73,16 +72,15 @@ impl Plan {
         };
         let branch_episodes = plan.branches.iter().flat_map(|b| &b.episodes);
         match plan.episodes.iter().chain(branch_episodes).find(|e| !in_range(&e.kind)) {
-            Some(e) => Err(format!("`{}` refers to a node or channel that does not exist", format_fault(e.kind))),
+            Some(e) => Err(anyhow!("`{}` refers to a node or channel that does not exist", format_fault(e.kind))),
             None => Ok(plan),
         }
     }
 
-    fn parse_line(&mut self, line: &str) -> Result<(), String> {
+    fn parse_line(&mut self, line: &str) -> Result<()> {
         let words: Vec<&str> = line.split_whitespace().collect();
-        let number = |at: usize| -> Result<u64, String> {
-            words.get(at).ok_or("missing number")?.parse().map_err(|_| "invalid number".to_owned())
-        };
+        let number =
+            |at: usize| -> Result<u64> { words.get(at).context("missing number")?.parse().context("invalid number") };
         let v = number(1)?;
         match words[0] {
             "seed" => self.seed = v,
@@ -92,7 +90,6 @@ impl Plan {
             "clients" => self.clients = v as usize,
             "think" => self.think_ms = v.max(1),
             "reads" => self.read_share = v as u32,
-            "lease" => self.lease = v != 0,
             "notify-peer-down" => self.notify_peer_down = v != 0,
             "batch" => self.batch = v.max(1),
             "pipeline" => self.pipeline = v.max(1),
@@ -102,11 +99,11 @@ impl Plan {
             "quiesce-after" => self.quiesce_after_ms = v.max(1),
             "duration" => self.duration_ms = v,
             "at" => {
-                let kind = words.get(4).ok_or("missing fault name")?;
+                let kind = words.get(4).context("missing fault name")?;
                 let (x, y) = (number(5).unwrap_or(0), number(6).unwrap_or(0));
-                let kind = parse_fault(kind, x, y).ok_or("unknown fault")?;
+                let kind = parse_fault(kind, x, y).context("unknown fault")?;
                 if words.len() != 5 + fault_args(kind).len() {
-                    return Err(format!("expected `at MS for MS {}`", format_fault(kind)));
+                    return Err(anyhow!("expected `at MS for MS {}`", format_fault(kind)));
                 }
                 let episode = Episode { at_ms: v, duration_ms: number(3)?, kind };
                 // An episode belongs to the last `branch` line above it, or to the plan itself if there is no such
@@ -114,7 +111,7 @@ impl Plan {
                 self.branches.last_mut().map_or(&mut self.episodes, |b| &mut b.episodes).push(episode);
             }
             "branch" => self.branches.push(Branch { event: v, seed: number(2)?, episodes: Vec::new() }),
-            _ => return Err("unknown keyword".into()),
+            _ => return Err(anyhow!("unknown keyword")),
         }
         Ok(())
     }
@@ -251,13 +248,15 @@ mod tests {
     fn plan_round_trips_through_text() {
         for seed in 0..50 {
             let plan = Plan::generate(seed, 20_000);
-            assert_eq!(Plan::parse(&plan.to_text()), Ok(plan));
+            assert_eq!(Plan::parse(&plan.to_text()).ok(), Some(plan));
         }
         let mut plan = Plan::generate(7, 20_000);
         let episodes = plan.episodes.split_off(plan.episodes.len() / 2);
         plan.branches.push(Branch { event: 4_711, seed: 8, episodes });
-        assert_eq!(Plan::parse(&plan.to_text()), Ok(plan));
-        assert!(Plan::parse("raft scenario v1\nat 5 for 3 crash 99").unwrap_err().contains("does not exist"));
-        assert!(Plan::parse("raft scenario v1\nat 5 for 3 fly 1").unwrap_err().contains("line 2"));
+        assert_eq!(Plan::parse(&plan.to_text()).ok(), Some(plan));
+        assert!(
+            Plan::parse("raft scenario v1\nat 5 for 3 crash 99").unwrap_err().to_string().contains("does not exist")
+        );
+        assert!(Plan::parse("raft scenario v1\nat 5 for 3 fly 1").unwrap_err().to_string().contains("line 2"));
     }
 }

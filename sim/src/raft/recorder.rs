@@ -275,7 +275,6 @@ fn describe_input(input: &Input) -> (String, CauseKind) {
         }
         Input::Propose { .. } => ("slot leader proposes a command".into(), CauseKind::Trigger),
         Input::Read { ctx } => (format!("operation {ctx}: read"), CauseKind::Trigger),
-        Input::LeaseRead { ctx } => (format!("operation {ctx}: lease read"), CauseKind::Trigger),
         Input::Assign(a) => {
             let leader = a.leader.map_or_else(|| "none".into(), |(r, _)| format!("n{}", node_of(r)));
             (

@@ -19,7 +19,7 @@ impl VisibleEntries {
     ///
     /// # Errors
     /// Returns an error if different content was seen at `index`, or if the same key was seen at another index.
-    pub fn observe(&mut self, index: u64, content: u64, keyed: bool) -> Result<(), String> {
+    pub(crate) fn observe(&mut self, index: u64, content: u64, keyed: bool) -> Result<(), String> {
         let at = index as usize;
         if self.entries.len() <= at {
             self.entries.resize(at + 1, None);

@@ -80,7 +80,7 @@ impl Cluster {
             self.clients[c].pending = None;
         }
         let groups = self.plan.channels + 1;
-        let (nodes, read_share, lease) = (self.plan.nodes, self.plan.read_share, self.plan.lease);
+        let (nodes, read_share) = (self.plan.nodes, self.plan.read_share);
         let batch = self.plan.batch;
         let client = &mut self.clients[c];
         client.leader_hints.resize(groups, 0);
@@ -91,7 +91,6 @@ impl Cluster {
         }
         let node = client.leader_hints[g];
         let is_read = client.rng.chance(read_share);
-        let is_lease_read = lease && g == SLOT && is_read && client.rng.chance(500);
         let entries = if is_read { 0 } else { 1 + client.rng.below(batch) };
         let pipeline_len = if is_read || self.recovering { 0 } else { client.rng.below(self.plan.pipeline) };
         if !self.has_replica(node, g) || self.nodes[node].paused_until > self.now {
@@ -103,16 +102,16 @@ impl Cluster {
                 (pipeline_len > 0).then_some(Pipeline { node, group: g, remaining: pipeline_len + 1 });
             return self.propose(c, node, g, entries);
         }
-        let op = self.start_operation(c, node, g, is_read, is_lease_read, 0);
+        let op = self.start_operation(c, node, g, is_read, 0);
         self.clients[c].pending = Some((op, self.now + 2_000 * MS));
-        self.step(node, g, if is_lease_read { Input::LeaseRead { ctx: op } } else { Input::Read { ctx: op } });
+        self.step(node, g, Input::Read { ctx: op });
         self.arm_timer(node);
     }
 
     /// Proposes `entries` new entries to the replica of group `g` on `node`, on behalf of client `c`. If no client has
     /// the index `c`, no client waits for the result.
     pub fn propose(&mut self, c: usize, node: NodeNo, g: GroupNo, entries: u64) {
-        let op = self.start_operation(c, node, g, false, false, entries);
+        let op = self.start_operation(c, node, g, false, entries);
         let first_key = self.ghost.operations[op as usize].first_key;
         if let Some(client) = self.clients.get_mut(c) {
             client.pending = Some((op, self.now + 2_000 * MS));
@@ -134,15 +133,7 @@ impl Cluster {
     }
 
     /// Records a new operation in the ghost state, reserves keys for its entries, and returns its id.
-    pub fn start_operation(
-        &mut self,
-        client: usize,
-        node: NodeNo,
-        g: GroupNo,
-        is_read: bool,
-        is_lease_read: bool,
-        entries: u64,
-    ) -> u64 {
+    pub fn start_operation(&mut self, client: usize, node: NodeNo, g: GroupNo, is_read: bool, entries: u64) -> u64 {
         let generation = self.nodes[node].groups[g].as_ref().map_or(0, |l| l.generation);
         let group = (g, generation);
         let acked_at_start = self.ghost.group(group).acked_index;
@@ -156,12 +147,10 @@ impl Cluster {
             boot_id,
             is_read,
             acked_at_start,
-            is_lease_read,
             pending: true,
             first_key,
             entries,
         });
-        self.ops_started += 1;
         self.ghost.operations.len() as u64 - 1
     }
 
@@ -233,8 +222,7 @@ impl Cluster {
 
     /// Handles the result of a read.
     ///
-    /// Checks that the read covers all entries that were acknowledged before the read started (I21). For a lease read,
-    /// also checks that no leader of a newer epoch has committed anything yet (I22).
+    /// Checks that the read covers all entries that were acknowledged before the read started (I21).
     pub fn on_read_ready(&mut self, n: NodeNo, g: GroupNo, ctx: u64, index: Result<u64, ()>) {
         let Some(op) = self.finish_operation(ctx) else { return };
         let Ok(index) = index else {
@@ -245,7 +233,7 @@ impl Cluster {
             }
             return;
         };
-        self.coverage.hit(if op.is_lease_read { "lease read" } else { "read ready" });
+        self.coverage.hit("read ready");
         if !self.options.oracles {
             return;
         }
@@ -255,23 +243,7 @@ impl Cluster {
                 "n{n} g{g} read {ctx} returns index {index}, but index {} was acked before the read started",
                 op.acked_at_start
             );
-            return self.report_violation_with_facts(
-                "I21",
-                message,
-                &[FactKind::EntryAcked(op.group, op.acked_at_start)],
-            );
-        }
-        if op.is_lease_read {
-            let epoch = self.nodes[n].groups[g].as_ref().map_or(0, |l| l.raft.epoch().0);
-            let commit_epoch = self.ghost.group(op.group).commit_epoch;
-            if commit_epoch > epoch {
-                let message =
-                    format!("n{n} g{g} serves a lease read in epoch {epoch} after a commit in epoch {commit_epoch}");
-                let last = self.ghost.group(op.group).committed.len() as u64;
-                let related =
-                    [FactKind::LeaderElected(op.group, commit_epoch), FactKind::EntryCommitted(op.group, last)];
-                self.report_violation_with_facts("I22", message, &related);
-            }
+            self.report_violation_with_facts("I21", message, &[FactKind::EntryAcked(op.group, op.acked_at_start)]);
         }
     }
 

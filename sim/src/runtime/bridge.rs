@@ -260,7 +260,7 @@ pub async fn run_scenario(cluster: Arc<cluster::Cluster>, bridge: Arc<Bridge>) -
     let world_outcome = finish(&mut lock(&bridge.world));
     outcome.violations.extend(world_outcome.violations.iter().map(ToString::to_string));
     outcome.starts = world_outcome.coverage.starts;
-    (outcome.acked, outcome.received) = (world_outcome.acked, world_outcome.received);
+    outcome.acked = world_outcome.acked;
     outcome.checks = world_outcome.checks.iter().map(|(_, n)| n).sum();
     (outcome.coverage, outcome.external) = (world_outcome.coverage, world_outcome.external);
     outcome

@@ -1,7 +1,7 @@
 //! Command line of `sim-runtime`. It runs generated plans or `sim` scenarios on several threads, and repeats some runs
 //! to check that they are deterministic.
 //!
-//! A [`Plan`] describes one run: its cluster, workload and faults. A *sweep* generates and runs one plan for each seed
+//! A [`Plan`] describes one run: its cluster and faults. A *sweep* generates and runs one plan for each seed
 //! in a range. It is the default command.
 
 use super::cluster::{Outcome, run_plan};
@@ -9,6 +9,7 @@ use super::compare::{self, CompareArgs};
 use super::plan::Plan;
 use crate::cli::load;
 use crate::cli::seeds::{parse_seed_count, report_error, run_seeds, save_failure};
+use anyhow::Result;
 use clap::{Args, Parser, Subcommand};
 use madsim::Config;
 use madsim::runtime::Runtime;
@@ -191,14 +192,14 @@ pub(super) fn print_violations(label: &str, outcome: &Outcome) {
 /// Runs the scenario in `file` twice, as [`run_twice`] does.
 ///
 /// # Errors
-/// Returns a message if the file cannot be read or parsed.
-pub fn run_scenario_file(file: &Path) -> Result<Outcome, String> {
+/// Returns an error if the file cannot be read or parsed.
+pub fn run_scenario_file(file: &Path) -> Result<Outcome> {
     Ok(run_twice(&Plan::from_scenario(load(file)?)))
 }
 
 fn run_scenarios(args: &RunArgs) -> bool {
     if args.files.is_empty() && args.seeds == 0 {
-        return report_error("nothing to run: pass scenario files or --seeds");
+        return report_error(&"nothing to run: pass scenario files or --seeds");
     }
     // When printing, run one scenario at a time so that the events do not interleave.
     let jobs = if args.print { 1 } else { args.jobs };
@@ -268,7 +269,6 @@ impl Outcome {
         self.simulated += other.simulated;
         self.starts += other.starts;
         self.acked += other.acked;
-        self.received += other.received;
         self.checks += other.checks;
         self.coverage.merge(&other.coverage);
         self.link_stats.merge(&other.link_stats);
@@ -299,10 +299,10 @@ impl SweepResult {
     }
 
     fn summary(&self, elapsed: Duration) -> String {
-        let Outcome { events, simulated, violations, link_stats, starts, acked, received, .. } = &self.sum;
+        let Outcome { events, simulated, violations, link_stats, starts, .. } = &self.sum;
         format!(
             "{} seeds ({} run twice), {:.2} simulated hours, {events} events, {} violations in {} seeds, {:.1} s\n  \
-             {starts} process starts, {acked} messages acked, {received} received\n  \
+             {starts} process starts\n  \
              links: {} up, {} down, {} frames sent, {} arrived, {} addressed to an earlier incarnation",
             self.seeds,
             self.repeated_seeds,

@@ -1,17 +1,15 @@
-//! Executes one plan: creates the simulated hosts, starts the clients, injects the faults and runs the final checks.
+//! Executes one plan: creates the simulated hosts, injects the faults and runs the final checks.
 //!
-//! A plan runs one of three workloads: chat users, link testers (which replace the shards to test the links between
-//! nodes), or a `sim` scenario. A scenario brings its own clients, faults and checks. They run in the simulator's
-//! `World`, which the `Bridge` connects to the simulated hosts.
+//! A plan runs one of two workloads: link testers (which replace the shards to test the links between nodes), or a
+//! `sim` scenario. A scenario brings its own clients, faults and checks. They run in the simulator's `World`, which the
+//! `Bridge` connects to the simulated hosts.
 
 use super::bridge::{self, Bridge};
-use super::chat::ChatState;
-use super::link_tester::LinkStats;
+use super::link_tester::{LinkStats, check_links};
 use super::node::{self, Host};
-use super::plan::{CrashSurvival, FaultKind, MachineKind, Plan};
+use super::plan::{FaultKind, Plan};
 use super::recorder::TraceRecorder;
 use super::store::lock;
-use super::{chat, check};
 use crate::sometimes::Coverage;
 use madsim::net::NetSim;
 use madsim::runtime::Handle;
@@ -38,8 +36,6 @@ pub struct Cluster {
     pub hosts: Vec<Host>,
     /// Counters shared by all link testers.
     pub link_stats: Arc<Mutex<LinkStats>>,
-    /// State of the chat workload. Unused when a scenario or the link testers run.
-    pub chat: ChatState,
     /// Access to the scenario's `World`, or `None` if the plan has no scenario.
     pub bridge: Option<Arc<Bridge>>,
     /// The madsim ID of each host, by node index. Set once the hosts are created.
@@ -61,10 +57,8 @@ pub struct Outcome {
     pub link_stats: LinkStats,
     /// Number of process starts on all nodes.
     pub starts: u64,
-    /// Number of messages with a successful SENDACK.
+    /// Number of messages with a successful SENDACK. Zero without a scenario.
     pub acked: u64,
-    /// Number of messages that clients received.
-    pub received: u64,
     /// Number of checks that the oracles made. Zero without a scenario.
     pub checks: u64,
     /// Coverage counters. Empty without a scenario.
@@ -82,7 +76,6 @@ pub async fn run_plan(plan: Plan, print: bool) -> Outcome {
         recorder: Arc::new(TraceRecorder::new(print)),
         hosts,
         link_stats: Arc::default(),
-        chat: ChatState::new(&plan),
         bridge: plan.scenario.clone().map(Bridge::new),
         madsim_ids: OnceLock::new(),
         plan,
@@ -98,8 +91,6 @@ pub async fn run_plan(plan: Plan, print: bool) -> Outcome {
     if let Some(bridge) = &cluster.bridge {
         return bridge::run_scenario(cluster.clone(), bridge.clone()).await;
     }
-    let user_tasks = (cluster.plan.machine_kind == MachineKind::Shard).then(|| chat::spawn_users(&cluster));
-
     let started = tokio::time::Instant::now();
     let mut fault_tasks = Vec::new();
     for fault in cluster.plan.faults.clone() {
@@ -112,24 +103,19 @@ pub async fn run_plan(plan: Plan, print: bool) -> Outcome {
         task.await.expect("fault task panicked");
     }
     cluster.recorder.record_message(format_args!("faults end"));
-    match user_tasks {
-        Some(user_tasks) => check::check_chat(&cluster, user_tasks).await,
-        None => check::check_links(&cluster).await,
-    }
+    check_links(&cluster).await;
     cluster.finish()
 }
 
 impl Cluster {
-    /// Stops recording and returns the outcome. `checks`, `coverage` and `external` are left empty, because only a
-    /// scenario provides them.
+    /// Stops recording and returns the outcome. The fields that only a scenario provides are left empty.
     #[must_use]
     pub fn finish(&self) -> Outcome {
         let simulated = self.recorder.elapsed();
         let (trace_hash, events, violations) = self.recorder.finish();
         let starts = self.hosts.iter().map(|s| s.disk.incarnation.load(Ordering::Relaxed)).sum();
-        let (acked, received) = self.chat.totals();
         let link_stats = *lock(&self.link_stats);
-        Outcome { trace_hash, events, simulated, violations, link_stats, starts, acked, received, ..Outcome::default() }
+        Outcome { trace_hash, events, simulated, violations, link_stats, starts, ..Outcome::default() }
     }
 
     /// Returns the madsim ID of the host with index `node`.
@@ -142,21 +128,15 @@ impl Cluster {
         self.recorder.record_message(format_args!("fault {kind:?} for {duration:?}"));
         let (handle, net) = (Handle::current(), NetSim::current());
         match kind {
-            FaultKind::Kill { node, keep } => self.restart(node, keep, duration).await,
+            FaultKind::Kill { node } => self.restart(node, duration).await,
             FaultKind::Shutdown { node } => {
                 self.shutdown(node).await;
-                self.restart(node, CrashSurvival::Synced, duration).await;
+                self.restart(node, duration).await;
             }
             FaultKind::Pause { node } => {
                 handle.pause(self.madsim_id(node));
                 sleep(duration).await;
                 handle.resume(self.madsim_id(node));
-            }
-            FaultKind::SlowDisk { node, ms } => {
-                let extra_sync_us = &self.hosts[node].disk.extra_sync_us;
-                extra_sync_us.store(ms * 1_000, Ordering::Relaxed);
-                sleep(duration).await;
-                extra_sync_us.store(0, Ordering::Relaxed);
             }
             FaultKind::Partition { from, to } => {
                 net.clog_link(self.madsim_id(from), self.madsim_id(to));
@@ -172,18 +152,12 @@ impl Cluster {
         self.recorder.record_message(format_args!("end of {kind:?}"));
     }
 
-    /// Kills the process of `node`, discards the disk writes that `keep` does not preserve, and starts a new process
-    /// after `downtime`. Does nothing if the node is already down.
-    pub async fn restart(&self, node: usize, keep: CrashSurvival, downtime: Duration) {
+    /// Kills the process of `node` and starts a new process after `downtime`. Does nothing if the node is already down.
+    async fn restart(&self, node: usize, downtime: Duration) {
         let host = &self.hosts[node];
         let Some(process) = lock(&host.process).take() else { return };
         self.recorder.record_message(format_args!("n{}.{} ends", host.id, process.incarnation));
         Handle::current().kill(self.madsim_id(node));
-        {
-            let mut disk = lock(&host.disk.contents);
-            let keep_up_to = if keep == CrashSurvival::All { disk.written() } else { disk.synced() };
-            disk.crash(keep_up_to);
-        }
         sleep(downtime.max(RESTART_DELAY_MIN)).await;
         Handle::current().restart(self.madsim_id(node));
     }

@@ -10,6 +10,7 @@ use crate::cli::load;
 use crate::cli::seeds::{parse_seed_count, report_error, run_seeds};
 use crate::run::run_catching_panics;
 use crate::world::RunOptions;
+use anyhow::{Result, anyhow};
 use clap::Args;
 use std::path::PathBuf;
 use wukong_check::external::ExternalView;
@@ -39,7 +40,7 @@ pub struct CompareArgs {
 }
 
 /// The number of history entries that match, or a description of the first difference or failure.
-pub type CompareResult = Result<u64, String>;
+pub type CompareResult = Result<u64>;
 
 /// Runs `sim-runtime compare`. Returns `true` if no run fails or differs.
 #[must_use]
@@ -67,7 +68,7 @@ pub fn main(args: &CompareArgs) -> bool {
                 Ok(n) => entries += n,
                 Err(reason) => {
                     failed += 1;
-                    let reason: String = reason.chars().take(600).collect();
+                    let reason: String = reason.to_string().chars().take(600).collect();
                     println!("DIFFERENT seed {seed}: {reason}\n  scenario: sim-runtime compare --from {seed} --text");
                 }
             }
@@ -88,7 +89,7 @@ pub fn main(args: &CompareArgs) -> bool {
 /// differ.
 pub fn compare(scenario: &Scenario, adjust_plan: impl FnOnce(&mut Plan)) -> CompareResult {
     if scenario.populations.iter().all(|p| p.scripted_sends == 0) {
-        return Err("the scenario has no scripted users: set `scripted_sends` above 0".into());
+        return Err(anyhow!("the scenario has no scripted users: set `scripted_sends` above 0"));
     }
     let sim_outcome = run_catching_panics::<Shard>(scenario, RunOptions::default());
     let mut plan = Plan::from_scenario(scenario.clone());
@@ -98,12 +99,12 @@ pub fn compare(scenario: &Scenario, adjust_plan: impl FnOnce(&mut Plan)) -> Comp
     // is usually closer to the cause.
     let difference = ExternalView::first_difference(&sim_outcome.external, &runtime_outcome.external, SIMULATOR_NAMES);
     if let Some(v) = sim_outcome.violations.first() {
-        return Err(format!("sim failed: {v}"));
+        return Err(anyhow!("sim failed: {v}"));
     }
     match (runtime_outcome.violations.first(), difference) {
         (None, None) => Ok(sim_outcome.external.entry_count()),
-        (None, Some(difference)) => Err(difference),
-        (Some(v), None) => Err(format!("sim-runtime failed: {v}")),
-        (Some(v), Some(difference)) => Err(format!("{difference}; sim-runtime failed: {v}")),
+        (None, Some(difference)) => Err(anyhow!(difference)),
+        (Some(v), None) => Err(anyhow!("sim-runtime failed: {v}")),
+        (Some(v), Some(difference)) => Err(anyhow!("{difference}; sim-runtime failed: {v}")),
     }
 }

@@ -7,12 +7,15 @@
 //! - `PeerUp` and `PeerDown` alternate for each peer.
 //! - The incarnation of a peer never decreases.
 
+use super::cluster::Cluster;
 use super::recorder::{ShardLocation, TraceRecorder};
 use super::store::lock;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::time::sleep;
 use wukong_check::rng::Rng;
 use wukong_core::ids::{ConnId, Incarnation, LinkClass, NodeId, PeerProcess, StoreId};
 use wukong_core::state_machine::{LifecycleState, MetricsSnapshot, StateMachine};
@@ -24,6 +27,12 @@ const SEND_INTERVAL_MS: (u64, u64) = (2, 60);
 /// Size of a test frame without its padding: a 4-byte routing header, the incarnations of the sending and the receiving
 /// process, and a sequence number.
 const HEADER_BYTES: usize = 4 + 3 * 8;
+/// Time limit for all links between nodes to come up. It covers the idle timeout that detects a broken link, the
+/// maximum reconnect backoff, and a margin for network retransmissions.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+/// After all links are up, the check watches them for this long to see that they are stable.
+const LINK_OBSERVE_TIME: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Counters summed over all link testers of a run.
 #[derive(Clone, Copy, Debug, Default)]
@@ -242,4 +251,55 @@ impl StateMachine for LinkTester {
     fn metrics(&self) -> MetricsSnapshot {
         MetricsSnapshot::default()
     }
+}
+
+/// Checks that every node has a stable link to the current incarnation of every other node, and that at least one frame
+/// arrives in the cluster. Also checks that no running process has dropped frames or seen a protocol violation on its
+/// links.
+pub async fn check_links(cluster: &Arc<Cluster>) {
+    let deadline = tokio::time::Instant::now() + RECONNECT_TIMEOUT;
+    while let Some(missing) = find_missing_link(cluster) {
+        if tokio::time::Instant::now() > deadline {
+            return cluster
+                .recorder
+                .report_violation(format!("LIVENESS {missing} {RECONNECT_TIMEOUT:?} after the last fault"));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    let before = lock(&cluster.link_stats).frames_arrived;
+    sleep(LINK_OBSERVE_TIME).await;
+    let after = lock(&cluster.link_stats).frames_arrived;
+    if let Some(missing) = find_missing_link(cluster) {
+        cluster.recorder.report_violation(format!("LIVENESS {missing}, although no fault was active"));
+    }
+    if after == before {
+        cluster.recorder.report_violation("LIVENESS no frame arrived while all links were up");
+    }
+    for host in &cluster.hosts {
+        let stats = lock(&host.process).as_ref().and_then(|p| p.peers.as_ref().map(|p| p.stats()));
+        if let Some(stats) = stats.filter(|s| s.peer_frames_dropped + s.peer_control_overflows + s.peer_violations > 0)
+        {
+            cluster.recorder.report_violation(format!("LINK n{}: {stats:?}", host.id));
+        }
+    }
+}
+
+/// Describes the first missing link, or returns `None` if all links are up.
+fn find_missing_link(cluster: &Cluster) -> Option<String> {
+    for host in &cluster.hosts {
+        let Some(process) = lock(&host.process).clone() else { return Some(format!("n{} is not running", host.id)) };
+        let status = process.peers.map_or_else(Vec::new, |p| p.status());
+        for other in cluster.hosts.iter().filter(|s| s.id != host.id) {
+            let incarnation = other.disk.incarnation.load(Ordering::Relaxed);
+            let link_status = status.iter().find(|s| s.node == NodeId(other.id));
+            let up = link_status.and_then(|s| s.up);
+            if up.is_none_or(|p| p.incarnation.0 != incarnation || p.shards != other.shards) {
+                return Some(format!(
+                    "n{} has no link to n{}.{incarnation} (link status: {link_status:?})",
+                    host.id, other.id
+                ));
+            }
+        }
+    }
+    None
 }

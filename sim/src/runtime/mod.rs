@@ -5,8 +5,6 @@
 //! detect.
 
 mod bridge;
-mod chat;
-mod check;
 pub mod cli;
 mod cluster;
 pub mod compare;

@@ -8,7 +8,7 @@ use super::bridge::DiskHandle;
 use super::cluster::Cluster;
 use super::link_tester::LinkTester;
 use super::observed_shard::ObservedShard;
-use super::plan::{MachineKind, RuntimeMutant};
+use super::plan::RuntimeMutant;
 use super::recorder::{RecordedMachine, ShardLocation};
 use super::store::{DiskBackend, HostDisk, Storage, lock};
 use crate::world::process::CLUSTER_ID;
@@ -22,7 +22,7 @@ use wukong_core::ids::{Incarnation, NodeId, ShardId, StoreId};
 use wukong_core::raft::config::Replica;
 use wukong_core::rng::Seed;
 use wukong_core::state_machine::{LifecycleState, StateMachine, Store};
-use wukong_core::{BootInfo, Shard, ShardConfig};
+use wukong_core::{BootInfo, Shard};
 use wukong_net::inbox::Inbox;
 use wukong_net::peers::{self, LocalProcess, PeerLimits, Peers, PeersConfig};
 use wukong_net::reactor::listen::Acceptor;
@@ -141,25 +141,16 @@ pub async fn run_process(cluster: Arc<Cluster>, index: usize) {
             state,
             on_halt,
         };
-        match cluster.plan.machine_kind {
-            MachineKind::Shard => {
+        match cluster.bridge.clone() {
+            Some(bridge) => {
                 let seed = Seed { keys: secret_rng.bytes32(), jitter: secret_rng.bytes32() };
-                let config = match &cluster.bridge {
-                    Some(bridge) => bridge.with_world(|w| w.shard_config(index, shard.0)),
-                    None => cluster.shard_config(index, shard),
-                };
+                let config = bridge.with_world(|w| w.shard_config(index, shard.0));
                 let boot = BootInfo { store: cluster.replica(index).store, incarnation: Incarnation(incarnation) };
                 let machine = Shard::new(config, boot, seed, clock.now()).expect("shard configuration is valid");
-                match cluster.bridge.clone() {
-                    Some(bridge) => {
-                        let machine =
-                            ObservedShard::new(machine, bridge, index, incarnation, shard, cluster.plan.mutant);
-                        spawn_reactor(&cluster, location, parts, machine);
-                    }
-                    None => spawn_reactor(&cluster, location, parts, machine),
-                }
+                let machine = ObservedShard::new(machine, bridge, index, incarnation, shard, cluster.plan.mutant);
+                spawn_reactor(&cluster, location, parts, machine);
             }
-            MachineKind::LinkTester => {
+            None => {
                 let swap_frames = cluster.plan.mutant == Some(RuntimeMutant::OutOfOrder);
                 let rng = fork(if shard.0 == 0 { "first counter" } else { "second counter" });
                 let machine =
@@ -192,18 +183,6 @@ impl Cluster {
         match &self.bridge {
             Some(bridge) => bridge.with_world(|w| w.node_replica(node)),
             None => Replica { node: NodeId(node as u16 + 1), store: StoreId((1 << 64) | (node as u128 + 1)) },
-        }
-    }
-
-    fn shard_config(&self, index: usize, shard: ShardId) -> ShardConfig {
-        ShardConfig {
-            node: self.replica(index).node,
-            shard,
-            shards: self.hosts[index].shards,
-            slots: self.plan.slots,
-            replicas: (0..self.hosts.len()).map(|n| self.replica(n)).collect(),
-            cluster: CLUSTER_ID,
-            ..ShardConfig::default()
         }
     }
 }

@@ -10,7 +10,7 @@
 use super::plan::RuntimeMutant;
 use crate::disk::Disk;
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -63,8 +63,6 @@ pub trait DiskBackend: Send + Sync + 'static {
 pub struct HostDisk {
     /// The stored rows.
     pub contents: Mutex<Disk>,
-    /// Additional latency of each sync, in microseconds.
-    pub extra_sync_us: AtomicU64,
     /// Number of processes started on this host so far.
     pub incarnation: AtomicU64,
 }
@@ -76,7 +74,7 @@ impl DiskBackend for HostDisk {
 
     fn sync_latency(&self, rng: &mut Rng) -> Duration {
         let (low, high) = SYNC_US;
-        Duration::from_micros(rng.between(low, high) + self.extra_sync_us.load(Ordering::Relaxed))
+        Duration::from_micros(rng.between(low, high))
     }
 
     fn sync(&self, batch_no: u64) -> Result<(), StoreFault> {

@@ -10,7 +10,7 @@ use wukong_check::history::cluster::ForwardedSend;
 use wukong_check::history::payloads::tag;
 use wukong_check::history::{ConnIx, Event as HistoryEvent};
 use wukong_core::Input;
-use wukong_core::ids::{NodeId, SlotId, StoreId, shard_of};
+use wukong_core::ids::{NodeId, ShardAddr, SlotId, StoreId, shard_of};
 use wukong_core::link::shard_msg::{Clocks, decode};
 use wukong_core::observation::ShardMsgTrace;
 use wukong_core::raft::config::Replica;
@@ -110,32 +110,38 @@ impl<M: SimStateMachine> World<M> {
                 trace.from.id(),
                 trace.to.id()
             ));
-            let (at, cluster) = (self.now, &mut self.history.cluster);
-            match msg {
-                ShardMsg::Work(Work::ChannelSend(send)) => cluster.forwards.extend(send.forward.map(|f| {
-                    let (attempt, owner) =
-                        ((send.conn.shard.0, f.window, f.attempt), node_index(send.conn.shard.node()));
-                    ForwardedSend {
-                        at,
-                        id: send.message_id,
-                        intent: tag(&send.payload),
-                        attempt,
-                        position: f.position,
-                        owner,
-                        from,
-                        to,
-                    }
-                })),
-                ShardMsg::Response(ShardResponse::Forwarded { window, attempt, position, outcome })
-                    if !matches!(outcome, SendOutcome::Accepted { .. }) =>
-                {
-                    cluster.not_accepted.insert(((trace.to.0, window, attempt), position), outcome);
-                }
-                ShardMsg::Notification(Notification::Kick { conn, .. }) => {
-                    cluster.kicks.entry(conn.id.0 as ConnIx).or_default().push(at)
-                }
-                _ => {}
+            self.record_forwarding(from, trace.to, &msg);
+            if let ShardMsg::Notification(Notification::Kick { conn, .. }) = msg {
+                self.history.cluster.kicks.entry(conn.id.0 as ConnIx).or_default().push(self.now);
             }
+        }
+    }
+
+    /// Records `msg`, which node `from` sends to the shard `target`, if it is a forwarded SEND or the response to one
+    /// that was not accepted.
+    pub(super) fn record_forwarding(&mut self, from: usize, target: ShardAddr, msg: &ShardMsg) {
+        let to = node_index(target.node());
+        let (at, cluster) = (self.now, &mut self.history.cluster);
+        match *msg {
+            ShardMsg::Work(Work::ChannelSend(ref send)) => cluster.forwards.extend(send.forward.map(|f| {
+                let (attempt, owner) = ((send.conn.shard.0, f.window, f.attempt), node_index(send.conn.shard.node()));
+                ForwardedSend {
+                    at,
+                    id: send.message_id,
+                    intent: tag(&send.payload),
+                    attempt,
+                    position: f.position,
+                    owner,
+                    from,
+                    to,
+                }
+            })),
+            ShardMsg::Response(ShardResponse::Forwarded { window, attempt, position, outcome })
+                if !matches!(outcome, SendOutcome::Accepted { .. }) =>
+            {
+                cluster.not_accepted.insert(((target.0, window, attempt), position), outcome);
+            }
+            _ => {}
         }
     }
 

@@ -13,8 +13,7 @@ use wukong_check::scenario::fault::{FaultFields, FaultKind, Target, Trigger};
 use wukong_check::scenario::line::Nanos;
 use wukong_check::scenario::plan::HOUR_MS;
 use wukong_core::Input;
-use wukong_core::api::ApiRequest;
-use wukong_core::ids::{ChannelKey, SlotId};
+use wukong_core::ids::SlotId;
 
 /// Time after which a node that is shutting down gracefully is forced to exit, in nanoseconds.
 const SHUTDOWN_TIMEOUT: u64 = 9 * SEC;
@@ -145,12 +144,6 @@ impl<M: SimStateMachine> World<M> {
     /// Starts a fault that does not target a specific node. Ignores all other kinds of faults.
     fn start_global_fault(&mut self, kind: FaultKind, f: &FaultFields) {
         match kind {
-            FaultKind::DeleteChannel if !self.history.channels.is_empty() => {
-                let channel = f.after as usize % self.history.channels.len();
-                let ChannelKey { id, kind } =
-                    self.history.channels[self.history.origin(channel as u32) as usize].key.clone();
-                self.call_until_done(ApiRequest::DeleteChannel { channel_id: id, channel_type: kind }, Vec::new(), 0);
-            }
             FaultKind::Freeze => self.freeze_random_conns(f.share, true),
             FaultKind::RollingRestart => self.continue_rolling_restart(0, f.duration.0),
             FaultKind::Flood => self.flood(f.after, f.amount.unsigned_abs() as u32),

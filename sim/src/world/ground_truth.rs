@@ -26,7 +26,7 @@ use wukong_core::store::lists::CommandCursor;
 use wukong_core::store::record::payload_hash;
 use wukong_core::store::rows::{ChannelHead, Membership, RowFormat};
 use wukong_core::store::{Family, Record, Write, WriteBatch};
-use wukong_core::tables::command::Command;
+use wukong_core::tables::Command;
 use wukong_core::tables::user::UserCommand;
 
 /// Maximum number of nodes that hold a replica of a channel.
@@ -34,8 +34,7 @@ pub(super) const CHANNEL_REPLICAS: usize = 3;
 
 /// Caches the slot and channel number under which one node stores the log of each channel.
 ///
-/// The cache is cleared when the node starts a new process, because a crash may have lost head rows. In a scenario that
-/// deletes channels, it is also cleared whenever the node may have deleted a head row.
+/// The cache is cleared when the node starts a new process, because a crash may have lost head rows.
 #[derive(Debug, Default)]
 pub struct LogLocationCache {
     /// The slot and the node-local channel number, indexed by `ChannelIx`. `None` if not cached.
@@ -78,7 +77,12 @@ pub fn channels_on_disk(disk: &Disk, slots: u16) -> Vec<ChannelKey> {
 ///
 /// # Errors
 /// Returns a description of the first corrupt row.
-pub fn channel_log(disk: &Disk, history: &History, slots: u16, channel: ChannelIx) -> Result<Vec<Record>, String> {
+pub(crate) fn channel_log(
+    disk: &Disk,
+    history: &History,
+    slots: u16,
+    channel: ChannelIx,
+) -> Result<Vec<Record>, String> {
     channel_log_by_key(disk, slots, &history.channels[channel as usize].key)
 }
 
@@ -86,7 +90,7 @@ pub fn channel_log(disk: &Disk, history: &History, slots: u16, channel: ChannelI
 ///
 /// # Errors
 /// Returns a description of the first corrupt row.
-pub fn channel_log_by_key(disk: &Disk, slots: u16, key: &ChannelKey) -> Result<Vec<Record>, String> {
+pub(crate) fn channel_log_by_key(disk: &Disk, slots: u16, key: &ChannelKey) -> Result<Vec<Record>, String> {
     let Some(head) = channel_head_by_key(disk, slots, key) else { return Ok(Vec::new()) };
     let slot = slot_of(&key.id, slots);
     let (from, to) = (keys::log(slot, head.channel_no, 0), keys::log(slot, head.channel_no, u64::MAX));
@@ -144,12 +148,6 @@ impl<M: SimStateMachine> World<M> {
         id: i64,
         violations: &mut ViolationFlags,
     ) -> Option<Record> {
-        // The log of a deleted channel may be gone from all disks while its committed messages are still being
-        // delivered. For such a message, use the copy that the simulator saved when the message was committed.
-        if let Some(record) = self.replicas.ended_record(id) {
-            violations.0 |= if record.seq == seq { 0 } else { ViolationFlags::ROW_MISMATCH };
-            return Some(record.clone());
-        }
         // Two leaders may have stored the same SEND at the same seq with different timestamps. Only equal records count
         // toward the same majority. `versions` therefore holds each distinct record with its encoded row and its number
         // of synced copies.
@@ -236,7 +234,7 @@ impl<M: SimStateMachine> World<M> {
         entries.filter(|(_, row)| row.batch_no <= synced).any(|(_, row)| {
             let Ok((_, command)) = Command::from_entry(&row.value) else { return false };
             match command {
-                Command::UpsertMembership { uid: u, channel: c, .. } => u == *uid && c == *key,
+                Command::User(UserCommand::UpsertMembership { uid: u, channel: c, .. }) => u == *uid && c == *key,
                 Command::User(UserCommand::AckCommands { uid: u, up_to, .. }) => {
                     u == *uid && up_to.iter().any(|(c, _)| c == key)
                 }
@@ -256,7 +254,7 @@ impl<M: SimStateMachine> World<M> {
     }
 
     /// Inspects a write batch that node `n` has written. Checks its log rows and head rows, and records the stored
-    /// messages and the channel deletions.
+    /// messages.
     pub(super) fn observe_batch(&mut self, n: usize, batch: &WriteBatch, batch_no: u64) {
         if !self.options.oracles {
             return;
@@ -266,16 +264,6 @@ impl<M: SimStateMachine> World<M> {
                 Write::Put { family: Family::Log, key, value } => self.observe_log_row(n, key, value, batch_no),
                 Write::Put { family: Family::Raft, key, value } if key.get(2) == Some(&table::HEAD) => {
                     self.observe_head(n, key, value);
-                }
-                Write::Put { family: Family::Raft, key, value }
-                    if self.history.has_deletes && key.get(2) == Some(&table::ENTRY) =>
-                {
-                    self.record_generation_end(value);
-                }
-                Write::Delete { family: Family::Raft, .. } | Write::DeleteRange { family: Family::Raft, .. }
-                    if self.history.has_deletes =>
-                {
-                    self.nodes[n].log_locations.clear();
                 }
                 _ => {}
             }
@@ -398,8 +386,7 @@ impl<M: SimStateMachine> World<M> {
         (old != new).then_some(HistoryEvent::CommandCursorChanged { user, channel, old, new })
     }
 
-    /// Inspects a head row that node `n` has written. In a scenario that deletes channels, records the location and
-    /// generation of the channel's log.
+    /// Inspects a head row that node `n` has written.
     ///
     /// Also checks that the `distributed` watermark is below every message that is still in flight to another shard.
     fn observe_head(&mut self, n: usize, key: &[u8], value: &[u8]) {
@@ -407,11 +394,6 @@ impl<M: SimStateMachine> World<M> {
         let Some(channel_key) = keys::parse_channel(&key) else { return };
         let Ok(head) = ChannelHead::decode(&bytes::Bytes::copy_from_slice(value)) else { return };
         let Some(channel) = self.history.channel_by_id.get(&channel_key.id).copied() else { return };
-        if self.history.has_deletes {
-            let slot = slot_of(&channel_key.id, self.scenario.node.slots);
-            set_or_grow(&mut self.nodes[n].log_locations.by_channel, channel, Some((slot, head.channel_no)));
-            self.replicas.record_log_generation(n, (slot, head.channel_no), (channel, head.generation));
-        }
         let lowest =
             self.nodes[n].process.pushes_in_flight.iter().filter(|(c, _)| *c == channel).map(|(_, s)| *s).min();
         if let Some(in_flight) = lowest
@@ -423,13 +405,11 @@ impl<M: SimStateMachine> World<M> {
 
     /// If `msg` is a push from one shard of node `n` to another, marks its stored messages as in flight.
     pub(super) fn on_push_sent(&mut self, n: usize, msg: &ShardMsg) {
-        // A standalone node sends `Push`, and a cluster sends `SlotPush`. A `SlotPush` is counted but not marked as in
-        // flight. Its sender may give up on it and push the same messages to another shard, so `distributed` may
-        // correctly advance while the first push is still in flight. The delivery oracle (INV-14) checks that the
-        // messages arrive.
-        self.coverage.pushes_between_shards += u64::from(matches!(msg, ShardMsg::Work(Work::SlotPush(_))));
-        if let ShardMsg::Work(Work::Push(push)) = msg {
-            self.coverage.pushes_between_shards += 1;
+        self.coverage.pushes_between_shards += u64::from(matches!(msg, ShardMsg::Work(Work::Push(_))));
+        // With several nodes, a push is not marked as in flight. Its sender may give up on it and push the same
+        // messages to another shard, so `distributed` may correctly advance while the first push is still in flight.
+        // The delivery oracle (INV-14) checks that the messages arrive.
+        if let (ShardMsg::Work(Work::Push(push)), 1) = (msg, self.nodes.len()) {
             for d in push.deliveries.iter().filter(|d| d.record.seq > 0) {
                 if let Some(channel) = self.history.channel_by_id.get(&d.channel.id) {
                     self.nodes[n].process.pushes_in_flight.push((*channel, d.record.seq));
@@ -471,7 +451,7 @@ impl<M: SimStateMachine> World<M> {
     ///
     /// # Errors
     /// Returns a description of the first corrupt row.
-    pub fn majority_log(&self, channel: ChannelIx) -> Result<Vec<Record>, String> {
+    pub(crate) fn majority_log(&self, channel: ChannelIx) -> Result<Vec<Record>, String> {
         let log_on_node =
             |node: &Node<M>| channel_log(&node.storage.disk, &self.history, self.scenario.node.slots, channel);
         let mut logs = self.nodes.iter().map(log_on_node).collect::<Result<Vec<_>, _>>()?;

@@ -12,8 +12,8 @@ use wukong_check::history::ConnIx;
 use wukong_check::scenario::RecoveryLength;
 use wukong_check::scenario::fault::FaultKind;
 use wukong_core::CloseCause;
+use wukong_core::channel::limits::{STREAM_IDLE_TIMEOUT, STREAM_SWEEP_INTERVAL};
 use wukong_core::ids::slot_of;
-use wukong_core::limits::{STREAM_IDLE_TIMEOUT, STREAM_SWEEP_INTERVAL};
 use wukong_core::store::{Family, keys};
 
 /// Time that the shards get to become idle, in nanoseconds. They may still be deleting the entries of replaced member,

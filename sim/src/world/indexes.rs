@@ -14,7 +14,7 @@ use super::ground_truth::{channel_head_by_key, channel_log_by_key, channels_on_d
 use crate::state_machine::SimStateMachine;
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use wukong_core::ids::{ChannelNo, SlotId, slot_of};
+use wukong_core::ids::slot_of;
 use wukong_core::store::rows::{Counter, DedupRow, MessageLocation, RowFormat};
 use wukong_core::store::{Family, keys};
 
@@ -56,18 +56,6 @@ impl<M: SimStateMachine> World<M> {
             Ok(rows) => *self.coverage.hits.entry("index rows checked").or_default() += rows,
             Err(message) => self.report_violation("INDEX", format!("n{n} {message}")),
         }
-    }
-
-    /// Returns `true` if the index row belongs to the log of a deleted channel, and that log is still being purged.
-    fn is_obsolete_index_row(&self, n: usize, key: &Bytes, value: &Bytes) -> bool {
-        let slot = SlotId(u16::from_be_bytes([key[0], key[1]]));
-        let channel_no = if key[2] == keys::table::MESSAGE_ID {
-            MessageLocation::decode(value).map_or(ChannelNo(0), |location| location.channel_no)
-        } else {
-            // All other index keys hold the channel number at the same offset as an `obsolete_log` key.
-            keys::parse_obsolete_log(key).unwrap_or_default()
-        };
-        self.nodes[n].storage.disk.row(Family::Raft, &keys::obsolete_log(slot, channel_no)).is_some()
     }
 
     /// Compares the index rows of node `n` with its logs. Returns the number of rows checked, or a description of the
@@ -129,9 +117,6 @@ impl<M: SimStateMachine> World<M> {
         }
         let mut matched = 0;
         for (key, row) in disk.all_rows(Family::Index) {
-            if self.history.has_deletes && self.is_obsolete_index_row(n, key, &row.value) {
-                continue;
-            }
             if key.get(2) == Some(&keys::table::SENDER) {
                 let last_seq = Counter::decode(&row.value).map_or(0, |c| c.value);
                 if !senders.get(key).is_some_and(|s| last_seq >= s.min_last_seq && s.seqs.contains(&last_seq)) {

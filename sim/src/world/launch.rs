@@ -66,10 +66,7 @@ impl<M: SimStateMachine> World<M> {
             runtime,
             node_links: pairs.collect(),
             in_flight_msgs: super::shard_msgs::InFlightMsgs::default(),
-            replicas: super::replicas::ReplicaTracker::new(
-                nodes,
-                scenario.faults.iter().any(|f| f.kind == FaultKind::DeleteChannel),
-            ),
+            replicas: super::replicas::ReplicaTracker::new(nodes),
             placement: Vec::new(),
             idle_faults: 0,
             latency_factor: 1,
@@ -102,7 +99,6 @@ impl<M: SimStateMachine> World<M> {
     }
 
     fn launch(&mut self) {
-        self.history.has_deletes = self.scenario.faults.iter().any(|f| f.kind == FaultKind::DeleteChannel);
         self.history.fault_free =
             self.scenario.faults.iter().all(|f| f.kind == FaultKind::Hook) && self.scenario.node.shard_delay.0 == 0;
         // The `shard_delay` setting pauses one shard each time a process starts.

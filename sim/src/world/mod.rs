@@ -293,21 +293,11 @@ pub struct RunOptions {
     pub event_log: Option<(u64, u64)>,
     /// Number of inputs between two checkpoints of the trace hash. 0 disables checkpoints.
     pub checkpoint_interval: u64,
-    /// The deliberate bug to enable in the core, if any.
-    #[cfg(feature = "mutants")]
-    pub mutant: Option<wukong_core::mutants::Mutant>,
 }
 
 impl Default for RunOptions {
     fn default() -> Self {
-        Self {
-            oracles: true,
-            print: None,
-            event_log: None,
-            checkpoint_interval: 0,
-            #[cfg(feature = "mutants")]
-            mutant: None,
-        }
+        Self { oracles: true, print: None, event_log: None, checkpoint_interval: 0 }
     }
 }
 
@@ -527,21 +517,7 @@ impl<M: SimStateMachine> World<M> {
         self.nodes[n].clock.now(self.now).wall.0
     }
 
-    /// Returns how early or late a timeout of the core may fire, in nanoseconds: 2 s plus an allowance for the shard
-    /// pauses that were injected so far.
-    #[must_use]
-    pub fn timeout_slack(&self) -> u64 {
-        2 * SEC + self.history.pause_max
-    }
-
     pub(crate) fn deliver_completion(&mut self, n: usize, shard: u8, op: OpId, completion: Completion) {
         self.deliver_input(n, shard, Input::Completed { op, completion });
-    }
-}
-
-impl<M: SimStateMachine> World<M> {
-    /// Adds the counters of all running shards to `coverage`. Call this once, at the end of the run.
-    pub fn collect_coverage(&mut self) {
-        self.collect_counters();
     }
 }

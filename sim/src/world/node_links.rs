@@ -18,7 +18,7 @@ use std::collections::VecDeque;
 use wukong_check::clock::MS;
 use wukong_core::Input;
 use wukong_core::ids::{Incarnation, LinkClass, LinkEnd, PeerProcess};
-use wukong_core::limits::{LINK_BULK_WINDOW, LINK_STALL_TIMEOUT};
+use wukong_core::link::limits::{LINK_BULK_WINDOW, LINK_STALL_TIMEOUT};
 
 /// A frame in flight between two nodes.
 #[derive(Clone, Debug)]

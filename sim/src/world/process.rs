@@ -18,7 +18,7 @@ use std::collections::VecDeque;
 use wukong_check::clock::Clock;
 use wukong_check::history::{Event as HistoryEvent, History};
 use wukong_check::scenario::fault::{CrashSurvival, Trigger};
-use wukong_core::counters::Counters;
+use wukong_core::Counters;
 use wukong_core::ids::{ConnId, Incarnation, SlotId, shard_of};
 use wukong_core::link::shard_msg::ShardLinkFault;
 use wukong_core::observation::Observation;
@@ -458,7 +458,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    pub(super) fn collect_counters(&mut self) {
+    /// Adds the counters of all running shards to `coverage`. Call this once, at the end of the run.
+    pub fn collect_coverage(&mut self) {
         for sim_shard in self.nodes.iter().flat_map(|node| &node.process.shards) {
             add_shard_counters(&mut self.coverage, &mut self.history, sim_shard.machine.counters());
         }
@@ -503,10 +504,10 @@ pub(super) const fn trigger_of(output: &Output) -> Option<Trigger> {
 
 /// Adds the final counters of a shard to the coverage and the history.
 fn add_shard_counters(coverage: &mut Coverage, history: &mut History, counters: &Counters) {
-    coverage.add_counters(counters);
-    history.overload_refusals += counters.queue_refusals + counters.disk_refusals;
+    coverage.counters.add(counters);
+    history.overload_refusals += counters.overload.queue_refusals + counters.overload.disk_refusals;
     // In a cluster, `queue_refusals` includes the SENDs that were rejected instead of being forwarded. Subtract them.
     // The oracles tolerate failures during overload, but the `availability` oracle must be able to report these
     // rejections.
-    history.overload_refusals -= if history.is_cluster() { counters.forwards_refused } else { 0 };
+    history.overload_refusals -= if history.is_cluster() { counters.router.forwards_refused } else { 0 };
 }

@@ -19,7 +19,9 @@ use wukong_check::oracle::pagination::FULL_LIST_LIMIT;
 use wukong_check::scenario::fault::FaultKind;
 use wukong_check::scenario::{RecoveryLength, Size};
 use wukong_core::Input;
-use wukong_core::api::{ApiRequest, ApiResponse, ConversationSync, MessageSync};
+use wukong_core::api::{
+    ApiRequest, ApiResponse, ConversationChannels, ConversationSync, MessageSync, ReadChannel, ReadList, UserChannels,
+};
 use wukong_core::ids::channel::{MANAGER_UID, SYSTEM_UID};
 use wukong_core::limits::{RATE_LIMIT_PAUSE_MAX, SYNC_MESSAGES_MAX};
 use wukong_core::store::lists::ListKind;
@@ -296,9 +298,8 @@ impl<M: SimStateMachine> World<M> {
         if self.nodes.len() > 1 && !self.scenario.node.anti_entropy {
             let channels = 0..self.history.channels.len() as u32;
             // For each channel that may have unacknowledged messages, record the length of the log that a majority
-            // holds. If the scenario deletes channels, the highest acknowledged seq may belong to an earlier, deleted
-            // generation of the channel. In that case, record the length for every channel.
-            let may_have_unacked = |(acked, written)| acked < written || self.history.has_deletes;
+            // holds.
+            let may_have_unacked = |(acked, written)| acked < written;
             let unacked_channels = channels.filter(|c| may_have_unacked(self.seq_bounds(*c)));
             self.history.cluster.majority_log_len =
                 unacked_channels.filter_map(|c| Some((c, self.majority_log(c).ok()?.len()))).collect();
@@ -338,10 +339,10 @@ impl<M: SimStateMachine> World<M> {
                 }
             }
             for limit in [FULL_LIST_LIMIT, 2 + user % 2] {
-                let request = ApiRequest::UserChannels { uid: uid.clone(), after: None, limit };
+                let request = ApiRequest::UserChannels(UserChannels { uid: uid.clone(), after: None, limit });
                 self.call(request, false, user_channels.clone());
             }
-            self.call(ApiRequest::ConversationChannels { uid }, false, user_channels);
+            self.call(ApiRequest::ConversationChannels(ConversationChannels { uid }), false, user_channels);
             self.sync_commands(user);
         }
     }
@@ -419,14 +420,14 @@ impl<M: SimStateMachine> World<M> {
         let keys: Vec<_> = self.history.channels.iter().filter(|c| c.origin.is_none()).map(|c| c.key.clone()).collect();
         use wukong_core::ids::channel_type as t;
         for key in keys.into_iter().filter(|k| !matches!(k.kind, t::PERSON | t::TEMP)) {
-            self.call(ApiRequest::ReadChannel { channel: key.clone() }, false, Vec::new());
+            self.call(ApiRequest::ReadChannel(ReadChannel { channel: key.clone() }), false, Vec::new());
             for list in ListKind::ALL {
                 // Use larger pages if the scenario adds offline members to groups, because such groups have hundreds of
                 // members.
                 let small_limit = if self.scenario.groups.iter().any(|g| g.offline > 0) { 200 } else { 2 };
                 for limit in [FULL_LIST_LIMIT, small_limit] {
                     let (channel, after) = (key.clone(), wukong_proto::Text::default());
-                    self.call(ApiRequest::ReadList { channel, list, after, limit }, false, Vec::new());
+                    self.call(ApiRequest::ReadList(ReadList { channel, list, after, limit }), false, Vec::new());
                 }
             }
         }
@@ -548,16 +549,10 @@ impl<M: SimStateMachine> World<M> {
             else {
                 continue;
             };
-            // Skip a log that is left over from a deleted generation of the channel. Such a log never quiesces, and its
-            // length is unrelated to the current generation.
-            if self.keeps_deleted_log(n, channel) {
-                continue;
-            }
-            let current_nodes = (0..self.nodes.len()).filter(|node| !self.keeps_deleted_log(*node, channel));
             let end = |node: usize| {
                 last_stored_seq(&self.nodes[node].storage.disk, &self.history, self.scenario.node.slots, channel)
             };
-            let last = current_nodes.map(end).max().unwrap_or_default();
+            let last = (0..self.nodes.len()).map(end).max().unwrap_or_default();
             let may_lag = !repaired.contains(&channel) && self.may_miss_repair(n, channel, head.end.index + 1);
             let expected_end = if may_lag { head.end.index.min(last) } else { last };
             if head.end.index != expected_end || head.hw != expected_end || head.distributed != expected_end {

@@ -1,36 +1,25 @@
 //! Checks replication. A message that any replica reports as committed must never be lost or changed. At the end of a
-//! run, the replicas must be equal, with the exceptions that `repaired_channels` and `keeps_deleted_log` describe.
-//!
-//! A channel can be deleted and created again, so commits are tracked per generation of a channel. The rows of a
-//! deleted generation's log remain on disk for a while. The log is *obsolete* once the node has marked it for removal.
-//! It is *stale* while the channel's head row (the stored summary of its log) still refers to it.
+//! run, the replicas must be equal, with the exceptions that `repaired_channels` describes.
 //!
 //! A message is *distributed* once the leader has pushed it to its recipients.
 
 use super::World;
-use super::ground_truth::{CHANNEL_REPLICAS, channel_head_by_key, channel_log, channels_on_disk};
+use super::ground_truth::{CHANNEL_REPLICAS, channel_log};
 use super::process::ANTI_ENTROPY_INTERVAL;
 use crate::state_machine::{ChannelStatus, SimStateMachine};
 use bytes::Bytes;
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_check::clock::SEC;
-use wukong_check::generations::EndedGeneration;
 use wukong_check::history::{ChannelIx, Event as HistoryEvent, ViolationFlags};
-use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, slot_of};
-use wukong_core::store::rows::{AppliedIndex, Assignment, RowFormat};
+use wukong_core::ids::{SlotId, slot_of};
+use wukong_core::store::rows::{AppliedIndex, RowFormat};
 use wukong_core::store::{Family, Record, Write, WriteBatch, keys};
-use wukong_core::tables::Command;
-use wukong_core::tables::assignment::AssignCommand;
 
 /// Time within which all replicas must converge after the last message, in nanoseconds. It allows for client retries,
 /// for channels to quiesce, and for three anti-entropy rounds.
 pub(super) const CONVERGENCE_TIMEOUT: u64 = 60 * SEC + 3 * ANTI_ENTROPY_INTERVAL.as_secs() * SEC;
 /// The rows of a slot are compared across nodes whenever the applied index is a multiple of this value.
 const SLOT_HASH_INTERVAL: u64 = 16;
-
-/// A channel and its generation. A channel that is deleted and created again starts a new log with seq 1.
-pub type ChannelGeneration = (ChannelIx, u64);
 
 /// Tracks what the replicas have committed and applied, so that they can be compared with each other and with the
 /// disks.
@@ -40,19 +29,12 @@ pub struct ReplicaTracker {
     /// committed and, if it is the leader, distributed. The key is the shard and the channel. The value is the last
     /// observed status.
     watched: Vec<BTreeMap<(u8, ChannelIx), Option<ChannelStatus>>>,
-    /// For each node, the highest seq that it has reported as committed in each generation.
-    reported_commits: Vec<BTreeMap<ChannelGeneration, u64>>,
-    /// The committed records of each generation, in seq order.
-    committed: BTreeMap<ChannelGeneration, Vec<Record>>,
-    /// The generation of each committed message, by message ID.
-    generation_by_id: BTreeMap<i64, ChannelGeneration>,
-    /// `true` if the scenario deletes channels.
-    has_deletes: bool,
-    /// The generations whose deletion was proposed, each with the time at which a node first wrote the proposal to its
-    /// slot log. The logs of these generations may be gone from the disks.
-    ended_at: BTreeMap<ChannelGeneration, u64>,
-    /// For each node, the generation that each local log belongs to.
-    log_generations: Vec<BTreeMap<(SlotId, ChannelNo), ChannelGeneration>>,
+    /// For each node, the highest seq that it has reported as committed in each channel.
+    reported_commits: Vec<BTreeMap<ChannelIx, u64>>,
+    /// The committed records of each channel, in seq order.
+    committed: BTreeMap<ChannelIx, Vec<Record>>,
+    /// The channel of each committed message, by message ID.
+    channel_by_message: BTreeMap<i64, ChannelIx>,
     /// Hash of the rows of a slot, by slot and applied index.
     slot_hashes: BTreeMap<(u16, u64), u32>,
     /// Time of the last snapshot installation, by slot and node. While a node waits for a snapshot of a slot, it does
@@ -61,44 +43,20 @@ pub struct ReplicaTracker {
 }
 
 impl ReplicaTracker {
-    /// Creates a tracker for `nodes` nodes. `has_deletes` is `true` if the scenario deletes channels.
+    /// Creates a tracker for `nodes` nodes.
     #[must_use]
-    pub fn new(nodes: usize, has_deletes: bool) -> Self {
+    pub fn new(nodes: usize) -> Self {
         Self {
-            has_deletes,
             watched: vec![BTreeMap::new(); nodes],
             reported_commits: vec![BTreeMap::new(); nodes],
-            log_generations: vec![BTreeMap::new(); nodes],
             ..Self::default()
         }
     }
 
-    /// Returns the record of message `id` if it was committed in a generation whose deletion was proposed.
-    pub(super) fn ended_record(&self, id: i64) -> Option<&Record> {
-        let channel_gen =
-            self.generation_by_id.get(&id).filter(|channel_gen| self.ended_at.contains_key(channel_gen))?;
-        self.committed[channel_gen].iter().find(|r| r.message_id == id)
-    }
-
-    /// Returns the generations whose deletion was proposed, each with its committed log.
-    #[must_use]
-    pub fn ended_generations(&self) -> Vec<EndedGeneration> {
-        let log = |channel_gen| self.committed.get(channel_gen).cloned().unwrap_or_default();
-        self.ended_at
-            .iter()
-            .map(|(channel_gen, at)| EndedGeneration { channel: channel_gen.0, at: *at, log: log(channel_gen) })
-            .collect()
-    }
-
-    /// Records that `log` on node `n` belongs to `channel_gen`, as stated by the channel's head row on that node.
-    pub(super) fn record_log_generation(&mut self, n: usize, log: (SlotId, ChannelNo), channel_gen: ChannelGeneration) {
-        self.log_generations[n].insert(log, channel_gen);
-    }
-
-    /// Appends `record` to the committed log of a generation.
-    fn record_commit(&mut self, channel_gen: ChannelGeneration, record: Record) {
-        self.generation_by_id.insert(record.message_id, channel_gen);
-        self.committed.entry(channel_gen).or_default().push(record);
+    /// Appends `record` to the committed log of a channel.
+    fn record_commit(&mut self, channel: ChannelIx, record: Record) {
+        self.channel_by_message.insert(record.message_id, channel);
+        self.committed.entry(channel).or_default().push(record);
     }
 
     /// Returns `true` if the replica of `channel` on node `n` is checked after each turn of `shard`.
@@ -114,7 +72,7 @@ impl ReplicaTracker {
 
 impl<M: SimStateMachine> World<M> {
     fn should_check_replicas(&self) -> bool {
-        (self.nodes.len() > 1 || self.replicas.has_deletes) && self.options.oracles
+        self.nodes.len() > 1 && self.options.oracles
     }
 
     /// Runs after a turn of a shard. Checks that each message that the shard reports as committed is durable on a
@@ -141,12 +99,11 @@ impl<M: SimStateMachine> World<M> {
                 );
                 self.report_violation("INV-14", message);
             }
-            let channel_gen = (channel, status.generation);
-            let last_committed = self.replicas.reported_commits[n].get(&channel_gen).copied().unwrap_or(0);
+            let last_committed = self.replicas.reported_commits[n].get(&channel).copied().unwrap_or(0);
             for seq in last_committed + 1..=status.committed {
-                self.check_commit(n, channel_gen, seq);
+                self.check_commit(n, channel, seq);
             }
-            self.replicas.reported_commits[n].insert(channel_gen, status.committed.max(last_committed));
+            self.replicas.reported_commits[n].insert(channel, status.committed.max(last_committed));
             let done = !status.is_leader || status.distributed == status.committed;
             if done && self.log_row(n, channel, status.committed + 1).is_none() {
                 self.replicas.watched[n].remove(&(shard, channel));
@@ -154,8 +111,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    fn check_commit(&mut self, n: usize, channel_gen: ChannelGeneration, seq: u64) {
-        let channel = channel_gen.0;
+    fn check_commit(&mut self, n: usize, channel: ChannelIx, seq: u64) {
         let name = self.history.show_channel(channel);
         let row = self.log_row(n, channel, seq).map(|row| Record::decode(seq, &row.value));
         let Some(Ok(record)) = row else {
@@ -163,7 +119,7 @@ impl<M: SimStateMachine> World<M> {
                 .report_violation("INV-1", format!("n{n} {name}: committed seq {seq}, which is not in its log"));
         };
         let id = record.message_id;
-        let committed = self.replicas.committed.entry(channel_gen).or_default();
+        let committed = self.replicas.committed.entry(channel).or_default();
         match committed.get(seq as usize - 1).map(|r| r.message_id) {
             Some(committed_id) if committed_id != id => {
                 self.report_violation(
@@ -174,11 +130,10 @@ impl<M: SimStateMachine> World<M> {
             // Another node has already reported the same message at this seq.
             Some(_) => {}
             None => {
-                self.replicas.record_commit(channel_gen, record);
+                self.replicas.record_commit(channel, record);
                 let mut violations = ViolationFlags::default();
                 self.check_message_durable(channel, seq, id, &mut violations);
-                // The log of a deleted generation may already be gone from other disks.
-                if violations != ViolationFlags::default() && !self.replicas.ended_at.contains_key(&channel_gen) {
+                if violations != ViolationFlags::default() {
                     self.report_violation(
                         "INV-2",
                         format!("n{n} {name}: committed seq {seq}, but the disks disagree: {}", violations.names()),
@@ -194,11 +149,6 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         for write in batch {
-            if let Write::Put { family: Family::Raft, key, .. } = write
-                && key.get(2) == Some(&keys::table::OBSOLETE_LOG)
-            {
-                self.record_final_commits(n, key);
-            }
             let Write::DeleteRange { family: Family::Log, from, to } = write else { continue };
             let rows = self.nodes[n].storage.disk.rows(Family::Log, from, to);
             let records: Vec<Record> =
@@ -206,84 +156,19 @@ impl<M: SimStateMachine> World<M> {
             if records.is_empty() {
                 continue;
             }
-            if self.is_obsolete_log(n, from) {
-                self.coverage.hit("obsolete log rows removed");
-                continue;
-            }
             self.coverage.hit("log truncated");
             // Compare whole records, not only message IDs. If a SEND is retried at the next leader, the old leader's
             // uncommitted row and the committed row have the same message ID. Truncating the uncommitted row is
             // correct.
             let find_committed = |r: &Record| {
-                let channel_gen = self.replicas.generation_by_id.get(&r.message_id)?;
-                (self.replicas.committed[channel_gen].get(r.seq as usize - 1) == Some(r))
-                    .then_some((*channel_gen, r.message_id))
+                let channel = self.replicas.channel_by_message.get(&r.message_id)?;
+                (self.replicas.committed[channel].get(r.seq as usize - 1) == Some(r))
+                    .then_some((*channel, r.message_id))
             };
-            let lost = records
-                .iter()
-                .filter_map(find_committed)
-                .find(|(channel_gen, _)| !self.replicas.ended_at.contains_key(channel_gen));
-            if let Some(((channel, _), id)) = lost {
+            if let Some((channel, id)) = records.iter().find_map(find_committed) {
                 let name = self.history.show_channel(channel);
                 self.report_violation("INV-3", format!("n{n} {name}: truncated committed message {id}"));
             }
-        }
-    }
-
-    /// Records the last commits of a log that is being marked as obsolete. The leader may have committed and
-    /// acknowledged messages in the current turn, which `check_replicas` has not seen yet. This function therefore
-    /// treats every record that is durable on a majority as committed.
-    fn record_final_commits(&mut self, n: usize, obsolete_key: &[u8]) {
-        let slot = SlotId(u16::from_be_bytes([obsolete_key[0], obsolete_key[1]]));
-        let Some(channel_no) = keys::parse_obsolete_log(&Bytes::copy_from_slice(obsolete_key)) else { return };
-        let Some(channel_gen) = self.replicas.log_generations[n].get(&(slot, channel_no)).copied() else { return };
-        let mut seq = self.replicas.committed.get(&channel_gen).map_or(0, Vec::len) as u64;
-        loop {
-            seq += 1;
-            let row = self.nodes[n].storage.disk.row(Family::Log, &keys::log(slot, channel_no, seq));
-            match row.map(|row| Record::decode(seq, &row.value)) {
-                Some(Ok(record)) if self.durable_copies(channel_gen, &record) >= self.majority() => {
-                    self.replicas.record_commit(channel_gen, record)
-                }
-                _ => return,
-            }
-        }
-    }
-
-    /// Returns the number of nodes that have synced `record`.
-    fn durable_copies(&self, channel_gen: ChannelGeneration, record: &Record) -> usize {
-        let has_copy = |n: &usize| {
-            let disk = &self.nodes[*n].storage.disk;
-            let log = self.replicas.log_generations[*n].iter().find(|(_, other)| **other == channel_gen);
-            let row = log
-                .and_then(|((slot, channel_no), _)| disk.row(Family::Log, &keys::log(*slot, *channel_no, record.seq)));
-            row.is_some_and(|row| {
-                let stored = Record::decode(record.seq, &row.value);
-                row.batch_no <= disk.synced() && stored.is_ok_and(|stored| stored.message_id == record.message_id)
-            })
-        };
-        (0..self.nodes.len()).filter(has_copy).count()
-    }
-
-    /// Returns `true` if `log_key` belongs to an obsolete log, which is being deleted.
-    pub(super) fn is_obsolete_log(&self, n: usize, log_key: &[u8]) -> bool {
-        let slot = SlotId(u16::from_be_bytes([log_key[0], log_key[1]]));
-        let channel_no = keys::parse_log_channel_no(log_key).unwrap_or_default();
-        self.nodes[n].storage.disk.row(Family::Raft, &keys::obsolete_log(slot, channel_no)).is_some()
-    }
-
-    /// Records the end of a channel generation if `value` deletes a channel. `value` is a slot log entry that is being
-    /// written.
-    pub(super) fn record_generation_end(&mut self, value: &[u8]) {
-        let Ok((_, Command::Assign { channel, command })) = Command::from_entry(&Bytes::copy_from_slice(value)) else {
-            return;
-        };
-        if let (AssignCommand::Delete { generation, .. }, Some(channel)) =
-            (command, self.history.channel_by_id.get(&channel.id))
-            && let Entry::Vacant(entry) = self.replicas.ended_at.entry((*channel, generation))
-        {
-            entry.insert(self.now);
-            self.coverage.hit("channel generation ended");
         }
     }
 
@@ -348,44 +233,6 @@ impl<M: SimStateMachine> World<M> {
         Some(format!("row {key:?} of slot {} is {} and {}", slot.0, show(base, &base_rows), show(n, &other_rows)))
     }
 
-    /// Describes a deleted log whose rows are still on the disk of node `n`, if any.
-    fn orphaned_log(&self, n: usize) -> Option<String> {
-        if !self.replicas.has_deletes {
-            return None;
-        }
-        let (disk, slots) = (&self.nodes[n].storage.disk, self.scenario.node.slots);
-        let log_of_channel =
-            |key: ChannelKey| Some((slot_of(&key.id, slots).0, channel_head_by_key(disk, slots, &key)?.channel_no));
-        let live_logs: BTreeSet<(u16, ChannelNo)> =
-            channels_on_disk(disk, slots).into_iter().filter_map(log_of_channel).collect();
-        let log_of_row =
-            |key: &Bytes| (u16::from_be_bytes([key[0], key[1]]), keys::parse_log_channel_no(key).unwrap_or_default());
-        let find_orphan =
-            |family| disk.all_rows(family).map(|(key, _)| log_of_row(key)).find(|log| !live_logs.contains(log));
-        let orphan = find_orphan(Family::Log).or_else(|| find_orphan(Family::EpochMarkers))?;
-        Some(format!("n{n} has rows of log {orphan:?}, which belongs to no channel"))
-    }
-
-    /// Returns `true` if node `n` holds a log of `channel` from a generation that is deleted according to the node's
-    /// own `Assignment` row. If the node learned of the deletion from a snapshot, the log remains until anti-entropy
-    /// finds it.
-    fn holds_stale_log(&self, n: usize, channel: ChannelIx) -> bool {
-        let (disk, slots) = (&self.nodes[n].storage.disk, self.scenario.node.slots);
-        let key = &self.history.channels[channel as usize].key;
-        let row = disk.row(Family::Meta, &keys::assignment(slot_of(&key.id, slots), key));
-        let assignment = row.and_then(|row| Assignment::decode(&row.value).ok());
-        channel_head_by_key(disk, slots, key)
-            .zip(assignment)
-            .is_some_and(|(head, assignment)| head.generation <= assignment.last_stale_generation())
-    }
-
-    /// Returns `true` if node `n` holds a deleted log of `channel` and is allowed to keep it. This is allowed only if
-    /// anti-entropy is disabled and the node has installed a snapshot of the slot. A node that applies the deletion
-    /// from the slot's log must always remove the channel's log.
-    pub(super) fn keeps_deleted_log(&self, n: usize, channel: ChannelIx) -> bool {
-        !self.scenario.node.anti_entropy && self.restored_after(n, channel, 0) && self.holds_stale_log(n, channel)
-    }
-
     /// Returns the channels for which every replica must have all entries at the end of the run.
     ///
     /// With anti-entropy, or on a standalone node, these are all channels. Otherwise, a channel that quiesced while a
@@ -445,9 +292,6 @@ impl<M: SimStateMachine> World<M> {
         if !self.should_check_replicas() {
             return None;
         }
-        if let Some(difference) = (0..self.nodes.len()).find_map(|n| self.orphaned_log(n)) {
-            return Some(difference);
-        }
         let find_difference = |(slot, hosts): (u16, &Vec<usize>)| {
             hosts.iter().skip(1).find_map(|n| self.first_row_difference(hosts[0], *n, SlotId(slot)))
         };
@@ -457,9 +301,6 @@ impl<M: SimStateMachine> World<M> {
         }
         self.repaired_channels().into_iter().find_map(|channel| {
             let ids = |n: usize| {
-                if !self.scenario.node.anti_entropy && self.holds_stale_log(n, channel) {
-                    return Vec::new();
-                }
                 let log = channel_log(&self.nodes[n].storage.disk, &self.history, self.scenario.node.slots, channel);
                 log.unwrap_or_default().into_iter().map(|r| r.message_id).collect::<Vec<_>>()
             };

@@ -94,10 +94,6 @@ impl<M: SimStateMachine> World<M> {
                 config.missed_max = (lag_threshold / 64).max(256);
             }
         }
-        #[cfg(feature = "mutants")]
-        {
-            config.mutant = self.options.mutant;
-        }
         config
     }
 

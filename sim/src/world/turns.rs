@@ -9,7 +9,7 @@ use super::process::{conn_of, is_deferrable, trigger_of};
 use super::{Event, World};
 use crate::state_machine::SimStateMachine;
 use wukong_check::history::{ConnIx, Event as HistoryEvent};
-use wukong_core::ids::ShardId;
+use wukong_core::ids::{Incarnation, ShardAddr, ShardId};
 use wukong_core::shard_msg::ShardMsg;
 use wukong_core::time::Instant;
 use wukong_core::{Completion, Effect, Input, Output};
@@ -203,7 +203,7 @@ impl<M: SimStateMachine> World<M> {
             );
         }
         let sim_shard = &mut self.nodes[n].process.shards[ix];
-        let recvs_caught_up = sim_shard.machine.counters().recvs_caught_up;
+        let recvs_caught_up = sim_shard.machine.counters().conn.recvs_caught_up;
         if let messages @ 1.. =
             recvs_caught_up.saturating_sub(std::mem::replace(&mut sim_shard.recvs_caught_up, recvs_caught_up))
         {
@@ -265,6 +265,9 @@ impl<M: SimStateMachine> World<M> {
         let at = *last;
         self.on_push_sent(n, &msg);
         let incarnation = self.nodes[n].process.incarnation;
+        if self.nodes.len() == 1 {
+            self.record_forwarding(n, ShardAddr::new(self.node_replica(n).node, Incarnation(incarnation), to), &msg);
+        }
         let input = Input::ShardMsg { from: ShardId(from), msg };
         self.heap.push(at, Event::Arrive { node: n, shard: to.0, incarnation, input });
     }

@@ -3,7 +3,6 @@
 mod cluster;
 mod hooks;
 mod raft;
-#[cfg(feature = "mutants")]
 mod raft_mutants;
 mod scenarios;
 mod world;

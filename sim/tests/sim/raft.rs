@@ -53,7 +53,7 @@ fn explored_branches_pass_and_are_deterministic() {
     assert!(a.failures.is_empty(), "{:?}", a.failures[0].violation);
     assert_eq!((a.inputs, a.branches), (b.inputs, 3));
     assert!(a.inputs >= 3 * 3_000, "{}", a.inputs);
-    assert!(explore(&plan, RunOptions::default(), u64::MAX, 1, 1).unwrap_err().contains("ends at event"));
+    assert!(explore(&plan, RunOptions::default(), u64::MAX, 1, 1).unwrap_err().to_string().contains("ends at event"));
 }
 
 #[test]
@@ -66,7 +66,10 @@ fn replica_state_is_explained() {
     // fact, and must itself be a fact of the chain.
     assert!(chain.links.iter().all(|l| l.fact <= l.effect && chain.links.iter().any(|x| x.fact == l.effect)));
     assert!(
-        explain(&plan, RunOptions::default(), ExplainTarget::Failure(None), 30).unwrap_err().contains("no violation")
+        explain(&plan, RunOptions::default(), ExplainTarget::Failure(None), 30)
+            .unwrap_err()
+            .to_string()
+            .contains("no violation")
     );
 }
 
@@ -77,13 +80,13 @@ fn exhaustive_search_finds_no_violation() {
     // `assigned` is `true` for a channel, whose leader is chosen by the slot leader, and `false` for a group that
     // elects its own leader.
     for (assigned, bounds) in [(false, boot), (false, appended), (true, appended)] {
-        let result = search(assigned, bounds, None, 50_000);
+        let result = search(assigned, bounds, 50_000);
         assert!(result.violation.is_none(), "{:?}", result.violation);
         assert!(result.complete && result.states > 50, "{} states", result.states);
     }
     // Also check the first 3,000 states of the larger search that `make exhaustive` runs.
     for assigned in [false, true] {
-        let result = search(assigned, Bounds::default(), None, 3_000);
+        let result = search(assigned, Bounds::default(), 3_000);
         assert!(result.violation.is_none(), "{:?}", result.violation);
         assert_eq!(result.states, 3_000);
     }

@@ -1,9 +1,10 @@
 //! Tests the Raft simulator's tools against mutants (deliberate bugs). `explain` builds the causal chain that leads to
 //! a violation, `explore` continues a run in several random branches, and the exhaustive search visits all states
 //! within given bounds. A *plan* determines a run.
+//!
+//! Each test passes only with the mutant that lists it under `passes` in `sim/mutants/raft.toml`.
 
 use std::path::Path;
-use wukong_core::mutants::RaftMutant;
 use wukong_sim::cli::raft::load;
 use wukong_sim::raft::cluster::RunOptions;
 use wukong_sim::raft::exhaustive::{Bounds, search};
@@ -12,16 +13,12 @@ use wukong_sim::raft::explore::explore;
 use wukong_sim::raft::plan::Plan;
 use wukong_sim::raft::run::run;
 
-fn options_with(mutant: RaftMutant) -> RunOptions {
-    RunOptions { mutant: Some(mutant), ..RunOptions::default() }
-}
-
 /// Returns the handwritten plan for `mutant`, with the first seed that produces a violation.
-fn failing_plan(mutant: RaftMutant) -> Plan {
+fn failing_plan(mutant: &str) -> Plan {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/scenarios/raft/mutants");
-    let plan = load(&folder.join(format!("{mutant:?}.scn"))).unwrap();
+    let plan = load(&folder.join(format!("{mutant}.scn"))).unwrap();
     let mut plans = (0..24).map(|offset| Plan { seed: plan.seed + offset, ..plan.clone() });
-    plans.find(|p| !run(p, options_with(mutant)).violations.is_empty()).expect("no seed detects the mutant")
+    plans.find(|p| !run(p, RunOptions::default()).violations.is_empty()).expect("no seed detects the mutant")
 }
 
 /// Returns `true` if `chain` has a fact (a recorded event) that belongs to `node` and contains all of `words` in its
@@ -33,9 +30,10 @@ fn has_fact(chain: &CausalChain, node: Option<usize>, words: &[&str]) -> bool {
 }
 
 #[test]
+#[ignore = "needs a mutant; `make mutants` runs it"]
 fn election_by_index_mutant_is_explained() {
-    let plan = failing_plan(RaftMutant::ElectionByIndex);
-    let chain = explain(&plan, options_with(RaftMutant::ElectionByIndex), ExplainTarget::Failure(None), 40).unwrap();
+    let plan = failing_plan("ElectionByIndex");
+    let chain = explain(&plan, RunOptions::default(), ExplainTarget::Failure(None), 40).unwrap();
     let v = chain.violation.clone().unwrap();
     assert_eq!(v.invariant, "I8");
     // The message starts with the leader's name, such as `n2`.
@@ -50,24 +48,13 @@ fn election_by_index_mutant_is_explained() {
     assert!((0..3).any(|n| has_fact(&chain, Some(n), &["Fetch", "commits"])), "{}", chain.to_table());
     assert!(chain.to_table().contains("crash-all, for 60 ms"), "{}", chain.to_table());
     // Recording the facts must not change the run.
-    assert_eq!(run(&plan, options_with(RaftMutant::ElectionByIndex)).violations.first().map(|f| f.at), Some(v.at));
+    assert_eq!(run(&plan, RunOptions::default()).violations.first().map(|f| f.at), Some(v.at));
 }
 
 #[test]
-fn no_boot_stickiness_mutant_is_explained() {
-    let plan = failing_plan(RaftMutant::NoBootStickiness);
-    let chain =
-        explain(&plan, options_with(RaftMutant::NoBootStickiness), ExplainTarget::Failure(Some("I22")), 40).unwrap();
-    assert!(has_fact(&chain, Some(0), &["lease read", "returns"]), "{}", chain.to_table());
-    assert!(has_fact(&chain, Some(2), &["VoteResp: true", "Leader"]), "{}", chain.to_table());
-    assert!(has_fact(&chain, Some(1), &["votes for n2"]), "{}", chain.to_table());
-    let other = explain(&plan, options_with(RaftMutant::NoBootStickiness), ExplainTarget::Failure(Some("I14")), 40);
-    assert!(other.unwrap_err().contains("I22"));
-}
-
-#[test]
+#[ignore = "needs a mutant; `make mutants` runs it"]
 fn explore_finds_mutant_in_branch() {
-    let options = options_with(RaftMutant::VoteLost);
+    let options = RunOptions::default();
     // Find a plan that passes when it runs normally, but fails in one of the branches that `explore` starts at event
     // 4,000.
     let passing_plans =
@@ -82,21 +69,50 @@ fn explore_finds_mutant_in_branch() {
     }
 }
 
+fn assert_search_violates(assigned: bool, bounds: Bounds, invariant: &str) {
+    let result = search(assigned, bounds, 100_000);
+    let (violation, path) = result.violation.unwrap_or_else(|| panic!("no violation in {} states", result.states));
+    assert_eq!(violation.invariant, invariant, "{}", violation.message);
+    assert!(!path.is_empty() && path.len() as u32 <= result.depth + 1);
+}
+
+fn boot_bounds() -> Bounds {
+    Bounds { start_with_leader: false, entries: 0, ..Bounds::default() }
+}
+
 #[test]
-fn exhaustive_search_detects_mutants() {
-    let boot = Bounds { start_with_leader: false, entries: 0, ..Bounds::default() };
-    for (mutant, assigned, bounds, invariant) in [
-        (RaftMutant::VoteSentBeforeDurable, false, boot, "I3"),
-        (RaftMutant::SameEpochRestart, false, boot, "I1"),
-        (RaftMutant::CommitByCount, false, Bounds::default(), "I11"),
-        (RaftMutant::HwUnvalidated, false, Bounds::default(), "I15"),
-        (RaftMutant::CommitByCount, true, Bounds::default(), "I11"),
-        (RaftMutant::PromiseVolatile, true, Bounds::default(), "I3"),
-        (RaftMutant::FenceMinority, true, Bounds::default(), "I18"),
-    ] {
-        let result = search(assigned, bounds, Some(mutant), 100_000);
-        let (v, path) = result.violation.unwrap_or_else(|| panic!("{mutant:?}: {} states", result.states));
-        assert_eq!(v.invariant, invariant, "{mutant:?}: {}", v.message);
-        assert!(!path.is_empty() && path.len() as u32 <= result.depth + 1);
-    }
+#[ignore = "needs a mutant; `make mutants` runs it"]
+fn exhaustive_search_finds_early_vote() {
+    assert_search_violates(false, boot_bounds(), "I3");
+}
+
+#[test]
+#[ignore = "needs a mutant; `make mutants` runs it"]
+fn exhaustive_search_finds_restart_in_same_epoch() {
+    assert_search_violates(false, boot_bounds(), "I1");
+}
+
+#[test]
+#[ignore = "needs a mutant; `make mutants` runs it"]
+fn exhaustive_search_finds_commit_by_count() {
+    assert_search_violates(false, Bounds::default(), "I11");
+    assert_search_violates(true, Bounds::default(), "I11");
+}
+
+#[test]
+#[ignore = "needs a mutant; `make mutants` runs it"]
+fn exhaustive_search_finds_unvalidated_hw() {
+    assert_search_violates(false, Bounds::default(), "I15");
+}
+
+#[test]
+#[ignore = "needs a mutant; `make mutants` runs it"]
+fn exhaustive_search_finds_volatile_promise() {
+    assert_search_violates(true, Bounds::default(), "I3");
+}
+
+#[test]
+#[ignore = "needs a mutant; `make mutants` runs it"]
+fn exhaustive_search_finds_minority_fence() {
+    assert_search_violates(true, Bounds::default(), "I18");
 }

@@ -1,8 +1,8 @@
-//! Tests the simulator itself with a stub server: runs are deterministic, and a crash loses only unsynced writes.
+//! Tests the simulator itself: runs are deterministic, and a crash loses only unsynced writes.
 
 use wukong_check::scenario::Scenario;
+use wukong_core::Shard;
 use wukong_sim::run::{Outcome, run};
-use wukong_sim::stub::StubShard;
 use wukong_sim::world::{RunOptions, World};
 
 fn scenario(faults: &str) -> Scenario {
@@ -13,20 +13,20 @@ fn scenario(faults: &str) -> Scenario {
     Scenario::parse(&text).unwrap()
 }
 
-fn run_stub(faults: &str) -> Outcome {
-    run::<StubShard>(scenario(faults), RunOptions { oracles: false, ..RunOptions::default() })
+fn run_with(faults: &str) -> Outcome {
+    run::<Shard>(scenario(faults), RunOptions { oracles: false, ..RunOptions::default() })
 }
 
 #[test]
 fn runs_are_deterministic() {
     let faults = "fault crash at=2s after=3 keep=prefix";
-    assert_eq!(run_stub(faults).trace_hash, run_stub(faults).trace_hash);
-    assert_ne!(run_stub(faults).trace_hash, run_stub("").trace_hash);
+    assert_eq!(run_with(faults).trace_hash, run_with(faults).trace_hash);
+    assert_ne!(run_with(faults).trace_hash, run_with("").trace_hash);
 }
 
 #[test]
 fn process_crashes_between_outputs_and_restarts() {
-    let o = run_stub(
+    let o = run_with(
         "fault crash at=1s after=2 trigger=outputs\nfault crash at=2s after=1 trigger=persists\nfault shutdown at=3s",
     );
     assert_eq!((o.crashes, o.coverage.crash_mid_drain, o.coverage.shutdowns), (3, 2, 1));
@@ -35,7 +35,7 @@ fn process_crashes_between_outputs_and_restarts() {
 
 #[test]
 fn synced_rows_survive_crash() {
-    let mut world = World::<StubShard>::new(
+    let mut world = World::<Shard>::new(
         scenario("fault crash at=2s keep=synced\nfault crash at=3s keep=all"),
         RunOptions { oracles: false, ..RunOptions::default() },
     );
@@ -61,6 +61,6 @@ fn synced_rows_survive_crash() {
 
 #[test]
 fn failed_sync_halts_process() {
-    let o = run_stub("fault sync-error at=2s duration=200ms");
+    let o = run_with("fault sync-error at=2s duration=200ms");
     assert!(o.coverage.halts > 0 && o.coverage.sync_failed > 0);
 }

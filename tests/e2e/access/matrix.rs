@@ -215,11 +215,10 @@ fn every_route_applies_access_rule_to_every_channel_type_and_role() {
     assert!(failures.is_empty(), "{} failures:\n{}", failures.len(), failures.join("\n"));
 }
 
-/// The unit test `openapi_spec_matches_route_table` ensures that the spec lists every route.
 #[test]
 fn matrix_covers_every_route_that_takes_a_user() {
     let server = Server::start(Options::default());
-    let spec = server.api().get("/openapi.json").json();
+    let spec = crate::openapi::dereferenced_spec(&server.api());
     let mut taking_user = BTreeSet::new();
     for (path, methods) in spec["paths"].as_object().expect("expected an object of paths") {
         for (method, operation) in methods.as_object().expect("expected an object of methods") {

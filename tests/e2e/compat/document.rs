@@ -136,9 +136,6 @@ fn compatibility_document_is_up_to_date() {
 
 /// Returns the file that `citation` refers to, and the text that the file must contain.
 fn resolve_citation(citation: &str) -> (String, String) {
-    if let Some(mutant) = citation.strip_prefix("mutant:") {
-        return ("core/base/src/mutants.rs".to_owned(), format!("    {mutant},"));
-    }
     match citation.split_once("::") {
         Some((file, test)) if file.contains('/') => (file.to_owned(), format!("#[test]\nfn {test}() {{")),
         Some((module, test)) => (format!("tests/e2e/compat/{module}.rs"), format!("#[test]\nfn {test}() {{")),
@@ -157,7 +154,13 @@ fn all_cited_tests_files_and_mutants_exist() {
             Coverage::CoveredBy(evidence) | Coverage::SameAsUpstream(_, evidence) => *evidence,
             Coverage::NotCovered(_) => "",
         }));
+    let mutant_files = fs::read_dir(workspace_root().join("sim/mutants")).unwrap().flatten();
+    let mutants: String = mutant_files.filter_map(|file| fs::read_to_string(file.path()).ok()).collect();
     for citation in all_evidence.flat_map(split_citations) {
+        if let Some(name) = citation.strip_prefix("mutant:") {
+            assert!(mutants.contains(&format!("\n[{name}]\n")), "sim/mutants has no mutant {name}");
+            continue;
+        }
         let (file, expected) = resolve_citation(citation);
         let text =
             fs::read_to_string(workspace_root().join(&file)).unwrap_or_else(|e| panic!("{citation}: {file}: {e}"));

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use wukong_proto::Flags;
-use wukong_tests::support::{Api, Options, TIMEOUT, wait_for};
+use wukong_tests::support::{Options, TIMEOUT, wait_for};
 
 /// Sends a GET request to a statistics route. Statistics are per node, so in a cluster the request names the node that
 /// the clients connect to. `path` must already have a query string.
@@ -260,6 +260,6 @@ fn bench_api_creates_users_channels_and_subscribers() {
     let reset = batch("items", json!([{"channel_id": "g", "channel_type": 2, "subscribers": ["u0"], "reset": true}]));
     assert_failed(&post("/bench/v1/channels/subscribers", reset));
     // SENDs are counted on the node that the client is connected to. In a cluster, `w.api` uses a different node.
-    let snapshot = Api::new(&w.server.own_http()).request("GET", "/bench/v1/snapshot", &bearer, "").json();
+    let snapshot = w.server.own_api().request("GET", "/bench/v1/snapshot", &bearer, "").json();
     assert!(snapshot["counts"]["sends"].as_u64().is_some_and(|n| n >= 3));
 }

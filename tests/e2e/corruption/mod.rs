@@ -227,7 +227,7 @@ fn run_case(server: &mut Server, intact_dir: &Path, acked: &AckedMessages, (name
         );
         return;
     }
-    assert_eq!(started, Ok(()), "{name}: {server_log}\ncheck-data output: {check_output}");
+    assert!(started.is_ok(), "{name}: {started:?}\n{server_log}\ncheck-data output: {check_output}");
     assert_eq!(check.status.code(), Some(i32::from(*expected == ServesPartially)), "{name}: {check_output}");
 
     let api = server.api();

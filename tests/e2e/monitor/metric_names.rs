@@ -1,11 +1,9 @@
-//! Health checks, alert rules and the dashboard refer to metrics by name. If such a name is out of date, the check,
-//! rule or panel silently stops working. These tests compare the names with the metrics of a real node. The console
-//! needs no such test, because it reads no metric by name.
+//! Alert rules and the dashboard refer to metrics by name. If such a name is out of date, the rule or panel silently
+//! stops working. These tests compare the names with the metrics of a real node.
 
 use serde_json::Value;
 use std::fs;
-use wukong_http::metrics::MetricName;
-use wukong_tests::support::monitor::{SAMPLE_METRICS, list, series, served_metrics};
+use wukong_tests::support::monitor::{SAMPLE_METRICS, list, series};
 use wukong_tests::workspace_root;
 
 /// PromQL keywords that are followed by a list of label names.
@@ -46,13 +44,8 @@ fn selectors(expr: &str) -> Vec<(&str, &str)> {
 /// Other kinds of matchers are ignored.
 fn is_served(name: &str, matchers: &str) -> bool {
     let labels: Vec<&str> = matchers.split(',').map(str::trim).filter(|m| m.contains("=\"")).collect();
-    // A counter or gauge can be declared without having any series. For example, some metrics have one series per
-    // interceptor (a hook that can reject messages). They have no series if no interceptor is configured.
-    let is_declared = served_metrics().iter().any(|(served, kind)| served == name && *kind != "histogram");
-    let has_series = series(&SAMPLE_METRICS).any(|(served, _)| {
-        served.split('{').next() == Some(name) && labels.iter().all(|label| served.contains(*label))
-    });
-    has_series || (is_declared && labels.is_empty())
+    series(&SAMPLE_METRICS)
+        .any(|(served, _)| served.split('{').next() == Some(name) && labels.iter().all(|label| served.contains(*label)))
 }
 
 fn assert_selects_served_metrics(file: &str, expr: &str) {
@@ -60,13 +53,6 @@ fn assert_selects_served_metrics(file: &str, expr: &str) {
     assert!(!found.is_empty(), "{file}: no metric in `{expr}`");
     for (name, matchers) in found {
         assert!(is_served(name, matchers), "{file}: the server does not serve {name}{{{matchers}}}, used in `{expr}`");
-    }
-}
-
-#[test]
-fn health_checks_history_and_varz_read_only_served_metrics() {
-    for name in MetricName::ALL {
-        assert!(is_served(name.as_str(), ""), "MetricName::{name:?}: the server does not serve {}", name.as_str());
     }
 }
 

@@ -184,7 +184,7 @@ fn resends_dead_letters_failed_logins_and_spans_are_recorded() {
         json!([{"step": "sent"}, {"step": "accepted", "stored_as": id}]),
     );
     let is_span = |line: &str| {
-        line.contains(&format!("message{{client_msg_no=\"n1\" id={id}}}:step{{node=")) && line.contains(": stored ")
+        line.contains(&format!("message{{client_msg_no=\"n1\" id={id}}}:step{{node=")) && line.contains(" step=stored ")
     };
     wait_for("a span in the log", MONITOR_TIMEOUT, || server.log().lines().any(is_span).then_some(()));
 

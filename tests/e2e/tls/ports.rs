@@ -79,17 +79,17 @@ fn log_explains_each_kind_of_handshake_failure() {
         stream
     };
     let _plain = send_raw("203.0.113.1", b"GET / HTTP/1.1\r\n\r\n");
-    server.wait_for_log("203.0.113.1 (TLS: this port requires TLS, but the client sent plaintext)");
+    server.wait_for_log("203.0.113.1 count=1 details=TLS: this port requires TLS, but the client sent plaintext");
 
     // Sends 48 KiB of a ClientHello that announces 60 KiB. Without the server's own size limit, rustls would wait for
     // the rest. Each record has a TLS record header (handshake, 4 KiB), followed by a ClientHello header and zeros.
     let record = [&[0x16, 3, 1, 0x10, 0, 1, 0, 0xF0, 0][..], &[0; 4_092]].concat();
     let _oversized = send_raw("203.0.113.2", &record.repeat(12));
-    server.wait_for_log("203.0.113.2 (TLS: the peer sent too much ciphertext without application data)");
+    server.wait_for_log("203.0.113.2 count=1 details=TLS: the peer sent too much ciphertext without application data");
 
     let mut wrong_ca_client = connect_via_proxy(&CertAuthority::new(), &wss, "203.0.113.3");
     assert!(wrong_ca_client.conn.complete_io(&mut wrong_ca_client.sock).is_err());
-    server.wait_for_log("203.0.113.3 (TLS: the client rejected the server certificate");
+    server.wait_for_log("203.0.113.3 count=1 details=TLS: the client rejected the server certificate");
 }
 
 /// Starts a server that has fewer file descriptors than the number of connections that [`start_handshakes`] opens.

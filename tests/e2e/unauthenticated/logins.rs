@@ -163,7 +163,7 @@ fn malformed_proxy_header_closes_connection() {
     assert_eq!(server.metric("proxy_headers_refused_total"), 3);
     let log = server.log();
     assert_eq!(
-        log.matches("no login from 127.0.0.1 (invalid PROXY protocol header").count(),
+        log.matches("invalid handshake client=127.0.0.1 count=1 details=invalid PROXY protocol header").count(),
         1,
         "expected one line per minute: {log}"
     );
@@ -210,11 +210,11 @@ fn failed_login_flood_does_not_affect_targeted_user() {
     assert_eq!(login_refusal(&server, "ann", "right"), None, "a valid login from the same address must succeed");
 }
 
-/// Finds the `login refused for` lines, which the fail2ban filter in docs/operations/security.md matches. Returns the
+/// Finds the `login refused` lines, which the fail2ban filter in docs/operations/security.md matches. Returns the
 /// client's address and the remaining text of each line.
 fn logged_refusals(log: &str) -> Vec<(String, String)> {
     let parse_line = |line: &str| {
-        let (_, rest) = line.split_once(" login refused for ")?;
+        let (_, rest) = line.split_once(" login refused client=")?;
         let (host, rest) = rest.split_once(' ')?;
         Some((host.to_owned(), rest.to_owned()))
     };
@@ -228,16 +228,13 @@ fn failed_logins_are_logged_once_per_address() {
         for _ in 0..5 {
             let mut client = RawClient::websocket(&server, &format!("X-Forwarded-For: {host}\r\n"));
             // The uid tries to forge a log line. The server must escape it.
-            assert!(client.send_ws_message(&connect_frame(
-                "eve\n login refused for 127.0.0.1 (uid \"ann\", wrong token)",
-                "wrong"
-            )));
+            assert!(client.send_ws_message(&connect_frame("eve\n login refused client=127.0.0.1 count=1", "wrong")));
             assert!(client.read_response().is_some());
         }
     }
     let refusals = logged_refusals(&server.log());
     assert_eq!(refusals.iter().map(|(host, _)| host.as_str()).collect::<Vec<_>>(), ["203.0.113.9", "203.0.113.10"]);
-    let details = r#"(uid "eve\n login refused for 127.0.0.1 (uid \"ann\", wrong token)", wrong token: "#;
+    let details = r#"count=1 details=uid "eve\n login refused client=127.0.0.1 count=1", wrong token: "#;
     assert!(refusals.iter().all(|(_, rest)| rest.starts_with(details)), "{refusals:?}");
 }
 
@@ -267,22 +264,31 @@ fn log_explains_each_kind_of_login_failure() {
     assert!(connect_from("203.0.113.7").send_ws_message(b"GET / HTTP/1.1\r\n\r\n"));
     assert!(RawClient::tcp(&server).send_raw(tls_hello));
     let expected = [
-        r#" WARN {target}: login refused for 203.0.113.1 (uid "ann", wrong token)"#,
+        r#" WARN {target}: login refused client=203.0.113.1 count=1 details=uid "ann", wrong token"#,
         concat!(
-            " WARN {target}: login refused for 203.0.113.2 ",
-            r#"(uid "ann", wrong token: it is registered for device_flag 0, but the client sent 1)"#
+            " WARN {target}: login refused client=203.0.113.2 count=1 details=",
+            r#"uid "ann", wrong token: it is registered for device_flag 0, but the client sent 1"#
         ),
         concat!(
-            " WARN {target}: login refused for 203.0.113.3 ",
-            r#"(uid "ann", wrong token: no token is registered for device_flag 1)"#
+            " WARN {target}: login refused client=203.0.113.3 count=1 details=",
+            r#"uid "ann", wrong token: no token is registered for device_flag 1"#
         ),
-        r#" INFO {target}: login impossible for 203.0.113.4 (uid "ann", no token)"#,
-        r#" INFO {target}: login impossible for 203.0.113.5 (uid "bob", banned)"#,
-        r#" INFO {target}: login impossible for 203.0.113.6 (uid "a@b", invalid uid, token or device id)"#,
-        r#" INFO {target}: no login from 203.0.113.7 (HTTP request on the TCP port; use the HTTP API port instead)"#,
-        " INFO {target}: no login from 127.0.0.1 (TLS on a plaintext port; connect to wssAddr or tls.tcpAddr instead)",
+        r#" INFO {target}: login impossible client=203.0.113.4 count=1 details=uid "ann", no token"#,
+        r#" INFO {target}: login impossible client=203.0.113.5 count=1 details=uid "bob", banned"#,
+        concat!(
+            " INFO {target}: login impossible client=203.0.113.6 count=1 details=",
+            r#"uid "a@b", invalid uid, token or device id"#
+        ),
+        concat!(
+            " INFO {target}: invalid handshake client=203.0.113.7 count=1 details=",
+            "HTTP request on the TCP port; use the HTTP API port instead"
+        ),
+        concat!(
+            " INFO {target}: invalid handshake client=127.0.0.1 count=1 details=",
+            "TLS on a plaintext port; connect to wssAddr or tls.tcpAddr instead"
+        ),
     ];
-    for line in expected.map(|line| line.replace("{target}", "wukong_net::reactor::refusals")) {
+    for line in expected.map(|line| line.replace("{target}", "wukong_net::reactor::refusals") + "\n") {
         wait_for(&line, TIMEOUT, || server.log().contains(&line).then_some(()));
     }
 }

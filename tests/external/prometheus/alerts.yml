@@ -129,3 +129,34 @@ tests:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 25m
         exp_samples: [{labels: '{alertname="WuKongIMClockJumped",instance="unhealthy"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'wukongim_pool_queue_length{instance="healthy",shard="0",pool="channel",queue="sends"}', values: 799x30}
+      - {series: 'wukongim_pool_queue_length{instance="unhealthy",shard="0",pool="channel",queue="sends"}', values: 800x30}
+      - {series: 'wukongim_pool_queue_capacity{instance="healthy",shard="0",pool="channel",queue="sends"}', values: 1000x30}
+      - {series: 'wukongim_pool_queue_capacity{instance="unhealthy",shard="0",pool="channel",queue="sends"}', values: 1000x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="WuKongIMQueueNearlyFull",instance="unhealthy"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'wukongim_handler_duration_seconds_bucket{instance="healthy",handler="commit_wait",le="1"}', values: 0+100x30}
+      - {series: 'wukongim_handler_duration_seconds_bucket{instance="healthy",handler="commit_wait",le="5"}', values: 0+100x30}
+      - {series: 'wukongim_handler_duration_seconds_bucket{instance="healthy",handler="commit_wait",le="+Inf"}', values: 0+100x30}
+      - {series: 'wukongim_handler_duration_seconds_bucket{instance="unhealthy",handler="commit_wait",le="1"}', values: 0+90x30}
+      - {series: 'wukongim_handler_duration_seconds_bucket{instance="unhealthy",handler="commit_wait",le="5"}', values: 0+100x30}
+      - {series: 'wukongim_handler_duration_seconds_bucket{instance="unhealthy",handler="commit_wait",le="+Inf"}', values: 0+100x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="WuKongIMHandlerSlow",instance="unhealthy"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'wukongim_handler_errors_total{instance="healthy",handler="enqueue"}', values: 7x30}
+      - {series: 'wukongim_handler_errors_total{instance="healthy",handler="sender"}', values: 0+5x30}
+      - {series: 'wukongim_handler_errors_total{instance="unhealthy",handler="enqueue"}', values: 0+5x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="WuKongIMHandlerFailing",instance="unhealthy"}', value: 1}]

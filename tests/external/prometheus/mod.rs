@@ -91,8 +91,7 @@ fn prometheus_scrapes_every_node_with_metrics_token() {
     let mut command = Command::new(locate("debian.sh", &["prometheus", "usr/bin/prometheus"]));
     command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data", "--web.listen-address", &addr(&port)]);
     let _prometheus = Daemon::start(&mut command, dir.path(), &port);
-    // Prometheus responds to HTTP/1.0 without chunked encoding.
-    let get = |path: &str| Api::new(&addr(&port)).send_raw(&format!("GET /api/v1/{path} HTTP/1.0\r\n\r\n")).body;
+    let get = |path: &str| Api::new(&addr(&port)).get(&format!("/api/v1/{path}")).body;
     wait_until("the metrics of three nodes", || get("query?query=count(wukongim_build_info)").contains(",\"3\"]"));
     wait_until("all rules to be evaluated without an error", || {
         get("rules").matches("\"health\":\"ok\"").count() == rules.matches("- alert: ").count()

@@ -10,6 +10,8 @@
 //! A channel id in *client form* is the id as a user writes it, for example the other user's uid. The *stored form* is
 //! the same for all users, for example `bob@alice`.
 
+use super::spec::{CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, check_cursor, invalid};
+use crate::limits;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -21,7 +23,7 @@ use wukong_store::Record;
 use wukong_store::hooks::{DeadLetter, EndedStream, OfflineRecipient, StatusLine};
 
 /// One call to a receiver. The runtime completes it with one [`HookResult`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct HookCall {
     /// The hook receiver to call.
     pub to: Receiver,
@@ -32,7 +34,7 @@ pub struct HookCall {
 }
 
 /// The content of a hook call.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub enum HookPayload {
     /// Notifies the receiver of events. The expected result is [`HookResult::Accepted`].
     Notify {
@@ -156,62 +158,32 @@ pub enum HookResult {
     Unavailable(Text),
 }
 
-/// An administrative request about hooks. The response is `ApiResponse::Done` unless the variant names another one.
-///
-/// An unknown dead letter id fails with `Refusal::Invalid`.
+/// Reads the state of one shard's feeds and interceptors.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum HookRequest {
-    /// Reads the state of one shard's feeds and interceptors. Returns [`HookReport::State`].
-    State {
-        /// The local shard to query.
-        shard: ShardId,
-    },
-    /// Reads one page of a slot's dead letters, oldest first. Returns [`HookReport::DeadLetters`]. An empty page marks
-    /// the end.
-    DeadLetters {
-        /// The slot that stores the dead letters.
-        slot: SlotId,
-        /// The last id of the previous page, or `None` for the first page.
-        after: Option<DeadLetterId>,
-    },
-    /// Reads one dead letter with its items. Returns [`HookReport::DeadLetter`].
-    DeadLetter(DeadLetterId),
-    /// Turns a dead letter back into a pending hook task. The task is retried until the feed's `max_retry_age` has
-    /// passed again.
-    Retry(DeadLetterId),
-    /// Deletes a dead letter without delivering it.
-    Drop(DeadLetterId),
-    /// Reads one page of the channels in a slot that have a log. Returns `ApiResponse::Channels`. An empty page marks
-    /// the end.
-    Channels {
-        /// The slot whose channels are listed.
-        slot: SlotId,
-        /// The last channel of the previous page, or `None` for the first page.
-        after: Option<ChannelKey>,
-    },
-    /// Delivers all current messages of a channel to a receiver again, in addition to any pending hook tasks.
-    Replay {
-        /// The receiver. It must have a feed for stored messages.
-        to: Receiver,
-        /// The channel to replay, in stored form.
-        channel: ChannelKey,
-    },
+pub struct ReadHookState {
+    /// The local shard to query.
+    pub shard: ShardId,
 }
 
-/// The response to a [`HookRequest`] that returns data.
+impl RequestSpec for ReadHookState {
+    type Response = HookState;
+
+    fn properties(&self) -> Properties<'_> {
+        Properties::local(Target::Shard(self.shard))
+    }
+
+    fn check(&self) -> CheckResult {
+        Ok(())
+    }
+}
+
+/// The state of one shard's hooks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum HookReport {
-    /// The state of one shard's hooks.
-    State {
-        /// One entry per feed.
-        feeds: Vec<FeedState>,
-        /// One entry per interceptor, including the token check.
-        interceptors: Vec<InterceptorState>,
-    },
-    /// One page of dead letters, oldest first.
-    DeadLetters(Vec<(DeadLetterId, DeadLetter)>),
-    /// One dead letter with its items. Items that can no longer be read are omitted.
-    DeadLetter(DeadLetter, Vec<HookItem>),
+pub struct HookState {
+    /// One entry per feed.
+    pub feeds: Vec<FeedState>,
+    /// One entry per interceptor, including the token check.
+    pub interceptors: Vec<InterceptorState>,
 }
 
 /// The state of one feed on one shard.
@@ -263,4 +235,137 @@ pub struct InterceptorState {
     pub unanswered: u64,
     /// The error of the last call, or empty if that call succeeded.
     pub error: Text,
+}
+
+/// Reads one page of a slot's dead letters, oldest first. An empty page marks the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListDeadLetters {
+    /// The slot that stores the dead letters.
+    pub slot: SlotId,
+    /// The last id of the previous page, or `None` for the first page.
+    pub after: Option<DeadLetterId>,
+}
+
+impl RequestSpec for ListDeadLetters {
+    type Response = Vec<(DeadLetterId, DeadLetter)>;
+
+    fn properties(&self) -> Properties<'_> {
+        Properties::read_slot(Target::Slot(self.slot), NO_MESSAGES)
+    }
+
+    fn check(&self) -> CheckResult {
+        Ok(())
+    }
+}
+
+/// Reads one dead letter with its items.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadDeadLetter {
+    /// The dead letter. An unknown id fails with `Refusal::Invalid`.
+    pub id: DeadLetterId,
+}
+
+impl RequestSpec for ReadDeadLetter {
+    type Response = DeadLetterItems;
+
+    fn properties(&self) -> Properties<'_> {
+        Properties::read_slot(Target::Slot(self.id.slot), NO_MESSAGES)
+    }
+
+    fn check(&self) -> CheckResult {
+        Ok(())
+    }
+}
+
+/// One dead letter with its items.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeadLetterItems {
+    /// The stored row.
+    pub dead_letter: DeadLetter,
+    /// The items. Items that can no longer be read are omitted.
+    pub items: Vec<HookItem>,
+}
+
+/// Turns a dead letter back into a pending hook task. The task is retried until the feed's `max_retry_age` has passed
+/// again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RetryDeadLetter {
+    /// The dead letter. An unknown id fails with `Refusal::Invalid`.
+    pub id: DeadLetterId,
+}
+
+impl RequestSpec for RetryDeadLetter {
+    type Response = ();
+
+    fn properties(&self) -> Properties<'_> {
+        Properties::cleanup(Target::Slot(self.id.slot))
+    }
+
+    fn check(&self) -> CheckResult {
+        Ok(())
+    }
+}
+
+/// Deletes a dead letter without delivering it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DropDeadLetter {
+    /// The dead letter. An unknown id fails with `Refusal::Invalid`.
+    pub id: DeadLetterId,
+}
+
+impl RequestSpec for DropDeadLetter {
+    type Response = ();
+
+    fn properties(&self) -> Properties<'_> {
+        Properties::cleanup(Target::Slot(self.id.slot))
+    }
+
+    fn check(&self) -> CheckResult {
+        Ok(())
+    }
+}
+
+/// Reads one page of the channels in a slot that have a log. An empty page marks the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListChannels {
+    /// The slot whose channels are listed.
+    pub slot: SlotId,
+    /// The last channel of the previous page, or `None` for the first page.
+    pub after: Option<ChannelKey>,
+}
+
+impl RequestSpec for ListChannels {
+    type Response = Vec<ChannelKey>;
+
+    fn properties(&self) -> Properties<'_> {
+        Properties::read_slot(Target::Slot(self.slot), NO_MESSAGES)
+    }
+
+    fn check(&self) -> CheckResult {
+        self.after.iter().try_for_each(|after| check_cursor(&after.id))
+    }
+}
+
+/// Delivers all current messages of a channel to a receiver again, in addition to any pending hook tasks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplayChannel {
+    /// The receiver. It must have a feed for stored messages.
+    pub to: Receiver,
+    /// The channel to replay, in stored form.
+    pub channel: ChannelKey,
+}
+
+impl RequestSpec for ReplayChannel {
+    type Response = ();
+
+    fn properties(&self) -> Properties<'_> {
+        Properties { reads_slot: true, ..Properties::write(Target::Key(&self.channel.id)) }
+    }
+
+    fn check(&self) -> CheckResult {
+        if self.channel.id.len() > limits::LINK_CHANNEL_ID_MAX {
+            return invalid("channel_id must be at most 255 bytes");
+        }
+        Ok(())
+    }
 }

@@ -6,11 +6,11 @@
 //!
 //! Plugins can start and stop at any time, so the runtime may replace the configuration while a shard runs.
 
+use super::limits;
 use alloc::vec::Vec;
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{ChannelKey, Feed, FeedKind, Receiver, channel, channel_type};
-use wukong_base::limits;
 use wukong_proto::Text;
 use wukong_store::Record;
 

@@ -6,9 +6,9 @@
 //! Each channel hashes to a bucket. The slot's leader first requests one checksum per bucket from another node. It then
 //! requests the *rows* of the buckets that differ: one [`ReplicaSummary`] per channel.
 
+use super::limits;
 use alloc::vec::Vec;
 use wukong_base::ids::{ChannelKey, Epoch, Position};
-use wukong_base::limits;
 
 /// The state of a channel's replica at the time of an anti-entropy scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,11 +4,11 @@
 //! An unknown kind or enum value causes [`FrameError::Version`], because a newer wire version may define it. The
 //! numeric codes must match those in `to_wire.rs`.
 
+use super::limits;
 use super::{FrameError, Group, Item, Ping, anti_entropy};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use wukong_base::ids::{ChannelKey, Epoch, Incarnation, NodeId, Position, SlotId, StoreId};
-use wukong_base::limits;
 use wukong_proto::peer::{AntiEntropyKind, GroupMessage, ItemKind, LogItemKind, ReportKind};
 use wukong_proto::{Text, peer as p};
 use wukong_raft::config::{Config, Replica};

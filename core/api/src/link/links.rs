@@ -8,12 +8,12 @@
 //! own queue. *Credit* is the number of bytes that a class may send before the peer must acknowledge them.
 
 use super::from_wire::Endpoints;
+use super::limits;
 use super::raft_link::{LinkBroken, LinkRoute, LocalEndpoint, RaftLink};
 use super::{FrameError, Group, Item, LinkCounters, Output};
 use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 use wukong_base::ids::{Incarnation, LinkClass, NodeId, PeerProcess, ShardId, SlotId, shard_of};
-use wukong_base::limits;
 use wukong_base::map::BTreeMap;
 use wukong_base::time::Instant;
 use wukong_proto::peer::{Frame, decode_frame};
@@ -99,11 +99,6 @@ impl Links {
     #[must_use]
     pub fn process(&self, node: NodeId) -> Option<&PeerProcess> {
         self.peers.get(&node).filter(|p| p.up).map(|p| &p.process)
-    }
-
-    /// Returns all processes to which a link is open, in node order.
-    pub fn processes(&self) -> impl Iterator<Item = &PeerProcess> {
-        self.peers.values().filter(|p| p.up).map(|p| &p.process)
     }
 
     /// Handles a newly opened link. Items that were sent on an earlier link count as lost.
@@ -269,12 +264,6 @@ impl Links {
         }
         self.counters.items_in += (items.len() - before) as u64;
         result
-    }
-
-    /// Forgets the bytes received in the bulk class, so that peers get no more credit for snapshots. Only a mutant (a
-    /// deliberate bug for testing) calls this.
-    pub fn withhold_bulk_credit(&mut self) {
-        self.peers.values_mut().flat_map(|p| p.links.values_mut()).for_each(RaftLink::withhold_bulk_credit);
     }
 
     fn read(

@@ -17,6 +17,7 @@
 
 pub mod anti_entropy;
 mod from_wire;
+pub mod limits;
 mod links;
 mod pack;
 mod raft_link;
@@ -206,18 +207,18 @@ pub enum Output {
 counters! {
     /// Counters for a shard's Raft links, since the shard started.
     LinkCounters:
-    /// Frames sent.
+    /// Raft frames sent to other nodes.
     frames_out,
-    /// Frames received, including dropped ones.
+    /// Raft frames received from other nodes, including dropped ones.
     frames_in,
-    /// Bytes of frames sent.
+    /// Bytes of Raft frames sent to other nodes.
     bytes_out,
-    /// Bytes of frames received.
+    /// Bytes of Raft frames received from other nodes.
     bytes_in,
-    /// Items sent, including heartbeats and fetches in packs. A pack is a compressed set of the heartbeats or fetches
-    /// of many slots, with one row per slot (see `pack.rs`).
+    /// Items (Raft messages) sent, including heartbeats and fetches in packs. A pack is a compressed set of the
+    /// heartbeats or fetches of many slots, with one row per slot.
     items_out,
-    /// Items received, including heartbeats and fetches in packs.
+    /// Items (Raft messages) received, including heartbeats and fetches in packs.
     items_in,
     /// Heartbeats and fetches that were sent as rows of a pack.
     rows_packed,

@@ -12,13 +12,13 @@
 //! A *session* lasts for one connection between the nodes. Frames of older sessions are ignored.
 
 use super::from_wire::Endpoints;
+use super::limits;
 use super::pack::{Packer, Row, Unpacker};
 use super::{FrameError, Group, Item, LinkCounters, to_wire};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 use wukong_base::ids::{Incarnation, LinkClass, PeerProcess, ShardId, SlotId};
-use wukong_base::limits;
 use wukong_base::time::Instant;
 use wukong_proto::peer as p;
 use wukong_proto::peer::Element;
@@ -504,12 +504,6 @@ impl RaftLink {
         }
         self.report_due |= self.heartbeats_in.missed_digest != 0 || self.fetches_in.missed_digest != 0;
         Ok(true)
-    }
-
-    /// Forgets the bytes received in the bulk class, so that the peer gets no credit. Only a mutant (a deliberate bug
-    /// for testing) uses this.
-    pub fn withhold_bulk_credit(&mut self) {
-        self.incoming[LinkClass::Bulk as usize] = Incoming::default();
     }
 
     /// Applies the report in a frame header: the bytes that the peer has received, and the digests that it has cached

@@ -105,7 +105,7 @@ fn raft_message(message: &Message) -> GroupMessage {
         }
         Message::ReadReq { ctx } => GroupMessage::ReadReq(p::ReadReq { ctx: *ctx }),
         Message::ReadResp { ctx, index } => GroupMessage::ReadResp(p::ReadResp { ctx: *ctx, index: *index }),
-        Message::Fence => GroupMessage::Fence(p::Fence {}),
+        Message::Fence => GroupMessage::Fence(p::Empty {}),
         Message::FenceResp { durable, hw, corrupt } => GroupMessage::FenceResp(p::FenceResp {
             durable: position(*durable),
             hw: *hw,

@@ -1,5 +1,5 @@
-//! Types for forwarding a SEND in a cluster (semantics 4.4.7). The *owner* (the shard that holds the client's
-//! connection) forwards the SEND to the channel authority (the shard that leads the channel's slot).
+//! Types for forwarding a SEND (semantics 4.4.7). The *owner* (the shard that holds the client's connection) forwards
+//! the SEND to the channel authority (the shard that leads the channel's slot).
 //!
 //! For each pair of sender and channel, the owner buffers the unacknowledged SENDs in a *send window*. After a failure,
 //! the owner starts a new *attempt*: it resends the buffered SENDs in order, starting with the oldest.

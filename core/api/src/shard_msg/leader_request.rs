@@ -74,9 +74,7 @@ impl ShardRequest {
             Self::ContactCheck(check) => &mut check.reply_to.shard,
             Self::Read(job) => &mut job.reply_to.shard,
             Self::Event(job) => &mut job.reply_to.shard,
-            Self::Online { reply_to, .. } | Self::Propose { reply_to, .. } | Self::Delete { reply_to, .. } => {
-                &mut reply_to.shard
-            }
+            Self::Online { reply_to, .. } | Self::Propose { reply_to, .. } => &mut reply_to.shard,
             Self::Call { reply_to, .. } => &mut reply_to.shard,
             _ => return None,
         })
@@ -109,7 +107,6 @@ impl ShardRequest {
                 let outcome = if refusal == Refusal::Timeout { Outcome::Unknown } else { Outcome::Stale };
                 ShardResponse::Proposed { call: reply_to.id, outcome: Box::new(outcome) }
             }
-            Self::Delete { reply_to, .. } => ShardResponse::Deleted { call: reply_to.id, result: Err(refusal) },
             Self::Call { reply_to, .. } => {
                 ShardResponse::Call { call: reply_to.id, response: Box::new(ApiResponse::Refused(refusal)) }
             }
@@ -130,7 +127,7 @@ impl ShardRequest {
             {
                 RetryPolicy::AnyOrder
             }
-            Self::Call { request, .. } => request.retry_policy(),
+            Self::Call { request, .. } => request.properties().retry_policy,
             _ => RetryPolicy::Never,
         }
     }
@@ -143,7 +140,7 @@ impl ShardRequest {
             Self::SendBan { .. } | Self::ContactCheck(_) | Self::Online { .. } => true,
             // A delta is accepted without a log entry, so a deposed leader would accept it and lose it.
             Self::Event(_) => true,
-            Self::Call { request, .. } => request.reads_slot(),
+            Self::Call { request, .. } => request.properties().reads_slot,
             Self::Read(job) => job.access.needs_member_list(),
             _ => false,
         }

@@ -25,13 +25,13 @@ mod work;
 pub use forward::{Forward, SendOutcome};
 pub use leader_request::{LeaderRequest, LeaderResponse, RejectReason, RequestId};
 pub use notification::{Notification, PresenceResync, ResyncEntry};
-pub use push::{PushAck, PushId, PushOutcome, SlotPush, SlotRecipients};
+pub use push::{Push, PushAck, PushId, PushOutcome, PushRecipients, PushSlots, SlotRecipients};
 pub use request::{
     ContactCheckRequest, EventJob, InterceptJob, Invalidation, MembershipsRequest, MessageQuery, OutboxPartId, ReadJob,
     ReadKind, ReadResponse, Reader, ShardRequest,
 };
-pub use response::{ConnectVerdict, ContactMetadata, OfflineRecipients, QuiescedEnd, ShardResponse};
-pub use work::{ConnectEvent, Deliveries, Delivery, Push, SendEvent, Work, WorkClass};
+pub use response::{ConnectVerdict, ContactMetadata, QuiescedEnd, ShardResponse};
+pub use work::{ConnectEvent, Deliveries, Delivery, SendEvent, Work, WorkClass};
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -47,7 +47,7 @@ pub enum ShardMsg {
     Request(ShardRequest),
     /// The response to a [`Self::Request`] or a [`Self::Work`].
     Response(ShardResponse),
-    /// A request to a slot's leader in a cluster.
+    /// A request to a slot's leader.
     LeaderRequest(Box<LeaderRequest>),
     /// The response to a [`Self::LeaderRequest`].
     LeaderResponse(Box<LeaderResponse>),
@@ -69,7 +69,6 @@ impl ShardMsg {
     pub(crate) fn deliveries_mut(&mut self) -> &mut [Arc<Delivery>] {
         match self {
             Self::Work(Work::Push(push)) => &mut push.deliveries,
-            Self::Work(Work::SlotPush(push)) => &mut push.deliveries,
             Self::Work(Work::Deliver { delivery, .. }) => core::slice::from_mut(delivery),
             _ => &mut [],
         }

@@ -73,7 +73,7 @@ pub enum Notification {
         /// The delay before the connection is closed.
         after: Duration,
     },
-    /// Reports that a connection has closed. In a cluster, it also confirms that a [`Self::Kick`] has arrived. Sent by
+    /// Reports that a connection has closed. It also confirms that a [`Self::Kick`] has arrived. Sent by
     /// the owner to the user authority.
     ConnClosed {
         /// The connection to unregister.

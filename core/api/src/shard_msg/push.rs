@@ -1,30 +1,49 @@
-//! Pushes and their acknowledgments in a cluster (semantics 5.9).
+//! Pushes and their acknowledgments (semantics 5.9).
 //!
 //! A *push* carries chat messages from the shard that leads a channel to the leader of the recipients' slots. That
-//! leader forwards them to the *owners*: the shards that hold the recipients' connections. In a cluster, a slot's
-//! leader can change or be unreachable, so the outcome of a push is reported per slot.
+//! leader forwards them to the *owners*: the shards that hold the recipients' connections. A slot's leader can change
+//! or be unreachable, so the outcome of a push is reported per slot.
 
 use super::{ChannelRef, Deliveries};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 use wukong_base::ids::{Address, Epoch, Feed, SlotId};
 use wukong_proto::Text;
 use wukong_store::hooks::OfflineRecipient;
 
+/// The recipients of a push, by slot. The two slots of a person channel need no allocation.
+pub type PushRecipients = SmallVec<[SlotRecipients; 2]>;
+
+/// The slots that a [`PushAck`] applies to.
+pub type PushSlots = SmallVec<[SlotId; 8]>;
+
 /// Messages of one channel for the users of some slots. One node leads all of these slots.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct SlotPush {
+pub struct Push {
     /// The id that each [`PushAck`] must carry.
     pub id: PushId,
     /// The channel's slot, and the epoch in which the sending shard leads that slot. The epoch is 0 if the sending
     /// shard does not lead the slot. The target shard uses it to detect a push from a previous leader.
     pub source: (SlotId, Epoch),
     /// The recipients, grouped by slot.
-    pub recipients: Vec<SlotRecipients>,
+    #[serde(with = "small_vec")]
+    pub recipients: PushRecipients,
     /// The messages to deliver.
     #[serde(with = "wukong_base::shared")]
     pub deliveries: Deliveries,
+}
+
+impl Push {
+    /// Moves the recipients that match `predicate` into a new push of the same messages. Returns `None` if there are no
+    /// such recipients.
+    pub fn split_off(&mut self, mut predicate: impl FnMut(&SlotRecipients) -> bool) -> Option<Self> {
+        let first = self.recipients.iter().position(&mut predicate)?;
+        let (recipients, rest): (_, PushRecipients) = self.recipients.drain(first..).partition(predicate);
+        self.recipients.extend(rest);
+        Some(Self { recipients, deliveries: self.deliveries.clone(), ..*self })
+    }
 }
 
 /// Identifies the push that a [`PushAck`] belongs to.
@@ -61,7 +80,8 @@ pub struct PushAck {
     /// The id of the push.
     pub id: PushId,
     /// The slots that `outcome` applies to.
-    pub slots: Vec<SlotId>,
+    #[serde(with = "small_vec")]
+    pub slots: PushSlots,
     /// The outcome for these slots.
     pub outcome: PushOutcome,
     /// The recipients of an accepted push who were offline. Each is paired with a hook feed (a stream of events for a
@@ -79,4 +99,22 @@ pub enum PushOutcome {
     /// The delivery was not confirmed, for example because the target shard lost the leadership. Some connections may
     /// have received the messages.
     Unknown,
+}
+
+/// Serializes a `SmallVec` like a `Vec`.
+mod small_vec {
+    use super::{Deserialize, Serialize, SmallVec, Vec};
+    use serde::{Deserializer, Serializer};
+
+    pub fn serialize<T: Serialize, S: Serializer>(items: &[T], serializer: S) -> Result<S::Ok, S::Error> {
+        items.serialize(serializer)
+    }
+
+    pub fn deserialize<'de, A, D>(deserializer: D) -> Result<SmallVec<A>, D::Error>
+    where
+        A: smallvec::Array<Item: Deserialize<'de>>,
+        D: Deserializer<'de>,
+    {
+        Vec::deserialize(deserializer).map(SmallVec::from_vec)
+    }
 }

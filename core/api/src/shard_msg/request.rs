@@ -110,13 +110,6 @@ pub enum ShardRequest {
         /// The command to propose.
         command: Box<Command>,
     },
-    /// Deletes a channel. Sent by an API call to the channel authority.
-    Delete {
-        /// The requesting call.
-        reply_to: Address<u64>,
-        /// The channel to delete, in stored form.
-        channel: ChannelKey,
-    },
     /// Lists one page of the channels that are *dirty* on the target shard: channels that may have unfinished work.
     /// Sent by the slot's leader to another voter.
     Dirty {

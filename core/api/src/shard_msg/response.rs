@@ -6,16 +6,15 @@
 //! The *owner* is the shard that holds a client's connection. The *user authority* is the shard that leads a user's
 //! slot. A *push* is a batch of chat messages that a channel sends to the user authority of the recipients.
 
-use super::{ChannelRef, Deliveries, OutboxPartId, ReadResponse, Reader, SendOutcome};
+use super::{ChannelRef, OutboxPartId, ReadResponse, Reader, SendOutcome};
 use crate::api::{ApiResponse, EventResponse, OnlineDevice};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use wukong_base::error::{LoginError, Refusal};
-use wukong_base::ids::{CallId, ChannelKey, ConnId, ConnRef, Feed, ShardAddr, SlotId};
+use wukong_base::ids::{CallId, ChannelKey, ConnId, ConnRef, ShardAddr, SlotId};
 use wukong_proto::{ReasonCode, Text};
-use wukong_store::hooks::OfflineRecipient;
 use wukong_store::presence::LoginSeq;
 use wukong_store::tables::Outcome;
 
@@ -36,7 +35,7 @@ pub enum ShardResponse {
         /// Whether the user is banned from sending, or `None` if the lookup failed.
         banned: Option<bool>,
     },
-    /// The response to a SEND in a cluster, where the owner buffers each SEND for retries. It echoes the ids of the
+    /// The response to a forwarded SEND, which the owner has buffered for retries. It echoes the ids of the
     /// [`Forward`](super::Forward).
     Forwarded {
         /// The owner's id for the send window: its buffer of the unacknowledged SENDs from one user to one channel.
@@ -62,16 +61,7 @@ pub enum ShardResponse {
         /// The result code for the client.
         reason: ReasonCode,
     },
-    /// The response to `Work::Push`: the user authority has queued the messages for delivery.
-    PushAccepted {
-        /// The channel that sent the push.
-        channel: ChannelRef,
-        /// The number that the channel assigned to the push.
-        number: u64,
-        /// The recipients who were offline, or `None` if there are none to report.
-        offline: Option<Box<OfflineRecipients>>,
-    },
-    /// The response to `Work::SlotPush`, which is used in a cluster and can fail.
+    /// The response to `Work::Push`.
     PushAck(Box<super::PushAck>),
     /// The response to `ShardRequest::Intercept`.
     Intercepted {
@@ -173,13 +163,6 @@ pub enum ShardResponse {
         /// The outcome of the command.
         outcome: Box<Outcome>,
     },
-    /// The response to `ShardRequest::Delete`.
-    Deleted {
-        /// The id of the requesting call.
-        call: u64,
-        /// Whether the channel was deleted.
-        result: Result<(), Refusal>,
-    },
     /// The response to `ShardRequest::Dirty`.
     Dirty {
         /// The responding shard.
@@ -191,29 +174,6 @@ pub enum ShardResponse {
         /// Whether another page follows.
         more: bool,
     },
-}
-
-/// The recipients who were offline for the messages of a push.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct OfflineRecipients {
-    /// The messages of the push.
-    #[serde(with = "wukong_base::shared")]
-    pub deliveries: Deliveries,
-    /// The offline recipients. Each is paired with a hook feed (a stream of events for a webhook or plugin) that counts
-    /// this recipient as offline.
-    pub recipients: Vec<(Feed, OfflineRecipient)>,
-}
-
-impl OfflineRecipients {
-    /// Adds the recipients in `other` to `merged`. Both must describe the same messages, as reported by different user
-    /// authorities.
-    pub fn merge(merged: &mut Option<Box<Self>>, other: Option<Box<Self>>) {
-        match (merged, other) {
-            (Some(merged), Some(mut other)) => merged.recipients.append(&mut other.recipients),
-            (merged @ None, more) => *merged = more,
-            (Some(_), None) => {}
-        }
-    }
 }
 
 /// The user authority's decision about a CONNECT.

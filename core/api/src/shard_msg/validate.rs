@@ -7,9 +7,10 @@
 //! The ids of slots, shards, connections and requests need no check, because every lookup handles a missing entry.
 
 use super::{EventJob, Notification, ReadJob, ReadKind, SendEvent, ShardMsg, ShardRequest, ShardResponse, Work};
+use crate::api::RequestSpec;
 use crate::clock::ClockMsg;
+use crate::limits;
 use wukong_base::ids::{ChannelKey, ShardAddr};
-use wukong_base::limits;
 use wukong_proto::Text;
 
 fn are_valid_names<'a>(texts: impl IntoIterator<Item = &'a Text>) -> bool {
@@ -30,7 +31,7 @@ impl ShardMsg {
         match self {
             Self::Work(Work::Connect(event)) => event.conn.shard == from && are_valid_names([&event.uid]),
             Self::Work(Work::ChannelSend(event)) => event.conn.shard == from && event.is_valid(),
-            Self::Work(Work::SlotPush(push)) => push.id.reply_to.shard == from,
+            Self::Work(Work::Push(push)) => push.id.reply_to.shard == from,
             Self::Work(Work::Deliver { .. }) => true,
             Self::Request(ShardRequest::Invalidate { reply_to, .. } | ShardRequest::Lease { reply_to }) => {
                 reply_to.shard == from
@@ -47,10 +48,9 @@ impl ShardMsg {
             Self::Response(response) => response.can_cross_nodes_unwrapped(),
             // Only the requester knows which response to expect, so it checks the response with `matches_request`.
             Self::LeaderResponse(_) => true,
-            // The work message and the notifications in this arm never leave a process. Requests that are not matched
-            // above may cross nodes only inside a `LeaderRequest`.
-            Self::Work(Work::Push(_))
-            | Self::Request(_)
+            // The notifications in this arm never leave a process. Requests that are not matched above may cross nodes
+            // only inside a `LeaderRequest`.
+            Self::Request(_)
             | Self::Notification(
                 Notification::Status { .. } | Notification::Transient { .. } | Notification::ReceiverHealthy { .. },
             ) => false,
@@ -92,8 +92,7 @@ impl ShardResponse {
             (ShardRequest::Event(job), Self::Event { call, .. }) => job.reply_to.id == *call,
             (ShardRequest::Call { reply_to, .. }, Self::Call { call, .. }) => reply_to.id == *call,
             (ShardRequest::Online { reply_to, .. }, Self::Online { call, .. })
-            | (ShardRequest::Propose { reply_to, .. }, Self::Proposed { call, .. })
-            | (ShardRequest::Delete { reply_to, .. }, Self::Deleted { call, .. }) => reply_to.id == *call,
+            | (ShardRequest::Propose { reply_to, .. }, Self::Proposed { call, .. }) => reply_to.id == *call,
             _ => false,
         }
     }
@@ -116,7 +115,6 @@ impl ShardRequest {
             Self::Read(job) => job.is_valid(),
             Self::Event(job) => job.is_valid(),
             Self::Propose { slot, command, .. } => command.read_keys(*slot).len() <= limits::READ_SET_MAX,
-            Self::Delete { channel, .. } => is_valid_channel(channel),
             // An API request is forwarded unchanged and validated by the shard that serves it.
             Self::Call { .. } | Self::Online { .. } => true,
             // These requests are sent directly to a shard, never inside a `LeaderRequest`.
@@ -129,7 +127,6 @@ impl ShardRequest {
 
 impl SendEvent {
     fn is_valid(&self) -> bool {
-        // A SEND crosses nodes only in a cluster, where `forward` is always set.
         self.forward.is_some()
             && self.payload.len() <= limits::PAYLOAD_MAX
             && self.channel.as_ref().is_none_or(is_valid_channel)

@@ -7,15 +7,15 @@
 //! shards that lead the slot of a user or of a channel. A channel id in *stored form* is the same for all users, for
 //! example `bob@alice` for a person channel.
 
-use super::{ChannelRef, Forward, SlotPush};
+use super::{Forward, Push};
 use crate::api::hooks::SendingDevice;
+use crate::limits;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
-use wukong_base::ids::{Address, ChannelKey, ConnRef, Epoch, SlotId};
-use wukong_base::limits;
+use wukong_base::ids::{ChannelKey, ConnRef, Epoch, SlotId};
 use wukong_base::time::{Instant, WallTime};
 use wukong_base::timeline::{Snippet, StepKind, TimelineStep};
 use wukong_proto::{Event, Flags, Setting, Text};
@@ -51,10 +51,8 @@ pub enum Work {
     Connect(Box<ConnectEvent>),
     /// A SEND, sent by the owner to the channel authority.
     ChannelSend(Box<SendEvent>),
-    /// New messages for some users on a standalone node, sent by the channel authority to the user authority.
+    /// New messages for some users, sent by the channel authority to the user authority.
     Push(Box<Push>),
-    /// New messages for some users in a cluster, sent by the channel authority to the user authority.
-    SlotPush(Box<SlotPush>),
     /// One RECV for a connection, sent by the user authority to the owner.
     Deliver {
         /// The receiving connection.
@@ -62,9 +60,9 @@ pub enum Work {
         /// The message to deliver.
         #[serde(with = "wukong_base::shared")]
         delivery: Arc<Delivery>,
-        /// The slot of the connection's user. 0 on a standalone node.
+        /// The slot of the connection's user.
         slot: SlotId,
-        /// The epoch in which the sender leads `slot`. 0 on a standalone node.
+        /// The epoch in which the sender leads `slot`.
         epoch: Epoch,
     },
 }
@@ -76,7 +74,7 @@ impl Work {
         match self {
             Self::Connect(_) => WorkClass::Admit,
             Self::ChannelSend(_) => WorkClass::Route,
-            Self::Push(_) | Self::SlotPush(_) => WorkClass::Push,
+            Self::Push(_) => WorkClass::Push,
             Self::Deliver { .. } => WorkClass::Deliver,
         }
     }
@@ -140,8 +138,7 @@ pub struct SendEvent {
     pub extras: Option<Arc<Extras>>,
     /// The sending device. It is set only if interceptors (hooks that check messages) are configured.
     pub device: Option<Box<SendingDevice>>,
-    /// The id of this attempt to forward the SEND. It is set only in a cluster, where the owner buffers the SEND for
-    /// retries.
+    /// The id of this attempt to forward the SEND. `None` until the owner forwards it.
     pub forward: Option<Forward>,
 }
 
@@ -252,21 +249,6 @@ impl Delivery {
         let data = r.payload.len() + self.event.as_ref().map_or(0, |e| e.data.len());
         (256 + 2 * texts + data * 3 / 2) as u32
     }
-}
-
-/// Messages of one channel for the users of one shard.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Push {
-    /// The channel to notify when the push is accepted.
-    pub reply_to: Address<ChannelRef>,
-    /// The number that the channel assigned to the push. The response echoes it.
-    pub number: u64,
-    /// The users to deliver to.
-    #[serde(with = "wukong_base::shared")]
-    pub uids: Arc<[Text]>,
-    /// The messages to deliver.
-    #[serde(with = "wukong_base::shared")]
-    pub deliveries: Deliveries,
 }
 
 /// The messages of one push, in seq order.

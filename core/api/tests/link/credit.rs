@@ -10,8 +10,10 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use std::collections::VecDeque;
 use wukong_api::ids::{Epoch, LinkClass, Position, SlotId};
-use wukong_api::limits;
 use wukong_api::link::Item;
+use wukong_api::link::limits::{
+    LINK_BULK_WINDOW, LINK_CONTROL_WINDOW, LINK_DATA_WINDOW, LINK_FRAME_BYTES, LINK_ITEM_MAX, LINK_PACK_BYTES,
+};
 use wukong_api::raft::message::{Body, Entry, Item as LogItem, Message};
 
 #[derive(Clone, Debug)]
@@ -54,9 +56,9 @@ fn item(class: LinkClass, number: u64, size: usize) -> Item {
 
 fn window(class: LinkClass) -> usize {
     match class {
-        LinkClass::Control => limits::LINK_CONTROL_WINDOW,
-        LinkClass::Data => limits::LINK_DATA_WINDOW,
-        LinkClass::Bulk => limits::LINK_BULK_WINDOW,
+        LinkClass::Control => LINK_CONTROL_WINDOW,
+        LinkClass::Data => LINK_DATA_WINDOW,
+        LinkClass::Bulk => LINK_BULK_WINDOW,
         LinkClass::ShardMsg => unreachable!("shard messages do not use Raft links"),
     }
 }
@@ -72,7 +74,7 @@ struct Wire {
 impl Wire {
     fn flush(&mut self) {
         for (class, frame) in self.pair.frames_of_a() {
-            assert!(frame.len() <= limits::LINK_FRAME_BYTES + limits::LINK_ITEM_MAX + limits::LINK_PACK_BYTES);
+            assert!(frame.len() <= LINK_FRAME_BYTES + LINK_ITEM_MAX + LINK_PACK_BYTES);
             self.queues[class as usize].push_back(frame);
         }
         for class in LinkClass::RAFT {

@@ -18,6 +18,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use std::sync::Arc;
 use wukong_api::ids::{ChannelKey, Epoch, Incarnation, LinkClass, Position, ShardId, SlotId, StoreId};
 use wukong_api::limits;
+use wukong_api::link::limits::{LINK_DATA_QUEUE_MAX, LINK_DATA_WINDOW, LINK_ITEM_MAX, LINK_STALL_TIMEOUT};
 use wukong_api::link::{FrameError, Group, Item, Links, Output};
 use wukong_api::raft::config::Replica;
 use wukong_api::raft::message::{Body, Entry, Item as LogItem, Message};
@@ -253,7 +254,7 @@ fn link_classes_do_not_block_each_other() {
 #[test]
 fn oversized_item_is_dropped() {
     let mut pair = Pair::new();
-    pair.send([chunk(1, 1, limits::LINK_ITEM_MAX), chunk(1, 2, 10)]);
+    pair.send([chunk(1, 1, LINK_ITEM_MAX), chunk(1, 2, 10)]);
     assert_eq!(pair.exchange().1, [chunk(1, 2, 10)]);
     assert_eq!(pair.a.counters().dropped_too_large, 1);
 }
@@ -273,7 +274,7 @@ fn full_data_queue_drops_oldest_items() {
 fn stalled_peer_is_reported_full_until_queue_drains() {
     let mut pair = Pair::new();
     let item_bytes = limits::PAYLOAD_MAX;
-    let window = limits::LINK_DATA_WINDOW / item_bytes;
+    let window = LINK_DATA_WINDOW / item_bytes;
     (0..window as u64).for_each(|i| pair.send([data_item(1, i, item_bytes)]));
     while !pair.frames_of_a().is_empty() {}
     let poll_backpressure = |links: &mut Links| (links.full_peers().to_vec(), links.take_drained());
@@ -283,7 +284,7 @@ fn stalled_peer_is_reported_full_until_queue_drains() {
         pair.send([data_item(1, sent, item_bytes)]);
         sent += 1;
         assert!(
-            sent as usize * item_bytes < limits::LINK_DATA_QUEUE_MAX,
+            sent as usize * item_bytes < LINK_DATA_QUEUE_MAX,
             "the peer must be reported full before the queue overflows"
         );
     }
@@ -328,7 +329,7 @@ fn link_is_reset_after_credit_stall_timeout() {
     (0..12).for_each(|i| pair.send([data_item(1, i, limits::PAYLOAD_MAX)]));
     pair.frames_of_a();
     pair.frames_of_a();
-    let stall = limits::LINK_STALL_TIMEOUT.as_nanos() as u64;
+    let stall = LINK_STALL_TIMEOUT.as_nanos() as u64;
     assert_eq!(pair.a.deadline(), Instant(stall));
     pair.now = Instant(stall - MS);
     assert_eq!(pair.frames_of_a(), []);

@@ -9,6 +9,7 @@
 
 use super::channel::{self, SYSTEM_UID};
 use super::{ChannelKey, channel_type, kind};
+use crate::error::IdError;
 use serde::{Deserialize, Serialize};
 
 /// The condition under which a user has access to a channel.
@@ -98,18 +99,17 @@ pub fn has_conversation(uid: &str, key: &ChannelKey, row_version: u64) -> bool {
 ///
 /// # Errors
 ///
-/// Returns a message for the caller if the uid or the channel id is invalid, or if the id names a two-party channel of
+/// Fails if the uid or the channel id is invalid, or if the id names a two-party channel of
 /// other users.
-pub fn resolve(uid: &str, id: &str, kind: u8) -> Result<ChannelKey, &'static str> {
+pub fn resolve(uid: &str, id: &str, kind: u8) -> Result<ChannelKey, IdError> {
     if !is_backend(uid) {
         channel::check_uid(uid)?;
     }
     let names_both_users = kind::is_two_party(kind) && id.contains('@');
-    let key = channel::stored_key_for_read(if names_both_users { "" } else { uid }, id, kind).map_err(
-        |_| "invalid channel_id or channel_type; for channel_type 1 and 11, give a uid or use an id such as ann@bob",
-    )?;
+    let key = channel::stored_key_for_read(if names_both_users { "" } else { uid }, id, kind)
+        .map_err(|_| IdError::MalformedChannel)?;
     if Access::of(uid, &key) == Access::Denied {
-        return Err("invalid channel_id: the id names a chat between two other users; use a participant's uid");
+        return Err(IdError::ForeignChannel);
     }
     Ok(key)
 }

@@ -6,6 +6,7 @@
 //! A *command message* (one with `sync_once`) is meant for the client application, not for the user. It is stored in a
 //! separate *command channel*, whose id is the id of the *base channel* followed by [`CMD_SUFFIX`].
 
+use crate::error::IdError;
 use crate::ids::{ChannelKey, channel_type};
 use crate::limits;
 use alloc::vec::Vec;
@@ -32,13 +33,13 @@ pub fn has_reserved_char(s: &str) -> bool {
 ///
 /// # Errors
 ///
-/// Returns a message for the caller if the uid is blank, too long or reserved, or contains a reserved character.
-pub fn check_uid(uid: &str) -> Result<(), &'static str> {
+/// Fails if the uid is blank, too long or reserved, or contains a reserved character.
+pub fn check_uid(uid: &str) -> Result<(), IdError> {
     if uid.trim().is_empty() || uid.len() > limits::UID_MAX || has_reserved_char(uid) {
-        return Err("a uid must be 1 to 120 bytes and must not contain @, # or &");
+        return Err(IdError::MalformedUid);
     }
     if uid.ends_with(CMD_SUFFIX) || uid == SYSTEM_UID || uid == SYSTEM_DEVICE {
-        return Err("this uid is reserved; choose a different one");
+        return Err(IdError::ReservedUid);
     }
     Ok(())
 }

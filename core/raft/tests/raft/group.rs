@@ -49,10 +49,8 @@ impl Cluster {
                     mode: Mode::Elected,
                     timing: Timing::default(),
                     bounds,
-                    lease: false,
                     preferred: false,
                     seed: u64::from(n),
-                    mutant: None,
                 };
                 RaftGroup::new(config, stored, Instant(0))
             })

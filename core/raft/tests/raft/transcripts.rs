@@ -62,7 +62,7 @@ fn transcripts_match_recorded_output() {
 /// `CHAOS=0..5000` selects the seeds.
 #[test]
 fn invariants_hold_under_random_faults() {
-    let run = |seed: u64| run_elected(seed, None).and_then(|()| run_assigned(seed, None));
+    let run = |seed: u64| run_elected(seed).and_then(|()| run_assigned(seed));
     let failure = seeds("CHAOS", "0..150").find_map(|seed| run(seed).err());
     assert!(failure.is_none(), "{}", failure.unwrap_or_default());
 }
@@ -136,67 +136,4 @@ fn quiesced_groups_send_nothing_and_fail_over_quickly() {
         }
         assert!(world.invariants.violations.is_empty(), "{:?}", world.invariants.violations);
     }
-}
-
-/// A mutant is a deliberate bug. If no transcript and no random run detects a mutant, these tests have a gap.
-#[cfg(feature = "mutants")]
-#[test]
-fn transcripts_and_chaos_detect_mutants() {
-    use wukong_base::mutants::RaftMutant as M;
-    // The list omits `FenceSkipped`, `FenceMinority`, `LeaveJointEarly` and `GenerationShared`. These bugs are not in
-    // the Raft group itself, but in the slot leader or in the code that drives the group.
-    let mutants = [
-        M::VoteSentBeforeDurable,
-        M::VoteLost,
-        M::CommitByCount,
-        M::AckBeforeLogMatch,
-        M::LearnerCounted,
-        M::HwUnvalidated,
-        M::SingleRoundRepair,
-        M::EpochStale,
-        M::LostEpoch,
-        M::HandoverKeepsWriting,
-        M::JointConsensusSkipped,
-        M::EagerPromote,
-        M::WaiterByIndex,
-        M::ReadUnconfirmed,
-        M::SameEpochRestart,
-        M::LogEndTreatedAsDurable,
-        M::LateCompletion,
-        M::ElectionByIndex,
-        M::PromiseVolatile,
-        M::ConfigBeforeEpochCommitted,
-        M::LeaseAfterTransfer,
-        M::LeaseFromArrival,
-        M::NoBootStickiness,
-        M::NoCheckQuorum,
-        M::CandidateIgnoresWinner,
-        M::TransferStuck,
-        M::CreditLeak,
-        M::RemovedNotServed,
-        M::SnapshotBelowHw,
-        M::QuiesceBeforeDurable,
-        M::WakeStorm,
-        M::SyncErrorIgnored,
-        M::PreVoteRefusalIgnored,
-    ];
-    let files: Vec<String> = files().iter().map(|p| std::fs::read_to_string(p).unwrap()).collect();
-    let detected_by_transcript = |m| {
-        let fails = |text: &String| !Transcript::parse(text).run(&mut World::with_mutant(Some(m)), true).is_empty();
-        files.iter().any(|text| detects(|| fails(text)))
-    };
-    let detected_by_chaos = |m| {
-        (0..400).any(|seed| {
-            detects(|| run_elected(seed, Some(m)).is_err()) || detects(|| run_assigned(seed, Some(m)).is_err())
-        })
-    };
-    let survivors: Vec<M> =
-        mutants.into_iter().filter(|m| !detected_by_transcript(*m) && !detected_by_chaos(*m)).collect();
-    assert!(survivors.is_empty(), "mutants not detected: {survivors:?}");
-}
-
-/// Returns `true` if `run` reports a failure or panics.
-#[cfg(feature = "mutants")]
-fn detects(run: impl FnOnce() -> bool) -> bool {
-    std::panic::catch_unwind(std::panic::AssertUnwindSafe(run)).unwrap_or(true)
 }

@@ -1,12 +1,11 @@
 //! The in-memory state of one message that receives events, and the slot commands that are built from it.
 
 use crate::api::EventRequest;
+use crate::channel::limits;
 use crate::ctx::Ctx;
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, FeedKind, channel};
-use crate::limits;
 use crate::map::BTreeMap;
-use crate::mutants::Mutant;
 use crate::shard_msg::EventJob;
 use crate::store::Record;
 use crate::store::events::{Lane, LaneStatus, delta_id, is_private};
@@ -194,10 +193,9 @@ impl Stream {
         Ok(buffer.state)
     }
 
-    fn buffered_content(&self, ctx: &Ctx, lane: &Text) -> Option<LaneContent> {
+    fn buffered_content(&self, lane: &Text) -> Option<LaneContent> {
         let buffer = self.lanes.get(lane)?;
         let from_producer = false;
-        let from_producer = ctx.mutate(Mutant::BufferedTextClearsIncomplete, from_producer, true);
         let delta_ids = buffer.delta_ids.iter().copied().collect();
         Some(LaneContent { lane: lane.clone(), snapshot: buffer.text.snapshot(), from_producer, delta_ids })
     }
@@ -207,8 +205,8 @@ impl Stream {
         LaneContent { lane: lane.clone(), snapshot, from_producer: true, delta_ids }
     }
 
-    fn all_buffered_content(&self, ctx: &Ctx) -> Vec<LaneContent> {
-        self.lanes.keys().filter_map(|lane| self.buffered_content(ctx, lane)).collect()
+    fn all_buffered_content(&self) -> Vec<LaneContent> {
+        self.lanes.keys().filter_map(|lane| self.buffered_content(lane)).collect()
     }
 
     fn command(&self, change: LaneChange, snapshots: Vec<LaneContent>) -> AppendEvent {
@@ -223,25 +221,25 @@ impl Stream {
     }
 
     /// Builds the slot command that stores all buffered text.
-    pub fn save_command(&self, ctx: &Ctx) -> AppendEvent {
-        self.command(LaneChange::Save, self.all_buffered_content(ctx))
+    pub fn save_command(&self) -> AppendEvent {
+        self.command(LaneChange::Save, self.all_buffered_content())
     }
 
     /// Builds the slot command for an event, including the buffered text of each lane that the event opens or ends.
     pub fn event_command(&self, ctx: &Ctx, job: &EventJob) -> AppendEvent {
         let (event, lane) = (&job.event, lane_key(&job.event));
         let (change, snapshots) = match EventKind::of(event) {
-            EventKind::Delta => (LaneChange::Open, Vec::from_iter(self.buffered_content(ctx, &lane))),
+            EventKind::Delta => (LaneChange::Open, Vec::from_iter(self.buffered_content(&lane))),
             EventKind::Other => (LaneChange::RecordOnly, Vec::new()),
             EventKind::Snapshot => {
                 (LaneChange::Snapshot, alloc::vec![self.producer_content(&lane, event.payload.clone())])
             }
-            EventKind::Finish => (LaneChange::Finish, self.all_buffered_content(ctx)),
+            EventKind::Finish => (LaneChange::Finish, self.all_buffered_content()),
             EventKind::End(status) => {
                 let end = parse_end_payload(&event.payload);
                 // A snapshot in the end event takes precedence over the buffered text.
                 let explicit = (!end.snapshot.is_empty()).then(|| self.producer_content(&lane, end.snapshot));
-                let content = explicit.or_else(|| self.buffered_content(ctx, &lane));
+                let content = explicit.or_else(|| self.buffered_content(&lane));
                 let change = LaneChange::End { status, reason: end.reason, error: end.error };
                 (change, Vec::from_iter(content))
             }
@@ -256,14 +254,6 @@ impl Stream {
             hook_params: if is_end { self.hook_params(ctx) } else { None },
             ..self.command(change, snapshots)
         };
-        if ctx.has_mutant(Mutant::LostLaneStoredAsEmpty) && is_end && command.snapshots.is_empty() {
-            let snapshots = alloc::vec![self.producer_content(&command.lane, Bytes::new())];
-            return AppendEvent { snapshots, ..command };
-        }
-        if ctx.has_mutant(Mutant::EventAppliedTwice) {
-            let event_id = Text::from(alloc::format!("{} of call {}", event.event_id, job.reply_to.id));
-            return AppendEvent { event_id, ..command };
-        }
         command
     }
 
@@ -284,7 +274,7 @@ impl Stream {
 
     /// Updates the buffers after a command was applied, and releases the text that the command stored or replaced.
     /// `event` is `None` if the command only saved the buffered text.
-    pub fn on_stored(&mut self, ctx: &Ctx, event: Option<&EventRequest>, outcome: &EventOutcome) {
+    pub fn on_stored(&mut self, event: Option<&EventRequest>, outcome: &EventOutcome) {
         self.stored_bytes = outcome.lane_bytes.iter().map(|(lane, bytes)| (lane.detached(), *bytes)).collect();
         let Some(event) = event else { return self.lanes.clear() };
         let (lane, state) = (lane_key(event), LaneState::from(&outcome.lane));
@@ -295,9 +285,6 @@ impl Stream {
             }
             EventKind::Other => self.lanes.get_mut(&lane).into_iter().for_each(|buffer| buffer.state = state),
             EventKind::Snapshot | EventKind::End(_) => {
-                if ctx.has_mutant(Mutant::DeltaAcceptedAfterLaneEnd) && state.status.is_terminal() {
-                    return;
-                }
                 self.lanes.remove(&lane);
             }
             EventKind::Finish => self.lanes.clear(),

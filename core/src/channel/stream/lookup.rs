@@ -1,15 +1,15 @@
 //! Holds events while their message is looked up in the channel's log (semantics 7.2.2).
 //!
 //! The log is the only source of a message's sender, audience and expiry time. An event therefore waits here unless its
-//! message already has a stream in memory. `channel/find_message.rs` performs the read.
+//! message already has a stream in memory. `channel/read/find_message.rs` performs the read.
 
 use super::{Channels, StreamMessage, refuse};
-use crate::ctx::Ctx;
+use crate::channel::limits;
 use crate::error::Refusal;
 use crate::ids::access::Access;
 use crate::ids::{ChannelKey, channel};
-use crate::limits;
 use crate::map::BTreeMap;
+use crate::router::Router;
 use crate::shard_msg::{EventJob, MessageQuery, ReadJob, ReadKind, Reader};
 use crate::slot::Slots;
 use crate::time::Instant;
@@ -61,7 +61,7 @@ impl Lookups {
     }
 
     /// Rejects the waiting events of the selected channels with `Refusal::Busy`.
-    pub fn cancel(&mut self, ctx: &mut Ctx, is_selected: impl Fn(&ChannelKey) -> bool) {
+    pub fn cancel(&mut self, ctx: &mut Router, is_selected: impl Fn(&ChannelKey) -> bool) {
         self.reads.retain(|_, ((channel, _), _)| !is_selected(channel));
         self.retries.retain(|(channel, _)| !is_selected(channel));
         self.queues.retain(|(channel, _), queue| {
@@ -74,7 +74,13 @@ impl Lookups {
 
 impl Channels {
     /// Queues an event until its message is found. `arrived` is the time at which the event reached this shard.
-    pub(super) fn wait_for_message(&mut self, ctx: &mut Ctx, slots: &mut Slots, arrived: Instant, job: Box<EventJob>) {
+    pub(super) fn wait_for_message(
+        &mut self,
+        ctx: &mut Router,
+        slots: &mut Slots,
+        arrived: Instant,
+        job: Box<EventJob>,
+    ) {
         let (key, queues) = (Lookups::key(&job), &mut self.streams.lookups.queues);
         let is_full = match queues.get(&key) {
             Some(queue) => queue.len() >= limits::STREAM_QUEUE_MAX,
@@ -91,18 +97,18 @@ impl Channels {
     }
 
     /// Repeats the lookups that did not find their message.
-    pub(super) fn retry_lookups(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
+    pub(super) fn retry_lookups(&mut self, ctx: &mut Router, slots: &mut Slots) {
         for key in core::mem::take(&mut self.streams.lookups.retries) {
             self.start_lookup(ctx, slots, key);
         }
     }
 
-    fn start_lookup(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: LookupKey) {
+    fn start_lookup(&mut self, ctx: &mut Router, slots: &mut Slots, key: LookupKey) {
         let event_count = self.streams.lookups.queues.get(&key).map_or(0, VecDeque::len);
         self.read_message(ctx, slots, key, LookupRead { started: ctx.now.mono, event_count, is_command_log: false });
     }
 
-    fn read_message(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: LookupKey, read: LookupRead) {
+    fn read_message(&mut self, ctx: &mut Router, slots: &mut Slots, key: LookupKey, read: LookupRead) {
         let (lookups, (mut log, query)) = (&mut self.streams.lookups, key.clone());
         if read.is_command_log {
             log.id = channel::command_id(&log.id);
@@ -123,7 +129,7 @@ impl Channels {
     /// Passes the events of a lookup to the stream of the message that was found.
     pub(in crate::channel) fn on_message_found(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut Router,
         slots: &mut Slots,
         lookup_id: u64,
         message: StreamMessage,
@@ -140,7 +146,7 @@ impl Channels {
     /// `limits::STREAM_MESSAGE_WAIT`.
     pub fn on_message_missing(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut Router,
         slots: &mut Slots,
         lookup_id: u64,
         result: Result<(), Refusal>,

@@ -17,18 +17,17 @@ mod release;
 
 pub(super) use buffer::StreamMessage;
 
-use super::{Channels, Phase};
+use super::{ChannelTimer, Channels};
 use crate::api::EventResponse;
-use crate::ctx::{Ctx, Timer};
+use crate::channel::limits;
+use crate::ctx::{Ctx, TimerState};
 use crate::error::{Refusal, StoreFault};
 use crate::ids::{ChannelKey, SlotId, channel, slot_of};
-use crate::limits;
 use crate::map::BTreeMap;
-use crate::mutants::Mutant;
+use crate::router::Router;
 use crate::shard_msg::{Delivery, EventJob, ShardResponse};
 use crate::slot::{SlotWaiter, Slots};
 use crate::store::Record;
-use crate::store::events::{Lane, LaneStatus};
 use crate::store::record::Extras;
 use crate::tables::events::{AppendEvent, EventCommand, EventOutcome, EventResult};
 use crate::tables::{Command, Outcome};
@@ -46,7 +45,7 @@ use wukong_proto::{Event, Flags, Text};
 pub(super) type StreamKey = (SlotId, ChannelKey, Text, i64);
 
 /// The messages of one shard that are currently receiving events.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Streams {
     /// The messages that have buffered text or a command in flight.
     streams: BTreeMap<StreamKey, Stream>,
@@ -60,26 +59,18 @@ pub(super) struct Streams {
     is_closed: bool,
     /// The time of the last scan for idle streams.
     swept_at: Instant,
-    timer_at: Instant,
+    timer: TimerState,
 }
 
-impl Default for Streams {
-    fn default() -> Self {
-        let (streams, lookups, proposals, swept_at) = Default::default();
-        let timer_at = Instant::NEVER;
-        Self { streams, lookups, proposals, next_proposal_id: 0, bytes: 0, is_closed: false, swept_at, timer_at }
-    }
-}
-
-fn respond(ctx: &mut Ctx, job: &EventJob, result: Result<EventResponse, Refusal>) {
+fn respond(ctx: &mut Router, job: &EventJob, result: Result<EventResponse, Refusal>) {
     ctx.respond(job.reply_to.shard, ShardResponse::Event { call: job.reply_to.id, result: Box::new(result) });
 }
 
-fn refuse(ctx: &mut Ctx, job: &EventJob, refusal: Refusal) {
+fn refuse(ctx: &mut Router, job: &EventJob, refusal: Refusal) {
     respond(ctx, job, Err(refusal));
 }
 
-fn acknowledge(ctx: &mut Ctx, job: &EventJob, message: &StreamMessage, lane: LaneState) {
+fn acknowledge(ctx: &mut Router, job: &EventJob, message: &StreamMessage, lane: LaneState) {
     let LaneState { seq, status, incomplete, .. } = lane;
     let (from_uid, event_key) = (message.record.from_uid.clone(), lane_key(&job.event));
     respond(ctx, job, Ok(EventResponse { from_uid, event_key, seq, status, incomplete }));
@@ -90,7 +81,7 @@ impl Channels {
     ///
     /// The event is rejected with `Refusal::Busy` if this shard does not lead the slot, is shutting down, or has too
     /// many queued events for the message.
-    pub fn on_event(&mut self, ctx: &mut Ctx, slots: &mut Slots, job: Box<EventJob>) {
+    pub fn on_event(&mut self, ctx: &mut Router, slots: &mut Slots, job: Box<EventJob>) {
         if self.streams.is_closed || !slots.leads(slot_of(&job.channel.id, ctx.config.slots)) {
             return refuse(ctx, &job, Refusal::Busy);
         }
@@ -99,7 +90,7 @@ impl Channels {
     }
 
     /// Queues an event at the stream of its message, or at a lookup if that stream is not in memory.
-    fn route_event(&mut self, ctx: &mut Ctx, slots: &mut Slots, arrived: Instant, job: Box<EventJob>) {
+    fn route_event(&mut self, ctx: &mut Router, slots: &mut Slots, arrived: Instant, job: Box<EventJob>) {
         // An event must not overtake earlier events that wait for a lookup.
         match self.streams.find(ctx, &job).filter(|_| !self.streams.lookups.contains(&Lookups::key(&job))) {
             Some(key) => self.enqueue(ctx, slots, &key, [job]),
@@ -110,7 +101,7 @@ impl Channels {
     /// Queues events at the stream of `message`. Creates the stream if necessary.
     fn start_stream(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut Router,
         slots: &mut Slots,
         message: StreamMessage,
         jobs: impl IntoIterator<Item = Box<EventJob>>,
@@ -123,7 +114,7 @@ impl Channels {
 
     fn enqueue(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut Router,
         slots: &mut Slots,
         key: &StreamKey,
         jobs: impl IntoIterator<Item = Box<EventJob>>,
@@ -141,7 +132,7 @@ impl Channels {
     }
 
     /// Processes the queued events of a message until one needs a slot command or the queue is empty.
-    fn process_waiting(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &StreamKey) {
+    fn process_waiting(&mut self, ctx: &mut Router, slots: &mut Slots, key: &StreamKey) {
         while let Some(stream) = self.streams.streams.get_mut(key).filter(|stream| stream.in_flight.is_none()) {
             let Some(job) = stream.waiting.pop_front() else {
                 if !stream.has_text() {
@@ -155,13 +146,12 @@ impl Channels {
         }
     }
 
-    fn process_event(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &StreamKey, job: Box<EventJob>) {
+    fn process_event(&mut self, ctx: &mut Router, slots: &mut Slots, key: &StreamKey, job: Box<EventJob>) {
         let Some(stream) = self.streams.streams.get(key) else { return };
         if ctx.age_clock().has_expired(&stream.message.record) {
             return refuse(ctx, &job, Refusal::MessageGone);
         }
         let duplicate = stream.find_duplicate(&job.event);
-        let duplicate = ctx.mutate(Mutant::DeltaAddedTwice, duplicate, None);
         if let Some(lane) = duplicate {
             return acknowledge(ctx, &job, &stream.message, lane);
         }
@@ -175,17 +165,13 @@ impl Channels {
         if has_too_many || !stream.has_capacity_for(&command.snapshots) {
             return refuse(ctx, &job, Refusal::StreamFull);
         }
-        if ctx.has_mutant(Mutant::DeltaAckedBeforeLaneCheck) && is_delta {
-            let lane = Lane { status: LaneStatus::Open, ..Lane::default() };
-            acknowledge(ctx, &job, &stream.message, LaneState::from(&lane));
-        }
         if let Err(Some(job)) = self.streams.propose(ctx, slots, key, command, Some(job)) {
             refuse(ctx, &job, Refusal::Busy);
         }
     }
 
     /// Adds a delta to its buffered lane, distributes it and responds.
-    fn add_delta(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &StreamKey, job: &EventJob) {
+    fn add_delta(&mut self, ctx: &mut Router, slots: &mut Slots, key: &StreamKey, job: &EventJob) {
         let Some(stream) = self.streams.streams.get_mut(key) else { return };
         let bytes_before = stream.bytes();
         let result = stream.add_delta(limits::STREAM_BYTES_MAX.saturating_sub(self.streams.bytes), &job.event);
@@ -200,7 +186,7 @@ impl Channels {
     ///
     /// If the command met corrupt data or its outcome is unknown, the message's buffered text is discarded and its
     /// queued events fail.
-    pub fn on_event_applied(&mut self, ctx: &mut Ctx, slots: &mut Slots, proposal_id: u64, outcome: Outcome) {
+    pub fn on_event_applied(&mut self, ctx: &mut Router, slots: &mut Slots, proposal_id: u64, outcome: Outcome) {
         let Some(key) = self.streams.proposals.remove(&proposal_id) else { return };
         let Some(stream) = self.streams.streams.get_mut(&key) else { return };
         let Some(Proposal { job, .. }) = stream.in_flight.take_if(|proposal| proposal.id == proposal_id) else {
@@ -236,7 +222,7 @@ impl Channels {
     /// Continues after a command was stored. `job` is `None` if the command only saved the buffered text.
     fn on_stored(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut Router,
         slots: &mut Slots,
         key: &StreamKey,
         job: Option<&EventJob>,
@@ -244,12 +230,9 @@ impl Channels {
     ) {
         let Some(stream) = self.streams.streams.get_mut(key) else { return };
         let bytes_before = stream.bytes();
-        stream.on_stored(ctx, job.map(|job| &job.event), outcome);
+        stream.on_stored(job.map(|job| &job.event), outcome);
         self.streams.bytes = self.streams.bytes + stream.bytes() - bytes_before;
         let lane = stream.lane_state(&outcome.lane);
-        if ctx.has_mutant(Mutant::StreamBytesLeak) && job.is_none() {
-            self.streams.bytes += bytes_before;
-        }
         match job {
             Some(job) if EventKind::of(&job.event) == EventKind::Delta => self.add_delta(ctx, slots, key, job),
             Some(job) => self.accept_event(ctx, slots, key, job, lane),
@@ -258,13 +241,12 @@ impl Channels {
     }
 
     /// Responds to an event that has taken effect, and pushes it unless its lane is private.
-    fn accept_event(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &StreamKey, job: &EventJob, lane: LaneState) {
+    fn accept_event(&mut self, ctx: &mut Router, slots: &mut Slots, key: &StreamKey, job: &EventJob, lane: LaneState) {
         let Some(message) = self.streams.streams.get(key).map(|stream| &stream.message) else { return };
         acknowledge(ctx, job, message, lane);
         let is_private = lane.private;
-        let is_private = ctx.mutate(Mutant::PrivateEventPushed, is_private, false);
         if !is_private {
-            let (log, delivery) = (message.channel.clone(), event_delivery(ctx, job, message, lane));
+            let (log, delivery) = (message.channel.clone(), event_delivery(job, message, lane));
             self.distribute_event(ctx, slots, &log, delivery);
         }
     }
@@ -274,23 +256,23 @@ impl Channels {
     /// too many queued deliveries.
     fn distribute_event(&mut self, ctx: &mut Ctx, slots: &mut Slots, log: &ChannelKey, delivery: Delivery) {
         let Some(index) = self.ensure_leader(ctx, slots, log) else {
-            ctx.counters.events_dropped += 1;
+            ctx.counters.channel.events_dropped += 1;
             return;
         };
         let channel = &mut self.slab[index as usize];
-        if channel.phase == Phase::Stopped || channel.outgoing.len() >= limits::OUTGOING_ENTRIES_MAX / 2 {
+        if channel.lifecycle.is_stopped() || channel.fanout.len() >= limits::OUTGOING_ENTRIES_MAX / 2 {
             // A stopped channel distributes nothing, and half of the queue is reserved for messages.
-            ctx.counters.events_dropped += 1;
+            ctx.counters.channel.events_dropped += 1;
             return;
         }
-        channel.outgoing.push(Arc::new(delivery));
+        channel.fanout.push(Arc::new(delivery));
         channel.last_active = ctx.now.mono;
         channel.schedule(ctx, index);
     }
 }
 
 /// Builds the delivery of an event to the recipients of its message.
-fn event_delivery(ctx: &Ctx, job: &EventJob, message: &StreamMessage, lane: LaneState) -> Delivery {
+fn event_delivery(job: &EventJob, message: &StreamMessage, lane: LaneState) -> Delivery {
     let (source, Record { message_id, timestamp_ms, drift_ms, expire, .. }) = (&job.event, &message.record);
     let from_uid = message.record.from_uid.clone();
     let data = EventData {
@@ -309,7 +291,6 @@ fn event_delivery(ctx: &Ctx, job: &EventJob, message: &StreamMessage, lane: Lane
     let (id, kind) = (source.event_id.clone(), source.event_type.clone());
     let event = Event { flags: Flags::default(), id, kind, timestamp: source.occurred_at, data: data.to_json() };
     let extras = Extras { audience: message.record.audience().to_vec(), ..Extras::default() }.into_non_empty();
-    let extras = ctx.mutate(Mutant::EventsIgnoreAudience, extras, None);
     // This `Record` only carries the event. It has no seq and is not stored, so clients do not ack it. With the id and
     // the expiry time of the message, a queued event is dropped if its message is deleted or expires.
     let record = Record {
@@ -338,9 +319,6 @@ impl Streams {
         let (event, slot) = (&job.event, slot_of(&job.channel.id, ctx.config.slots));
         let key = |message_id| (slot, job.channel.clone(), event.client_msg_no.clone(), message_id);
         let mut candidates = self.streams.range(key(i64::MIN)..=key(i64::MAX));
-        if ctx.has_mutant(Mutant::EventIgnoresSender) {
-            return candidates.next().map(|(key, _)| key.clone());
-        }
         let is_named = |record: &Record| {
             if event.from_uid.is_empty() {
                 record.message_id == event.message_id
@@ -354,7 +332,7 @@ impl Streams {
     /// Proposes a command for a stream. Returns `job` as the error if the slot rejects the proposal.
     fn propose(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut Router,
         slots: &mut Slots,
         key: &StreamKey,
         command: AppendEvent,
@@ -373,8 +351,7 @@ impl Streams {
 
     /// Arms the stream timer to fire after `delay`, unless it fires earlier.
     fn wake_after(&mut self, ctx: &mut Ctx, delay: Duration) {
-        let at = self.timer_at.min(ctx.now.mono + delay);
-        ctx.arm(Timer::Streams, &mut self.timer_at, at);
+        ctx.arm_by(ChannelTimer::Streams, &mut self.timer, ctx.now.mono + delay);
     }
 
     /// Returns the number of events that are in flight or queued, and the number of leaked bytes. Leaked bytes are the

@@ -6,25 +6,23 @@
 //! `has_unsaved_deltas` set, and the next leader reports it as incomplete.
 
 use super::{Channels, Stream, StreamKey, refuse};
-use crate::ctx::Ctx;
+use crate::channel::limits;
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, SlotId, channel, slot_of};
-use crate::limits;
-use crate::mutants::Mutant;
+use crate::router::Router;
 use crate::slot::Slots;
 use crate::store::retention::SeqSet;
-use crate::time::Instant;
 use alloc::vec::Vec;
 use wukong_proto::Text;
 
 impl Channels {
     /// Proposes to save the text of a stream. If the stream has a command in flight, does nothing.
-    pub(super) fn save_stream(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &StreamKey) {
+    pub(super) fn save_stream(&mut self, ctx: &mut Router, slots: &mut Slots, key: &StreamKey) {
         let Some(stream) = self.streams.streams.get(key).filter(|stream| stream.in_flight.is_none()) else { return };
         if !slots.leads(key.0) {
             return self.remove_stream(ctx, key, &Refusal::Busy);
         }
-        let command = stream.save_command(ctx);
+        let command = stream.save_command();
         if self.streams.propose(ctx, slots, key, command, None).is_err() && self.streams.is_closed {
             self.streams.wake_after(ctx, limits::STREAM_RETRY_INTERVAL);
         }
@@ -35,10 +33,7 @@ impl Channels {
     ///
     /// Returns `true` if all text is in the slot's log, from which the next leader gets it. Otherwise the caller must
     /// call this method again later.
-    pub fn save_slot_streams(&mut self, ctx: &mut Ctx, slots: &mut Slots, slot: SlotId) -> bool {
-        if ctx.has_mutant(Mutant::StreamsNotSavedOnTransfer) {
-            return true;
-        }
+    pub fn save_slot_streams(&mut self, ctx: &mut Router, slots: &mut Slots, slot: SlotId) -> bool {
         for key in self.stream_keys(slot, None, |stream| stream.in_flight.is_none()) {
             self.save_stream(ctx, slots, &key);
         }
@@ -47,15 +42,12 @@ impl Channels {
     }
 
     /// Rejects all further events and saves the text of all streams, because the shard is shutting down.
-    pub fn close_streams(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
+    pub fn close_streams(&mut self, ctx: &mut Router, slots: &mut Slots) {
         if core::mem::replace(&mut self.streams.is_closed, true) {
             return;
         }
         self.streams.lookups.cancel(ctx, |_| true);
         for key in self.streams.streams.keys().cloned().collect::<Vec<_>>() {
-            if ctx.has_mutant(Mutant::StreamsNotSavedOnShutdown) {
-                self.remove_stream(ctx, &key, &Refusal::Busy);
-            }
             self.save_stream(ctx, slots, &key);
         }
     }
@@ -80,7 +72,7 @@ impl Channels {
     }
 
     /// Discards the buffered text of a message, and rejects its queued events with `refusal`.
-    pub(super) fn remove_stream(&mut self, ctx: &mut Ctx, key: &StreamKey, refusal: &Refusal) {
+    pub(super) fn remove_stream(&mut self, ctx: &mut Router, key: &StreamKey, refusal: &Refusal) {
         let Some(stream) = self.streams.streams.remove(key) else { return };
         self.streams.bytes -= stream.bytes();
         if let Some(job) = stream.in_flight.and_then(|proposal| proposal.job) {
@@ -92,7 +84,13 @@ impl Channels {
 
     /// Discards the streams of deleted messages in the log of `log`, in the generations up to `generation`. `seqs` is
     /// `None` if the whole log was deleted.
-    pub fn remove_deleted_streams(&mut self, ctx: &mut Ctx, log: &ChannelKey, generation: u64, seqs: Option<&SeqSet>) {
+    pub fn remove_deleted_streams(
+        &mut self,
+        ctx: &mut Router,
+        log: &ChannelKey,
+        generation: u64,
+        seqs: Option<&SeqSet>,
+    ) {
         // A command in flight follows the deletion in the slot's log. It fails there, which also removes its stream.
         let is_deleted = |stream: &Stream| {
             let target = &stream.message.target;
@@ -108,30 +106,27 @@ impl Channels {
 
     /// Discards the buffered text and fails the pending events of all messages in `slot`. Called when this shard stops
     /// leading the slot.
-    pub(in crate::channel) fn remove_slot_streams(&mut self, ctx: &mut Ctx, slot: SlotId) {
+    pub(in crate::channel) fn remove_slot_streams(&mut self, ctx: &mut Router, slot: SlotId) {
         let slot_count = ctx.config.slots;
         self.streams.lookups.cancel(ctx, |channel| slot_of(&channel.id, slot_count) == slot);
         self.stream_keys(slot, None, |_| true).iter().for_each(|key| self.remove_stream(ctx, key, &Refusal::Busy));
     }
 
     /// Repeats lookups, and periodically releases the streams that are idle or whose message has expired.
-    pub fn on_stream_timer(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
-        self.streams.timer_at = Instant::NEVER;
+    pub(in crate::channel) fn on_stream_timer(&mut self, ctx: &mut Router, slots: &mut Slots) {
+        self.streams.timer.mark_fired();
         self.retry_lookups(ctx, slots);
         let now = ctx.now.mono;
         if self.streams.is_closed || now.since(self.streams.swept_at) >= limits::STREAM_SWEEP_INTERVAL {
             self.streams.swept_at = now;
             self.sweep_streams(ctx, slots);
         }
-        if ctx.has_mutant(Mutant::IdleStreamNotSwept) {
-            return;
-        }
         if self.has_streams() {
             self.streams.wake_after(ctx, limits::STREAM_SWEEP_INTERVAL - now.since(self.streams.swept_at));
         }
     }
 
-    fn sweep_streams(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
+    fn sweep_streams(&mut self, ctx: &mut Router, slots: &mut Slots) {
         let (now, clock, is_closed) = (ctx.now, ctx.age_clock(), self.streams.is_closed);
         let is_due = |stream: &Stream| {
             let is_idle = now.mono.since(stream.last_active) >= limits::STREAM_IDLE_TIMEOUT;
@@ -141,9 +136,6 @@ impl Channels {
         // the deletion of the expired message removes it.
         let due = self.streams.streams.iter().filter(|(_, stream)| is_due(stream)).map(|(key, _)| key.clone());
         for key in due.collect::<Vec<_>>() {
-            if ctx.has_mutant(Mutant::IdleStreamNotSaved) {
-                self.remove_stream(ctx, &key, &Refusal::Busy);
-            }
             self.save_stream(ctx, slots, &key);
         }
     }

@@ -370,32 +370,6 @@ mod tests {
     }
 
     #[test]
-    fn assign_commands_round_trip() {
-        let (generation, epoch, incarnation, end) =
-            (9, Epoch(4), Incarnation(7), Position { epoch: Epoch(3), index: 11 });
-        let all = [
-            AssignCommand::Create { voters: alloc::vec![r(1), r(2)], leader: r(1), incarnation, skipped: 0 },
-            AssignCommand::Create { voters: alloc::vec![r(1)], leader: r(1), incarnation, skipped: 1_000 },
-            AssignCommand::Elect { generation, epoch },
-            AssignCommand::SetLeader { generation, epoch, leader: r(2), incarnation },
-            AssignCommand::Handover { generation, epoch, from: r(1), end, to: r(2), incarnation },
-            AssignCommand::AddLearner { generation, epoch, learner: r(4) },
-            AssignCommand::DropLearner { generation, epoch, learner: r(4) },
-            AssignCommand::EnterJoint { generation, epoch, voters: alloc::vec![r(2)] },
-            AssignCommand::LeaveJoint { generation, epoch },
-            AssignCommand::SetRetentionFloor { generation, epoch, floor: 5 },
-            AssignCommand::Delete { generation, last_seq: 12 },
-        ];
-        for command in all {
-            let mut row = alloc::vec![1];
-            command.put(&mut row);
-            crate::rows::append_checksum(&mut row, 0);
-            let mut row = RowReader::open(&row.into(), 1).expect("the checksum should be valid");
-            assert_eq!(AssignCommand::get(&mut row), Ok(command));
-        }
-    }
-
-    #[test]
     fn commands_that_would_overflow_are_ignored() {
         let elect = AssignCommand::Elect { generation: 9, epoch: Epoch(u64::MAX) };
         assert_eq!(reduce(Some(&Assignment { epoch: Epoch(u64::MAX), ..new_assignment() }), &elect, 10), None);

@@ -11,7 +11,7 @@
 //!
 //! One command carries many changes, so that a busy slot needs only a few log entries for its hooks.
 
-use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows};
+use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::events::{AppendEvent, FINISH_LANE};
 use crate::events::{Lane, MessageEvents};
 use crate::hooks::{
@@ -19,13 +19,13 @@ use crate::hooks::{
     get_vec, put_conn, put_vec,
 };
 use crate::keys::hook as keys;
+use crate::limits;
 use crate::lists::{get_uids, put_uids};
 use crate::rows::{CorruptRow, RowFormat, RowReader, put_bytes32, put_text, put_u64};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::ids::{ConnRef, DeadLetterId, Epoch, Feed, FeedKind, Receiver, SlotId};
-use wukong_base::limits;
 use wukong_base::map::BTreeMap;
 use wukong_proto::Text;
 
@@ -290,22 +290,32 @@ impl HookChange {
 }
 
 impl HookCommand {
-    pub(super) const KIND: u16 = 70;
+    /// The type number of the command.
+    const KIND: u16 = 70;
+}
 
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
+impl SlotCommand for HookCommand {
+    fn kind(&self) -> u16 {
+        Self::KIND
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
         put_u64(self.now_ms, out);
         put_vec(&self.changes, out, HookChange::put);
     }
 
-    pub(super) fn get(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(Self { now_ms: r.u64()?, changes: get_vec(r, HookChange::get)? })
+    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
+        if kind != Self::KIND {
+            return Ok(None);
+        }
+        Ok(Some(Self { now_ms: r.u64()?, changes: get_vec(r, HookChange::get)? }))
     }
 
-    pub(super) fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
+    fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         self.changes.iter().flat_map(|change| change.read_keys(slot)).flatten().collect()
     }
 
-    pub(super) fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+    fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let (mut rows, mut applier) = (rows.iter(), HookApplier::new(slot, index, self.now_ms));
         for change in &self.changes {
             // A row that an earlier change in this command wrote takes precedence over the row that was read.

@@ -15,7 +15,7 @@
 //! It is stored in the user's slot, which the command cannot write. The command therefore stores the pending updates in
 //! an [`OutboxEntry`], and the slot leader sends them later.
 
-use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows};
+use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use crate::keys;
 use crate::lists::{
     ChannelFlags, ChannelRecord, ListEntryRow, ListKind, MembershipChange, ObsoleteList, OutboxEntry, get_flags,
@@ -157,8 +157,8 @@ fn decode_row<T: RowFormat>(row: Option<&Option<Bytes>>) -> Result<Option<T>, Co
     row.and_then(Option::as_ref).map(T::decode).transpose()
 }
 
-impl ListCommand {
-    pub(super) const fn kind(&self) -> u16 {
+impl SlotCommand for ListCommand {
+    fn kind(&self) -> u16 {
         match self {
             Self::SetRecord { .. } => 6,
             Self::Edit(_) => 7,
@@ -169,7 +169,7 @@ impl ListCommand {
         }
     }
 
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
+    fn put(&self, out: &mut Vec<u8>) {
         match self {
             Self::SetRecord { channel, flags, now_ms } => {
                 put_channel(channel, out);
@@ -207,8 +207,7 @@ impl ListCommand {
         }
     }
 
-    /// Decodes a command body. Returns `Ok(None)` if `kind` is not the type of a list command.
-    pub(super) fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
+    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
         Ok(Some(match kind {
             6 => Self::SetRecord { channel: get_channel(r)?, flags: get_flags(r)?, now_ms: r.u64()? },
             7 => Self::Edit(ListEdit {
@@ -234,9 +233,7 @@ impl ListCommand {
         }))
     }
 
-    /// Returns the keys that the command reads. Keys that contain the command's own log index are omitted, because
-    /// those rows cannot exist yet.
-    pub(super) fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
+    fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {
             Self::SetRecord { channel, .. } | Self::Disband { channel, .. } => vec![keys::record(slot, channel)],
             Self::Edit(e) => e.read_keys(slot),
@@ -249,7 +246,7 @@ impl ListCommand {
         }
     }
 
-    pub(super) fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+    fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let record = || decode_row::<ChannelRecord>(rows.first());
         Ok(match self {
             Self::SetRecord { channel, flags, now_ms } => {

@@ -3,14 +3,171 @@
 //!
 //! Each [`Command`] is a pure function from the rows that it reads to the rows that it writes, so all replicas of a
 //! slot reach the same state.
+//!
+//! This file has the only lists of commands and tables.
 
 pub mod assignment;
+pub mod channel;
 pub mod command;
 pub mod events;
 pub mod hooks;
 pub mod lists;
-pub mod registry;
+mod registry;
 pub mod retention;
+pub mod singletons;
 pub mod user;
 
-pub use command::{AppliedChange, Command, Outcome};
+pub use command::{AppliedChange, Outcome};
+pub use registry::Table;
+
+use crate::Record;
+use crate::cluster::ClusterState;
+use crate::events::{MessageEvents, StreamSession};
+use crate::hooks::{DeadLetter, FeedCursor, HookTask, ReportedConns};
+use crate::lists::{ChannelRecord, CommandCursor, ListEntryRow, ObsoleteList, OutboxEntry, UnackedCommands};
+use crate::presence::PresenceWatermarks;
+use crate::retention::{Deletions, RetentionRule, SeqSet};
+use crate::rows::{
+    AppliedIndex, Assignment, ChannelHead, ChannelMeta, ClockRow, CommitHint, CorruptRow, Counter, DedupRow, Device,
+    EpochMarkerRow, HardState, Membership, MessageLocation, SnapshotRow, SteadyTimeRow,
+};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use command::{ApplyResult, ReadRows, SlotCommand, commands};
+use registry::{Empty, SlotEntry, StagedRow, tables};
+use wukong_base::ids::SlotId;
+
+commands! {
+    /// Changes a channel's assignment or its internal flags.
+    Channel(channel::ChannelCommand),
+    /// Changes the presence watermarks.
+    Presence(singletons::UpdatePresenceWatermarks),
+    /// Stores a [`ClusterState`] if [`ClusterState::apply_to`] accepts it (type 76, cluster-and-raft 4.22). The leader
+    /// of the cluster slot proposes the state that its own node was started with.
+    Cluster(Box<ClusterState>),
+    /// Changes a [`ChannelRecord`], a channel's member, deny or allow list, or the list of system accounts.
+    Lists(lists::ListCommand),
+    /// Changes the devices, memberships or command cursors of users. A *command cursor* records how far a user has
+    /// acknowledged the `sync_once` messages of a channel.
+    User(user::UserCommand),
+    /// Stores or removes message events, or registers the sender of a stream message.
+    Events(events::EventCommand),
+    /// Changes hook tasks and dead letters.
+    Hooks(hooks::HookCommand),
+    /// Sets a retention rule, deletes messages or erases a user.
+    Retention(retention::RetentionCommand),
+}
+
+// Each entry has the table's description, its id, its name in reports, the layout of its key after the table id, and
+// the type of its values. In a key layout, `text16` is a string that is preceded by its `u16` length, and `channel` is
+// a `text16` id followed by a `u8` channel type. `channel_no` identifies a channel's log in the local store.
+tables! {
+    Meta in Slot {
+        /// The index of the last entry that the slot's state machine applied.
+        APPLIED = 0x01, "applied", "", AppliedIndex;
+        /// The token and level of each device of a user.
+        DEVICE = 0x10, "devices", "text16(uid) u8 flag", Device;
+        /// The leader and replicas of each channel.
+        ASSIGNMENT = 0x20, "assignments", "channel", Assignment;
+        /// The internal flags of each channel.
+        CHANNEL_META = 0x21, "channel settings", "channel", ChannelMeta;
+        /// The flags of each channel and the metadata of its lists. For channel type 1, the id is the uid that owns the
+        /// record and its lists.
+        RECORD = 0x22, "channel records", "channel", ChannelRecord;
+        /// The entries of member lists.
+        MEMBERS = 0x23, "members", "channel u64 generation uid", ListEntryRow;
+        /// The entries of deny lists.
+        DENIED = 0x24, "denied", "channel u64 generation uid", ListEntryRow;
+        /// The entries of allow lists.
+        ALLOWED = 0x25, "allowed", "channel u64 generation uid", ListEntryRow;
+        /// Pending updates of membership rows in the users' slots, by the index of the command that caused them.
+        OUTBOX = 0x26, "outbox entries", "u64 index", OutboxEntry;
+        /// The system accounts, which are users who may send to every channel. Only slot 0 has this table.
+        SYSTEM = 0x27, "system accounts", "uid", ListEntryRow;
+        /// Replaced member, deny and allow lists whose entries are being deleted.
+        OBSOLETE_LIST = 0x28, "obsolete lists", "u64 generation", ObsoleteList;
+        /// The state of the lanes (streams of updates) of each message that has events. Older versions wrote the key
+        /// `channel client_msg_no`.
+        EVENTS = 0x29, "message events", "channel ff u64 seq", MessageEvents;
+        /// The sender of each stream message in a person or agent channel. The row's slot is computed from the channel
+        /// id as the sender wrote it, which can differ from the stored channel id.
+        STREAM = 0x2a, "stream sessions", "channel client_msg_no", StreamSession;
+        /// The deleted messages of each channel log.
+        DELETIONS = 0x2b, "logs with deleted messages", "u64 generation", Deletions;
+        /// The erased messages of each channel log, whose `client_msg_no` values may be used again.
+        ERASED = 0x2f, "logs with erased messages", "u64 generation", SeqSet;
+        /// The retention rules of channels and channel types, and the global rule. With an empty id, the row is the
+        /// default of a channel type, or of all channels (type 0).
+        RETENTION_RULE = 0x2c, "retention rules", "channel", RetentionRule;
+        /// The membership and read position of each user in each channel.
+        MEMBERSHIP = 0x30, "memberships", "text16(uid) channel", Membership;
+        /// The seq up to which each user has acknowledged the command messages of each channel. `channel` is the base
+        /// channel, not its command channel.
+        COMMAND_CURSOR = 0x31, "command cursors", "text16(uid) channel", CommandCursor;
+        /// For each user, the command messages that the user's last sync request returned.
+        UNACKED_COMMANDS = 0x32, "unacked commands", "uid", UnackedCommands;
+        /// The presence watermarks of the slot.
+        PRESENCE_WATERMARKS = 0x33, "presence watermarks", "", PresenceWatermarks;
+        /// Pending hook deliveries. `feed` is `u16 receiver u8 kind`.
+        HOOK_TASK = 0x40, "hook tasks",
+            "feed, then 0 channel u64 generation, or 1 uid, or 2 u64 index u16 part", HookTask;
+        /// The highest seq of each channel that was enqueued for each feed.
+        FEED_CURSOR = 0x41, "feed cursors", "feed channel", FeedCursor;
+        /// Abandoned hook deliveries.
+        DEAD_LETTER = 0x42, "dead letters", "u64 index u16 part", DeadLetter;
+        /// The connections of each user that were reported as online to each feed.
+        REPORTED_CONNS = 0x43, "users reported online", "feed uid", ReportedConns;
+        /// The cluster state. Only the cluster slot has this table.
+        CLUSTER = 0x50, "cluster state", "", ClusterState;
+    }
+    Index in Slot {
+        /// Maps a channel, a `client_msg_no` and a sender to a message.
+        DEDUP = 0x01, "dedup rows", "u64 channel_no text16(client_msg_no) uid", DedupRow;
+        /// Maps a message id to a channel number and a seq.
+        MESSAGE_ID = 0x02, "message ids", "i64 message_id", MessageLocation;
+        /// The seq of each sender's last message in each channel when the head row was written.
+        SENDER = 0x03, "senders", "u64 channel_no uid", Counter;
+        /// The viewers of each message that has an audience (a restricted set of viewers). A row without a uid marks
+        /// the message as having an audience.
+        AUDIENCE = 0x04, "audience rows", "u64 channel_no uid ff u64 seq", Empty;
+    }
+    Raft in Slot {
+        /// The hard state of the slot's Raft group.
+        HARD_STATE = 0x01, "hard states", "", HardState;
+        /// The epoch markers of the slot log.
+        EPOCH_MARKER = 0x02, "epoch markers", "u64 epoch", EpochMarkerRow;
+        /// The entries of the slot log.
+        ENTRY = 0x03, "slot entries", "u64 index", SlotEntry;
+        /// The last known commit index and the start position of the slot log.
+        COMMIT_HINT = 0x04, "commit hints", "", CommitHint;
+        /// The counter from which this replica allocates channel numbers.
+        NEXT_CHANNEL_NO = 0x05, "counters", "", Counter;
+        /// A marker that is written when all rows of a received snapshot have been staged.
+        SNAPSHOT = 0x06, "snapshots", "", SnapshotRow;
+        /// The rows of a staged snapshot. Each key is a `meta` key with this byte inserted after the slot id.
+        SNAPSHOT_ROW = 0x07, "snapshot rows", "then the rest of a meta key", StagedRow;
+        /// The head row of each channel, which summarizes the channel's log on this replica.
+        HEAD = 0x10, "channels", "channel", ChannelHead;
+        /// Markers for channels whose head row may be behind their log.
+        DIRTY = 0x11, "dirty channels", "channel", Empty;
+        /// The channel numbers of obsolete channel logs, whose rows are being deleted.
+        OBSOLETE_LOG = 0x12, "obsolete logs", "u64 channel_no", Empty;
+        /// For each channel log, the deleted messages whose rows this replica has already removed.
+        PRUNED = 0x13, "pruned logs", "u64 generation", SeqSet;
+    }
+    Raft in Node {
+        /// For each shard, the end of the block of message ids that it has reserved, in ms.
+        ID_BLOCK = 0x20, "message id blocks", "u8 shard", Counter;
+        /// The steady clock of a process. Only older versions use this table.
+        STEADY_TIME = 0x21, "steady times", "", SteadyTimeRow;
+        /// The node's last trusted time and its leases of message ids.
+        CLOCK = 0x22, "clocks", "", ClockRow;
+    }
+    [whole families] {
+        /// The messages of the channel logs.
+        Log, "messages", "u64 channel_no u64 seq", Record;
+        /// The epoch markers of the channel logs.
+        EpochMarkers, "epoch markers", "u64 channel_no u64 epoch", EpochMarkerRow;
+    }
+}

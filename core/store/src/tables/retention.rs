@@ -1,18 +1,18 @@
 //! Slot commands for message retention and for erasing a user's data (semantics 6.9).
 //!
 //! A command that deletes messages only records their seqs in the channel's [`Deletions`] row. Each replica removes the
-//! messages from its log later (`core/src/channel/prune.rs`).
+//! messages from its log later (`core/src/channel/gc/prune.rs`).
 
-use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows};
+use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use crate::hooks::{get_vec, put_vec};
 use crate::keys;
+use crate::limits;
 use crate::retention::{Deletions, RetentionRule, SeqSet};
 use crate::rows::{Assignment, CorruptRow, RowFormat, RowReader, get_channel, put_channel, put_text, put_u64};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::ids::{ChannelKey, SlotId, channel};
-use wukong_base::limits;
 use wukong_proto::{ReasonCode, Text};
 
 /// A slot command that sets a retention rule, deletes messages or erases a user's rows. "Type N" is the command's type
@@ -71,8 +71,8 @@ fn limited_runs(deleted: &SeqSet) -> usize {
     deleted.runs().len() - usize::from(deleted.prefix_end() > 0)
 }
 
-impl RetentionCommand {
-    pub(super) const fn kind(&self) -> u16 {
+impl SlotCommand for RetentionCommand {
+    fn kind(&self) -> u16 {
         match self {
             Self::SetRule { .. } => 80,
             Self::Delete { .. } => 81,
@@ -81,7 +81,7 @@ impl RetentionCommand {
         }
     }
 
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
+    fn put(&self, out: &mut Vec<u8>) {
         match self {
             Self::SetRule { scope, rule } => {
                 put_channel(scope, out);
@@ -106,8 +106,8 @@ impl RetentionCommand {
         }
     }
 
-    pub(super) fn get(kind: u16, r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(match kind {
+    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
+        Ok(Some(match kind {
             80 => Self::SetRule {
                 scope: get_channel(r)?,
                 rule: r.flag()?.then(|| RetentionRule::decode_body(r)).transpose()?,
@@ -118,12 +118,12 @@ impl RetentionCommand {
                 client_msg_nos: get_vec(r, RowReader::text)?,
             },
             83 => Self::MarkErased { channel: get_channel(r)?, generation: r.u64()?, seqs: SeqSet::decode_body(r)? },
-            // The caller passes only the types 80 to 83, so this is type 82.
-            _ => Self::EraseUser { uid: r.text()?, flags: r.bytes16()?, channels: get_vec(r, get_channel)? },
-        })
+            82 => Self::EraseUser { uid: r.text()?, flags: r.bytes16()?, channels: get_vec(r, get_channel)? },
+            _ => return Ok(None),
+        }))
     }
 
-    pub(super) fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
+    fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {
             Self::SetRule { scope, .. } => vec![keys::retention_rule(slot, scope)],
             Self::MarkErased { generation, .. } => vec![keys::erased(slot, *generation)],
@@ -149,7 +149,7 @@ impl RetentionCommand {
         }
     }
 
-    pub(super) fn apply(&self, slot: SlotId, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+    fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let keys = self.read_keys(slot);
         // Returns one `(key, None)` write for each existing row among `keys[from..]`. Such a write deletes the row.
         let delete_existing = |from: usize| {

@@ -8,21 +8,50 @@
 //! the user, and it is unrelated to slot commands. A [`CommandCursor`] is the seq up to which the user has acknowledged
 //! the command messages of a channel.
 
-use super::command::{ApplyResult, ReadRows};
+use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
 use crate::keys;
 use crate::lists::{
-    CommandCursor, MembershipChange, UnackedCommands, get_membership_change, get_uids, put_membership_change, put_uids,
+    ChannelRecord, CommandCursor, MembershipChange, UnackedCommands, get_membership_change, get_uids,
+    put_membership_change, put_uids,
 };
 use crate::rows::{CorruptRow, Device, Membership, RowFormat, RowReader, get_channel, put_channel, put_text, put_u64};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use wukong_base::ids::channel::person_key;
 use wukong_base::ids::{ChannelKey, SlotId};
-use wukong_proto::Text;
+use wukong_proto::{ReasonCode, Text};
 
 /// A slot command that changes rows that belong to users. "Type N" is the command's type number on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UserCommand {
+    /// Sets the login token and the level (master or slave) of a device (type 1, http-api 8.1).
+    ///
+    /// The flags of a user are stored in a [`ChannelRecord`] under the user's uid. The command is refused if that
+    /// record has `ban` or `disband` set.
+    UpsertDevice {
+        /// The user who owns the device.
+        uid: Text,
+        /// The device flag: 0 for app, 1 for web, 2 for PC.
+        flag: u8,
+        /// The new token and level.
+        device: Device,
+    },
+    /// Writes the [`Membership`] row that adds a channel to a user's conversations (type 63, semantics 6.2.7). If the
+    /// user was not a participant yet, all messages of the channel are unread.
+    UpsertMembership {
+        /// The user who joins.
+        uid: Text,
+        /// The channel that the user joins.
+        channel: ChannelKey,
+        /// The version of the change. A row with the same or a higher version is not changed.
+        version: u64,
+        /// The first seq of the membership. It is encoded, but currently has no effect: a new row always starts at seq
+        /// 1.
+        join_seq: u64,
+        /// The time of the proposal in Unix milliseconds.
+        now_ms: u64,
+    },
     /// Clears the login tokens of a user's devices (type 2).
     ClearTokens {
         /// The user who owns the devices.
@@ -89,9 +118,11 @@ pub enum UserCommand {
     },
 }
 
-impl UserCommand {
-    pub(super) const fn kind(&self) -> u16 {
+impl SlotCommand for UserCommand {
+    fn kind(&self) -> u16 {
         match self {
+            Self::UpsertDevice { .. } => 1,
+            Self::UpsertMembership { .. } => 63,
             Self::ClearTokens { .. } => 2,
             Self::UpdateMemberships { .. } => 20,
             Self::Hide { .. } => 41,
@@ -101,8 +132,21 @@ impl UserCommand {
         }
     }
 
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
+    fn put(&self, out: &mut Vec<u8>) {
         match self {
+            Self::UpsertDevice { uid, flag, device } => {
+                put_text(out, uid);
+                out.push(*flag);
+                put_text(out, &device.token);
+                out.push(device.level);
+            }
+            Self::UpsertMembership { uid, channel, version, join_seq, now_ms } => {
+                put_text(out, uid);
+                put_channel(channel, out);
+                for v in [version, join_seq, now_ms] {
+                    out.extend_from_slice(&v.to_be_bytes());
+                }
+            }
             Self::ClearTokens { uid, flags } => {
                 put_text(out, uid);
                 put_text(out, flags);
@@ -139,9 +183,20 @@ impl UserCommand {
         }
     }
 
-    /// Decodes a command body. Returns `Ok(None)` if `kind` is not the type of a user command.
-    pub(super) fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
+    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
         Ok(Some(match kind {
+            1 => Self::UpsertDevice {
+                uid: r.text()?,
+                flag: r.u8()?,
+                device: Device { token: r.text()?, level: r.u8()? },
+            },
+            63 => Self::UpsertMembership {
+                uid: r.text()?,
+                channel: get_channel(r)?,
+                version: r.u64()?,
+                join_seq: r.u64()?,
+                now_ms: r.u64()?,
+            },
             2 => Self::ClearTokens { uid: r.text()?, flags: r.bytes16()? },
             20 => Self::UpdateMemberships {
                 channel: get_channel(r)?,
@@ -167,8 +222,14 @@ impl UserCommand {
         }))
     }
 
-    pub(super) fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
+    fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {
+            Self::UpsertDevice { uid, flag, .. } => {
+                vec![keys::record(slot, &person_key(uid)), keys::device(slot, uid, *flag)]
+            }
+            Self::UpsertMembership { uid, channel, .. } => {
+                vec![keys::membership(slot, uid, channel)]
+            }
             Self::ClearTokens { uid, flags } => flags.iter().map(|f| keys::device(slot, uid, *f)).collect(),
             Self::UpdateMemberships { channel, uids, .. } => {
                 let user_keys = |u: &Text| [keys::membership(slot, u, channel), keys::command_cursor(slot, u, channel)];
@@ -185,13 +246,29 @@ impl UserCommand {
         }
     }
 
-    pub(super) fn apply(&self, slot: SlotId, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+    fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let row = |i: usize| rows.get(i).and_then(Option::as_ref);
         let membership = || row(0).map(Membership::decode).transpose();
         let write_membership = |key: Bytes, m: Option<Membership>| {
             ApplyResult::done(m.map(|m| (key, Some(m.to_bytes()))).into_iter().collect())
         };
         Ok(match self {
+            Self::UpsertDevice { uid, flag, device } => {
+                let flags = row(0).map(ChannelRecord::decode).transpose()?.unwrap_or_default().flags;
+                if flags.ban || flags.disband {
+                    let reason = if flags.ban { ReasonCode::BAN } else { ReasonCode::DISBAND };
+                    return Ok(ApplyResult::new(Outcome::Refused(reason), Vec::new()));
+                }
+                ApplyResult::done(vec![(keys::device(slot, uid, *flag), Some(device.to_bytes()))])
+            }
+            Self::UpsertMembership { uid, channel, version, join_seq, now_ms } => {
+                let last_seq = join_seq.saturating_sub(1);
+                let change = MembershipChange { live: true, last_seq, unread: true, ..MembershipChange::default() };
+                write_membership(
+                    keys::membership(slot, uid, channel),
+                    reduce_membership(membership()?, *version, change, *now_ms),
+                )
+            }
             Self::ClearTokens { uid, flags } => {
                 let mut written = Vec::new();
                 for (i, flag) in flags.iter().enumerate() {
@@ -333,7 +410,13 @@ mod tests {
     }
 
     fn apply(command: &UserCommand, rows: &[Option<Bytes>]) -> Vec<Option<Bytes>> {
-        command.apply(SLOT, rows).expect("the rows should be valid").written.into_iter().map(|(_, row)| row).collect()
+        command
+            .apply(SLOT, 1, rows)
+            .expect("the rows should be valid")
+            .written
+            .into_iter()
+            .map(|(_, row)| row)
+            .collect()
     }
 
     #[test]

@@ -5,12 +5,12 @@
 //! start more nodes than the cluster needs.
 
 use wukong_base::ids::{NodeId, StoreId};
-use wukong_base::limits;
 use wukong_base::rng::RngStream;
 use wukong_base::time::Instant;
 use wukong_store::bootstrap::{
     Bootstrap, BootstrapPlan, BootstrapState, ClusterIdentity, ClusterJoinError, Member, NodeInfo, SharedSettings,
 };
+use wukong_store::limits::BOOTSTRAP_NODE_TIMEOUT;
 
 const SEEDS: u64 = 300;
 
@@ -88,7 +88,7 @@ impl World {
                     self.nodes[to].0.state = BootstrapState::Free;
                     self.restart(to);
                 }
-                3..8 => self.now = self.now + limits::BOOTSTRAP_NODE_TIMEOUT / 3,
+                3..8 => self.now = self.now + BOOTSTRAP_NODE_TIMEOUT / 3,
                 sample => {
                     let index = if sample < 30 { self.below(self.sent.len()) } else { self.sent.len() - 1 };
                     let info = self.sent[index].clone();
@@ -148,17 +148,6 @@ fn no_store_belongs_to_two_cluster_identities() {
     assert!(bootstrapped > SEEDS / 4, "only {bootstrapped} runs completed the bootstrap");
 }
 
-#[cfg(feature = "mutants")]
-#[test]
-fn double_bootstrap_mutant_is_detected() {
-    let boot_mutant = |disk: &NodeInfo| {
-        let mut bootstrap = boot(disk);
-        bootstrap.mutant = Some(wukong_base::mutants::Mutant::BootstrapWithoutJoinPromise);
-        bootstrap
-    };
-    assert!(faulty_runs(boot_mutant).any(|world| world.has_bootstrapped_twice()));
-}
-
 #[test]
 fn incompatible_node_gets_specific_join_error() {
     let join_error = |own: NodeInfo, other: &NodeInfo| boot(&own).on_node_info(Instant(0), other).err();
@@ -179,7 +168,7 @@ fn incompatible_node_gets_specific_join_error() {
     let mut mismatched = node_info(3, 9, BootstrapPlan::Join);
     mismatched.settings.insert("key".to_owned(), "b".to_owned());
     assert!(matches!(join_error(mismatched, bootstrap_node.info()), Some(ClusterJoinError::SettingMismatch { .. })));
-    bootstrap_node.tick(Instant(0) + limits::BOOTSTRAP_NODE_TIMEOUT);
+    bootstrap_node.tick(Instant(0) + BOOTSTRAP_NODE_TIMEOUT);
     assert_eq!(
         join_error(node_info(2, 9, BootstrapPlan::Join), bootstrap_node.info()),
         None,

@@ -1,4 +1,9 @@
-//! Integration tests of cluster bootstrap and of the catalog of stored tables.
+//! Integration tests of cluster bootstrap and of the catalog of stored tables, and property tests of keys, seq sets and
+//! slot commands.
 
 mod bootstrap;
+mod commands;
+mod generators;
+mod keys;
+mod seq_sets;
 mod tables;

@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::path::Path;
-use wukong_store::tables::registry::{TABLES, Table};
+use wukong_store::tables::{TABLES, Table};
 
 const BEGIN: &str = "<!-- tables: UPDATE=1 cargo test -p wukong-store --test store tables:: writes them -->\n";
 const END: &str = "<!-- end of tables -->\n";

@@ -1,13 +1,15 @@
 //! Tests that any node accepts an API call and responds exactly once, even if the slot leader fails.
 
-use super::{Cluster, TICK, set_mutant};
+use super::{Cluster, TICK};
 use crate::support::SECOND;
+use wukong_core::Counters;
 use wukong_core::Input;
-use wukong_core::api::{ApiRequest, ApiResponse, ChannelLocator, ListChange, MessageSync, SendRequest};
-use wukong_core::counters::Counters;
+use wukong_core::api::{
+    ApiRequest, ApiResponse, ChangeList, ChannelLocator, CheckAccess, ConversationChannels, ListChange, MessageSync,
+    OnlineStatus, ReadChannel, SendRequest,
+};
 use wukong_core::error::Refusal;
 use wukong_core::ids::{CallId, ChannelKey};
-use wukong_core::mutants::Mutant;
 use wukong_core::store::lists::ListKind;
 use wukong_proto::{ReasonCode, Text};
 
@@ -16,7 +18,11 @@ fn team_channel() -> ChannelKey {
 }
 
 fn add_members_request(uids: Vec<Text>) -> ApiRequest {
-    ApiRequest::ChangeList { channel: team_channel(), list: ListKind::Members, change: ListChange::Add(uids) }
+    ApiRequest::ChangeList(ChangeList {
+        channel: team_channel(),
+        list: ListKind::Members,
+        change: ListChange::Add(uids),
+    })
 }
 
 pub fn send_request(msg_no: &str, payload: &str) -> ApiRequest {
@@ -62,8 +68,8 @@ fn sum_counter(c: &Cluster, select: fn(&Counters) -> u64) -> u64 {
 }
 
 /// Starts three nodes with one slot. Returns the cluster, the index of the leader and the index of a follower.
-fn cluster_with_leader(mutant: Option<Mutant>) -> (Cluster, usize, usize) {
-    let mut c = Cluster::with_config(3, 1, |config| set_mutant(config, mutant));
+fn cluster_with_leader() -> (Cluster, usize, usize) {
+    let mut c = Cluster::new(3, 1);
     c.advance(5 * SECOND);
     let leader = c.wait_for_leader();
     (c, leader, (leader + 1) % 3)
@@ -75,18 +81,18 @@ fn new_member_conversation_is_readable_on_any_node_with_one_forward() {
     c.advance(5 * SECOND);
     let uids: Vec<Text> = (0..30).map(|i| Text::from(format!("user{i}"))).collect();
     assert_eq!(call(&mut c, 1, add_members_request(uids.clone())), ApiResponse::Done);
-    let before = sum_counter(&c, |n| n.calls_forwarded);
+    let before = sum_counter(&c, |n| n.router.calls_forwarded);
     for (uid, n) in uids.iter().flat_map(|uid| (0..3).map(move |n| (uid, n))) {
-        let channels = call(&mut c, n, ApiRequest::ConversationChannels { uid: uid.clone() });
+        let channels = call(&mut c, n, ApiRequest::ConversationChannels(ConversationChannels { uid: uid.clone() }));
         assert_eq!(channels, ApiResponse::Channels(vec![team_channel()]), "{uid} at node {n}");
     }
     assert_eq!(
-        sum_counter(&c, |n| n.calls_forwarded) - before,
+        sum_counter(&c, |n| n.router.calls_forwarded) - before,
         60,
         "a call must be forwarded exactly once if it starts on a node that does not lead its slot"
     );
-    assert_eq!(call(&mut c, 2, ApiRequest::OnlineStatus { uids }), ApiResponse::Online(Vec::new()));
-    assert_eq!(sum_counter(&c, |n| n.leader_requests_retried), 0);
+    assert_eq!(call(&mut c, 2, ApiRequest::OnlineStatus(OnlineStatus { uids })), ApiResponse::Online(Vec::new()));
+    assert_eq!(sum_counter(&c, |n| n.router.leader_requests_retried), 0);
     for shard in c.nodes.iter().flatten().flat_map(|node| node.shards.iter().flatten()) {
         let in_flight = shard.view().in_flight();
         assert!(!in_flight.iter().any(|(label, _)| label.contains("requests")), "{in_flight:?}");
@@ -95,19 +101,15 @@ fn new_member_conversation_is_readable_on_any_node_with_one_forward() {
 
 #[test]
 fn only_idempotent_calls_are_retried_at_new_leader_in_order() {
-    check_retry_after_leader_loss(None);
-}
-
-fn check_retry_after_leader_loss(mutant: Option<Mutant>) {
     for leader_crashes in [true, false] {
-        let (mut c, leader, follower) = cluster_with_leader(mutant);
+        let (mut c, leader, follower) = cluster_with_leader();
         assert!(is_stored(&call(&mut c, follower, send_request("0", "first"))));
         c.freeze(leader);
         for request in [
             send_request("1", "second"),
             // Without a `client_msg_no`, a send cannot be deduplicated, so it must not be retried.
             send_request("", "in doubt"),
-            ApiRequest::ReadChannel { channel: team_channel() },
+            ApiRequest::ReadChannel(ReadChannel { channel: team_channel() }),
         ] {
             start_call(&mut c, follower, request);
         }
@@ -131,7 +133,7 @@ fn check_retry_after_leader_loss(mutant: Option<Mutant>) {
 
 #[test]
 fn command_to_subscriber_list_is_stored_once_across_failover() {
-    let (mut c, leader, follower) = cluster_with_leader(None);
+    let (mut c, leader, follower) = cluster_with_leader();
     let command = SendRequest {
         subscribers: vec!["ann".into(), "bob".into()],
         flags: wukong_proto::Flags::SYNC_ONCE,
@@ -154,11 +156,7 @@ fn command_to_subscriber_list_is_stored_once_across_failover() {
 
 #[test]
 fn stalled_former_leader_does_not_serve_stale_reads() {
-    check_read_at_former_leader(None);
-}
-
-fn check_read_at_former_leader(mutant: Option<Mutant>) {
-    let (mut c, leader, follower) = cluster_with_leader(mutant);
+    let (mut c, leader, follower) = cluster_with_leader();
     // The cluster does not advance the clock of a node that was taken out of `nodes`. The node therefore still
     // considers itself the leader when it is put back.
     c.freeze(leader);
@@ -166,16 +164,18 @@ fn check_read_at_former_leader(mutant: Option<Mutant>) {
     c.advance(5 * SECOND);
     assert_eq!(call(&mut c, follower, add_members_request(vec![Text::from("alice")])), ApiResponse::Done);
     c.nodes[leader] = stalled_node;
-    let response = call(&mut c, leader, ApiRequest::ReadChannel { channel: team_channel() });
+    let response = call(&mut c, leader, ApiRequest::ReadChannel(ReadChannel { channel: team_channel() }));
     assert!(matches!(response, ApiResponse::Refused(Refusal::Busy | Refusal::Timeout)), "{response:?}");
 }
 
 #[test]
 fn removed_member_has_no_access_at_new_or_former_leader() {
-    let check_access = |uid: &str| ApiRequest::CheckAccess {
-        locator: ChannelLocator { login_uid: Text::from(uid), channel_id: team_channel().id, channel_type: 2 },
+    let check_access = |uid: &str| {
+        ApiRequest::CheckAccess(CheckAccess {
+            locator: ChannelLocator { login_uid: Text::from(uid), channel_id: team_channel().id, channel_type: 2 },
+        })
     };
-    let (mut c, leader, follower) = cluster_with_leader(None);
+    let (mut c, leader, follower) = cluster_with_leader();
     let members = vec![Text::from("alice"), Text::from("bob")];
     assert_eq!(call(&mut c, follower, add_members_request(members)), ApiResponse::Done);
     assert_eq!(call(&mut c, leader, check_access("bob")), ApiResponse::Done);
@@ -183,7 +183,7 @@ fn removed_member_has_no_access_at_new_or_former_leader() {
     let stalled_node = c.nodes[leader].take();
     c.advance(5 * SECOND);
     let change = ListChange::Remove(vec![Text::from("bob")]);
-    let remove_bob = ApiRequest::ChangeList { channel: team_channel(), list: ListKind::Members, change };
+    let remove_bob = ApiRequest::ChangeList(ChangeList { channel: team_channel(), list: ListKind::Members, change });
     assert_eq!(call(&mut c, follower, remove_bob), ApiResponse::Done);
     assert_eq!(call(&mut c, follower, check_access("alice")), ApiResponse::Done);
     let response = call(&mut c, follower, check_access("bob"));
@@ -196,15 +196,11 @@ fn removed_member_has_no_access_at_new_or_former_leader() {
 
 #[test]
 fn write_rejected_by_stopping_leader_waits_for_new_leader() {
-    check_write_during_shutdown(None);
-}
-
-fn check_write_during_shutdown(mutant: Option<Mutant>) {
-    let (mut c, leader, follower) = cluster_with_leader(mutant);
+    let (mut c, leader, follower) = cluster_with_leader();
     c.feed_all_shards(leader, &Input::Shutdown);
     start_call(&mut c, follower, send_request("", "once"));
     c.advance(4 * TICK);
-    assert_eq!(sum_counter(&c, |n| n.leader_requests_without_leader + n.leader_requests_moved), 1);
+    assert_eq!(sum_counter(&c, |n| n.router.leader_requests_without_leader + n.router.leader_requests_moved), 1);
     c.crash(leader);
     assert!(is_stored(&wait_for_responses(&mut c, follower, 1)[0]));
     c.advance(SECOND);
@@ -213,7 +209,7 @@ fn check_write_during_shutdown(mutant: Option<Mutant>) {
 
 #[test]
 fn large_calls_beyond_link_capacity_are_rejected_without_link_reset() {
-    let (mut c, _, follower) = cluster_with_leader(None);
+    let (mut c, _, follower) = cluster_with_leader();
     let (link_count, large_send) = (c.link_count, send_request("long", &"x".repeat(700_000)));
     assert!(is_stored(&call(&mut c, follower, large_send.clone())));
     let sync =
@@ -232,13 +228,4 @@ fn large_calls_beyond_link_capacity_are_rejected_without_link_reset() {
             (450, link_count)
         );
     }
-}
-
-#[cfg(feature = "mutants")]
-#[test]
-fn tests_detect_mutants() {
-    use super::assert_detects_mutants;
-    assert_detects_mutants(check_write_during_shutdown, &[Mutant::RedirectLoop]);
-    assert_detects_mutants(check_retry_after_leader_loss, &[Mutant::LeaderRequestLost, Mutant::UnknownWriteRetried]);
-    assert_detects_mutants(check_read_at_former_leader, &[Mutant::UnconfirmedRead]);
 }

@@ -6,7 +6,7 @@ use super::calls::call;
 use crate::support::{SECOND, START_WALL_MS};
 use crate::wrong_clock::{DAY_MS, HOUR_MS, YEAR_MS, clock_state, confirm_request, enforce_age};
 use crate::wrong_clock::{id_time_ms, remove_clock_row};
-use wukong_core::api::{ApiRequest, ApiResponse, MessageSync, SendRequest};
+use wukong_core::api::{ApiRequest, ApiResponse, MessageSync, SendRequest, TransferSlot};
 use wukong_core::clock::ClockState::{self, Jumped, Outlier, Trusted, Unconfirmed};
 use wukong_core::ids::{ShardId, SlotId};
 use wukong_core::store::rows::{Counter, RowFormat};
@@ -40,7 +40,7 @@ fn set_clocks(c: &mut Cluster, nodes: &[usize], offset_ms: i64, restart: bool) {
 
 /// Makes node `n` the leader, and has it store a message with a lifetime of one hour. Returns that message.
 fn send_at(c: &mut Cluster, n: usize) -> Record {
-    let request = ApiRequest::TransferSlot { slot: SlotId(0), to: super::replica(n).node };
+    let request = ApiRequest::TransferSlot(TransferSlot { slot: SlotId(0), to: super::replica(n).node });
     assert_eq!(call(c, n, request), ApiResponse::Done);
     let send = SendRequest {
         from_uid: "alice".into(),

@@ -4,9 +4,9 @@
 use super::Cluster;
 use super::leases::{call_all, slot_leader};
 use crate::support::SECOND;
+use wukong_core::api::ApiResponse;
 use wukong_core::api::hooks::HookResult;
-use wukong_core::api::retention::{Deletion, RetentionRequest, RetentionResponse, Selection};
-use wukong_core::api::{ApiRequest, ApiResponse};
+use wukong_core::api::retention::{Deletion, Selection};
 use wukong_core::config::FeedConfig;
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{ChannelKey, FeedKind, Receiver, SlotId};
@@ -24,10 +24,8 @@ fn delete_first_message(c: &mut Cluster, node: usize) {
     let chat = ChannelKey { id: compose("alice", "bob"), kind: 1 };
     let mut deletion = Deletion::new(chat, Selection::Range { from: 1, to: 1 });
     while !deletion.is_done() {
-        let request = ApiRequest::Retention(Box::new(RetentionRequest::Delete(deletion)));
-        let Some(ApiResponse::Retention(response)) = call_all(c, node, vec![request]).pop() else { panic!() };
-        let RetentionResponse::Delete(next) = *response else { panic!("{response:?}") };
-        deletion = next;
+        let Some(ApiResponse::Deletion(next)) = call_all(c, node, vec![deletion.into()]).pop() else { panic!() };
+        deletion = *next;
     }
     assert_eq!(deletion.count, 1);
 }

@@ -3,13 +3,12 @@
 //! Node 0 is the first leader of slot 0. All times are simulated. Network transfers and disk syncs take no time.
 
 use super::leases::{slot_leader, sum_counter, three_node_cluster, wait_until};
-use super::{Cluster, TICK, replica, set_mutant};
+use super::{Cluster, TICK, replica};
 use crate::support::SECOND;
 use wukong_core::Input;
-use wukong_core::api::{ApiRequest, ApiResponse};
+use wukong_core::api::{ApiRequest, ApiResponse, SetToken};
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{CallId, ChannelKey, Incarnation, LinkEnd, ShardAddr, SlotId, slot_of};
-use wukong_core::mutants::Mutant;
 use wukong_core::store::{Family, keys};
 use wukong_proto::{Frame, ReasonCode};
 
@@ -18,7 +17,8 @@ pub const MS: u64 = SECOND / 1_000;
 pub const OK: ReasonCode = ReasonCode::SUCCESS;
 
 pub fn set_token_call(uid: &str) -> Input {
-    let request = ApiRequest::SetToken { uid: uid.into(), token: "t".into(), device_flag: 0, device_level: 0 };
+    let request =
+        ApiRequest::SetToken(SetToken { uid: uid.into(), token: "t".into(), device_flag: 0, device_level: 0 });
     Input::Call { call: CallId(1), request }
 }
 
@@ -31,7 +31,7 @@ fn leader_crash_needs_one_election_for_any_detection_order_and_log() {
     for (first_notified, second_notified) in [(1, 2), (2, 1)] {
         for shorter_log in [None, Some(1), Some(2)] {
             for delay_ms in [0, 20, 50, 300] {
-                let mut c = three_node_cluster(1, 1, None);
+                let mut c = three_node_cluster(1, 1);
                 c.log_in(1, 1, "alice");
                 assert_eq!(c.send_acked(1, 1, "bob", "before").0, OK);
                 c.partitions.extend(shorter_log.map(|n| (0, n)));
@@ -56,7 +56,7 @@ fn leader_crash_needs_one_election_for_any_detection_order_and_log() {
 
 #[test]
 fn one_broken_link_does_not_depose_leader() {
-    let mut c = three_node_cluster(1, 1, None);
+    let mut c = three_node_cluster(1, 1);
     c.partition(0, 1);
     c.advance(3 * SECOND);
     assert_eq!(slot_leader(&c, SlotId(0)), Some(0));
@@ -64,8 +64,8 @@ fn one_broken_link_does_not_depose_leader() {
 
 /// Tells all nodes that the links of the leader (node 0) were reset, and reconnects the links 250 ms later. Returns the
 /// index of the node that leads afterwards.
-fn leader_after_resets(mutant: Option<Mutant>) -> Option<usize> {
-    let mut c = three_node_cluster(1, 1, mutant);
+fn leader_after_resets() -> Option<usize> {
+    let mut c = three_node_cluster(1, 1);
     c.freeze(0);
     for (n, peer) in [(0, 1), (1, 0), (0, 2), (2, 0)] {
         notify_peer_down(&mut c, n, peer, LinkEnd::Reset);
@@ -78,12 +78,12 @@ fn leader_after_resets(mutant: Option<Mutant>) -> Option<usize> {
 
 #[test]
 fn link_reset_does_not_start_election() {
-    assert_eq!(leader_after_resets(None), Some(0));
+    assert_eq!(leader_after_resets(), Some(0));
 }
 
 #[test]
 fn slot_fails_over_when_leader_replica_is_corrupt() {
-    let mut c = three_node_cluster(1, 1, None);
+    let mut c = three_node_cluster(1, 1);
     let row = keys::record(SlotId(0), &ChannelKey { id: "u".into(), kind: 1 });
     c.node(0).disk.0.insert((Family::Meta, row.to_vec()), b"corrupt".to_vec());
     c.node(0).feed_and_run(0, set_token_call("u"));
@@ -96,13 +96,13 @@ fn slot_fails_over_when_leader_replica_is_corrupt() {
 /// Crashes the leader while 60 channels are *dirty*: they were written recently, so a new slot leader must recover
 /// them. Then sends to one of them. Returns the number of slot log entries that the remaining nodes have written when
 /// that SEND is acknowledged.
-fn slot_entries_before_ack(mutant: Option<Mutant>) -> u64 {
-    let mut c = three_node_cluster(1, 1, mutant);
+fn slot_entries_before_ack() -> u64 {
+    let mut c = three_node_cluster(1, 1);
     c.log_in(1, 1, "alice");
     (0..60).for_each(|i| assert_eq!(c.send_acked(1, 1, &format!("u{i}"), "before").0, OK));
     c.crash(0);
     assert_eq!(c.send_acked(1, 1, "u59", "after").0, OK);
-    let entries = sum_counter(&c, |counters| counters.slot_entries);
+    let entries = sum_counter(&c, |counters| counters.slot.slot_entries);
     c.advance(SECOND / 4);
     let view = c.node(1).shards[0].as_ref().unwrap().view();
     assert!((0..60).all(|i| view.leads_channel(&ChannelKey { id: compose("alice", &format!("u{i}")), kind: 1 })));
@@ -111,15 +111,14 @@ fn slot_entries_before_ack(mutant: Option<Mutant>) -> u64 {
 
 #[test]
 fn channel_with_pending_send_is_elected_before_dirty_channels() {
-    assert!(slot_entries_before_ack(None) < 10);
+    assert!(slot_entries_before_ack() < 10);
 }
 
 /// Crashes the leader after it acknowledged nine messages that node 1 has not received. Node 1 then becomes the leader.
 /// Returns how many of these messages reach their recipients within two seconds.
-fn pushes_by_lagging_new_leader(mutant: Option<Mutant>) -> usize {
+fn pushes_by_lagging_new_leader() -> usize {
     let mut c = Cluster::with_config(3, 1, |config| {
         config.page_sizes.dirty = 2;
-        set_mutant(config, mutant);
     });
     c.advance(2 * SECOND);
     c.log_in(0, 100, "alice");
@@ -142,35 +141,20 @@ fn pushes_by_lagging_new_leader(mutant: Option<Mutant>) -> usize {
 
 #[test]
 fn lagging_new_leader_pushes_missed_messages_before_anti_entropy() {
-    assert_eq!(pushes_by_lagging_new_leader(None), 9);
+    assert_eq!(pushes_by_lagging_new_leader(), 9);
 }
 
 #[test]
 fn dirty_channel_deleted_before_recovery_stays_deleted() {
-    let mut c = three_node_cluster(1, 1, None);
+    let mut c = three_node_cluster(1, 1);
     c.log_in(1, 1, "alice");
     assert_eq!(c.send_acked(1, 1, "bob", "before").0, OK);
     c.crash(0);
-    wait_until(&mut c, |c| slot_leader(c, SlotId(0)));
-    let request = ApiRequest::DeleteChannel { channel_id: compose("alice", "bob"), channel_type: 1 };
-    c.node(1).feed_and_run(0, Input::Call { call: CallId(1), request });
-    assert_eq!(wait_until(&mut c, |c| c.node(1).responses.pop()), ApiResponse::Done);
+    let leader = wait_until(&mut c, |c| slot_leader(c, SlotId(0)));
+    c.node(leader).propose_channel_deletion(&ChannelKey { id: compose("alice", "bob"), kind: 1 });
     c.advance(SECOND);
     let head = keys::head(SlotId(0), &ChannelKey { id: compose("alice", "bob"), kind: 1 });
     assert!(!c.node(1).disk.0.contains_key(&(Family::Raft, head.to_vec())));
-}
-
-#[cfg(feature = "mutants")]
-#[test]
-fn local_only_recovery_mutant_pushes_nothing() {
-    assert_eq!(pushes_by_lagging_new_leader(Some(Mutant::OnlyLocalDirtyChannelsRecovered)), 0);
-}
-
-#[cfg(feature = "mutants")]
-#[test]
-fn failover_mutants_cause_extra_elections() {
-    assert_eq!(leader_after_resets(Some(Mutant::LinkResetStartsElection)), Some(1));
-    assert!(slot_entries_before_ack(Some(Mutant::DirtyActivationUnthrottled)) >= 120);
 }
 
 /// Measures the failover of a node with many connections (200 by default). To print the results for a larger number:
@@ -214,12 +198,12 @@ fn loaded_node_fails_over_quickly() {
     };
     login_storm(&mut c, |_| 0, 1);
     c.advance(SECOND / 4);
-    let crashed_node_entries = c.node(0).shards[0].as_ref().unwrap().view().counters().slot_entries;
-    let before = sum_counter(&c, |counters| counters.slot_entries) - crashed_node_entries;
+    let crashed_node_entries = c.node(0).shards[0].as_ref().unwrap().view().counters().slot.slot_entries;
+    let before = sum_counter(&c, |counters| counters.slot.slot_entries) - crashed_node_entries;
     c.crash(0);
     let (registered_ms, ack_times_ms) = login_storm(&mut c, |i| 1 + i % 2, 2);
     c.advance(3 * SECOND);
-    let (channels, entries) = (ack_times_ms.len(), sum_counter(&c, |counters| counters.slot_entries) - before);
+    let (channels, entries) = (ack_times_ms.len(), sum_counter(&c, |counters| counters.slot.slot_entries) - before);
     let (median_ms, max_ms) = (ack_times_ms[channels / 2], ack_times_ms[channels - 1]);
     println!("{users} users registered again after {registered_ms} ms; {entries} slot entries written");
     println!("first ack on {channels} channels: median {median_ms} ms, max {max_ms} ms");

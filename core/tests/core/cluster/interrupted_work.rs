@@ -9,9 +9,9 @@ use super::leases::{call_all, slot_leader, sum_counter, three_node_cluster};
 use super::{Cluster, Family, TICK, keys};
 use crate::support::SECOND;
 use wukong_core::Input;
-use wukong_core::api::{ApiRequest, ListChange};
+use wukong_core::api::{ApiRequest, ChangeList, ListChange, TransferSlot};
 use wukong_core::ids::{CallId, ChannelKey, NodeId, SlotId, slot_of};
-use wukong_core::limits;
+use wukong_core::raft::limits::SNAPSHOT_CATCH_UP_FACTOR;
 use wukong_core::store::lists::ListKind;
 
 /// Starts a cluster in which a follower needs a snapshot. The leader's disk reads are held, so it cannot read the
@@ -50,7 +50,10 @@ pub fn write_entries(c: &mut Cluster, leader: usize, entries: u64) {
 
 /// Returns the number of snapshots as (started, restored).
 fn snapshot_counts(c: &Cluster) -> (u64, u64) {
-    (sum_counter(c, |counters| counters.snapshots_started), sum_counter(c, |counters| counters.snapshots_restored))
+    (
+        sum_counter(c, |counters| counters.slot.snapshots_started),
+        sum_counter(c, |counters| counters.slot.snapshots_restored),
+    )
 }
 
 /// Writes `entries` entries on the leader while a follower is restoring a snapshot. Returns (cluster, leader,
@@ -69,7 +72,7 @@ fn cluster_after_slow_restore(entries: u64) -> (Cluster, usize, usize) {
 #[test]
 fn leader_retains_bounded_log_for_follower_restoring_snapshot() {
     // The first factor is `slot_log_max`, as set by `cluster_with_pending_snapshot`.
-    let retained_entries = 2 * limits::SNAPSHOT_CATCH_UP_FACTOR;
+    let retained_entries = 2 * SNAPSHOT_CATCH_UP_FACTOR;
     assert_eq!(snapshot_counts(&cluster_after_slow_restore(retained_entries * 2).0), (2, 2));
     let (mut c, leader, follower) = cluster_after_slow_restore(retained_entries / 2);
     assert_eq!(snapshot_counts(&c), (1, 1));
@@ -103,11 +106,11 @@ pub fn has_rows(c: &mut Cluster, table: u8) -> bool {
 
 #[test]
 fn outbox_entry_completed_during_failed_transfer_is_removed() {
-    let mut c = three_node_cluster(1, 1, None);
+    let mut c = three_node_cluster(1, 1);
     let call = |c: &mut Cluster, n, request| c.node(0).feed_and_run(0, Input::Call { call: CallId(n), request });
     let (channel, change) = (ChannelKey { id: "team".into(), kind: 2 }, ListChange::Add(vec!["ann".into()]));
     (c.node(1).hold_writes, c.node(2).hold_writes) = (true, true);
-    call(&mut c, 1, ApiRequest::ChangeList { channel, list: ListKind::Members, change });
+    call(&mut c, 1, ApiRequest::ChangeList(ChangeList { channel, list: ListKind::Members, change }));
     // The followers hold their writes. Release these writes one step at a time until the outbox entry is stored. The
     // update that the entry describes, the write of Ann's membership row, then remains uncommitted.
     for _ in 0..10 {
@@ -117,7 +120,7 @@ fn outbox_entry_completed_during_failed_transfer_is_removed() {
             (c.node(1).hold_writes, c.node(2).hold_writes) = (true, true);
         }
     }
-    call(&mut c, 2, ApiRequest::TransferSlot { slot: SlotId(0), to: NodeId(3) });
+    call(&mut c, 2, ApiRequest::TransferSlot(TransferSlot { slot: SlotId(0), to: NodeId(3) }));
     c.advance(1_600 * MS);
     assert_eq!((has_rows(&mut c, keys::table::OUTBOX), &c.node(0).responses[..]), (true, &[][..]));
     c.node(1).release_writes();
@@ -146,14 +149,14 @@ fn response_from_earlier_epoch_does_not_complete_queued_outbox_entry() {
     for slot in [0, 3] {
         let channel = ChannelKey { id: key_in_slot(slot).into(), kind: 2 };
         let change = ListChange::Add(vec![key_in_slot(1).into()]);
-        call(&mut c, 0, ApiRequest::ChangeList { channel, list: ListKind::Members, change });
+        call(&mut c, 0, ApiRequest::ChangeList(ChangeList { channel, list: ListKind::Members, change }));
     }
     for (from, to) in [(0, 2), (2, 0)] {
-        call(&mut c, from, ApiRequest::TransferSlot { slot: SlotId(0), to: NodeId(to as u16 + 1) });
+        call(&mut c, from, ApiRequest::TransferSlot(TransferSlot { slot: SlotId(0), to: NodeId(to as u16 + 1) }));
         assert_eq!(slot_leader(&c, SlotId(0)), Some(to));
     }
     c.advance(9_500 * MS);
-    assert_eq!(sum_counter(&c, |counters| counters.outbox_completed), 0);
+    assert_eq!(sum_counter(&c, |counters| counters.slot.outbox_completed), 0);
 }
 
 #[test]
@@ -170,7 +173,8 @@ fn sweep_during_transfer(page_delay: u64) -> (Option<usize>, bool) {
     let mut c = Cluster::with_config(3, 1, |config| config.page_sizes.sweep = 1);
     c.advance(2 * SECOND);
     let channel = ChannelKey { id: "team".into(), kind: 2 };
-    let change = |change| ApiRequest::ChangeList { channel: channel.clone(), list: ListKind::Allowed, change };
+    let change =
+        |change| ApiRequest::ChangeList(ChangeList { channel: channel.clone(), list: ListKind::Allowed, change });
     call_all(&mut c, 0, vec![change(ListChange::Add((0..30).map(|n| format!("u{n}").into()).collect()))]);
     let call = |c: &mut Cluster, n, request| c.node(0).feed_and_run(0, Input::Call { call: CallId(n), request });
     c.delayed.insert((0, 2));
@@ -187,7 +191,7 @@ fn sweep_during_transfer(page_delay: u64) -> (Option<usize>, bool) {
     c.node(0).hold_loads = true;
     c.node(1).release_writes();
     c.advance(TICK);
-    call(&mut c, 2, ApiRequest::TransferSlot { slot: SlotId(0), to: NodeId(3) });
+    call(&mut c, 2, ApiRequest::TransferSlot(TransferSlot { slot: SlotId(0), to: NodeId(3) }));
     c.advance(page_delay);
     c.node(0).hold_loads = false;
     c.advance(5 * SECOND);

@@ -5,19 +5,23 @@ use super::{Cluster, TICK, replica};
 use crate::support::SECOND;
 use std::sync::Arc;
 use std::time::Duration;
-use wukong_core::api::hooks::HookRequest;
-use wukong_core::api::{ApiRequest, ApiResponse, ChannelLocator, EventRequest, EventSync};
+use wukong_core::api::hooks::ListChannels;
+use wukong_core::api::{
+    ApiRequest, ApiResponse, ChannelLocator, EventRequest, EventSync, FindMessages, LastMessage, ReadList, SystemUids,
+    UserChannels,
+};
 use wukong_core::error::Refusal;
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{
     Address, CallId, ChannelKey, ConnId, Epoch, Incarnation, PeerProcess, ShardAddr, ShardId, SlotId,
 };
+use wukong_core::link::limits::LINK_ITEM_MAX;
 use wukong_core::link::shard_msg::{ShardLinks, decode};
 use wukong_core::link::{Output, WIRE_VERSION};
 use wukong_core::shard_msg::{
     ChannelRef, ContactCheckRequest, Delivery, EventJob, Forward, LeaderRequest, LeaderResponse, Notification,
-    PresenceResync, PushAck, PushId, PushOutcome, ReadJob, ReadKind, Reader, RequestId, SendEvent, ShardMsg,
-    ShardRequest, ShardResponse, SlotPush, SlotRecipients, Work, WorkClass,
+    PresenceResync, Push, PushAck, PushId, PushOutcome, ReadJob, ReadKind, Reader, RequestId, SendEvent, ShardMsg,
+    ShardRequest, ShardResponse, SlotRecipients, Work, WorkClass,
 };
 use wukong_core::store::Record;
 use wukong_core::store::lists::ListKind;
@@ -56,12 +60,14 @@ fn cluster_with_chat() -> (Cluster, usize) {
 fn oversized_ids_in_api_requests_are_rejected() {
     let (mut c, leader) = cluster_with_chat();
     let locate = |login_uid: Text, channel_id: Text| ChannelLocator { login_uid, channel_id, channel_type: 1 };
-    let find = |locator, msg_no| ApiRequest::FindMessages {
-        locator,
-        seqs: vec![],
-        ids: vec![],
-        client_msg_nos: vec![msg_no],
-        from_uid: "".into(),
+    let find = |locator, msg_no| {
+        ApiRequest::FindMessages(FindMessages {
+            locator,
+            seqs: vec![],
+            ids: vec![],
+            client_msg_nos: vec![msg_no],
+            from_uid: "".into(),
+        })
     };
     let (channel_id, client_msg_no) = ("bob".into(), "first".into());
     let events =
@@ -70,12 +76,12 @@ fn oversized_ids_in_api_requests_are_rejected() {
     let requests = [
         find(locate("alice".into(), "bob".into()), oversized_text()),
         find(locate(oversized_text(), "bob".into()), "first".into()),
-        ApiRequest::LastMessage { locator: locate(oversized_text(), "bob".into()) },
-        ApiRequest::LastMessage { locator: locate("alice".into(), compose("alice", &oversized_text())) },
+        ApiRequest::LastMessage(LastMessage { locator: locate(oversized_text(), "bob".into()) }),
+        ApiRequest::LastMessage(LastMessage { locator: locate("alice".into(), compose("alice", &oversized_text())) }),
         ApiRequest::EventSync(Box::new(events)),
-        ApiRequest::ReadList { channel: group, list: ListKind::Members, after: oversized_text(), limit: 1 },
-        ApiRequest::UserChannels { uid: "alice".into(), after: after.clone(), limit: 1 },
-        ApiRequest::Hooks(HookRequest::Channels { slot: SlotId(0), after }),
+        ApiRequest::ReadList(ReadList { channel: group, list: ListKind::Members, after: oversized_text(), limit: 1 }),
+        ApiRequest::UserChannels(UserChannels { uid: "alice".into(), after: after.clone(), limit: 1 }),
+        ApiRequest::ListChannels(ListChannels { slot: SlotId(0), after }),
     ];
     let (follower, link_count) = ((leader + 1) % 3, c.link_count);
     wait_until(&mut c, |c| c.node(follower).shards.iter().flatten().all(|shard| shard.view().is_ready()).then_some(()));
@@ -247,7 +253,7 @@ fn invalid_shard_msg_resets_link() {
     let msgs = vec![
         peer.channel_send(|event| event.topic = oversized_text()),
         peer.channel_send(|event| event.channel = Some(channel.clone())),
-        peer.channel_send(|event| event.payload = vec![0; limits::LINK_ITEM_MAX].into()),
+        peer.channel_send(|event| event.payload = vec![0; LINK_ITEM_MAX].into()),
         peer.channel_send(|event| event.conn.shard = ShardAddr::for_request(1)),
         peer.read_request(ReadKind::Window { start: 0, end: 0, limit: 0, pull_up: true, bytes: 0 }),
         peer.read_request(ReadKind::Log { generation: 0, from: 9, to: 0 }),
@@ -270,10 +276,9 @@ fn invalid_shard_msg_resets_link() {
             uid: oversized_text(),
             channel: person_channel(),
         }),
-        peer.leader_request(ShardRequest::Delete { reply_to: peer.reply_address(1), channel }),
         peer.leader_request(ShardRequest::Event(Box::new(event))),
         peer.leader_request(ShardRequest::ContactCheck(Box::new(contact_check))),
-        ShardMsg::Request(ShardRequest::Delete { reply_to: peer.reply_address(1), channel: person_channel() }),
+        ShardMsg::Request(ShardRequest::Online { reply_to: peer.reply_address(1), uids: vec![] }),
         ShardMsg::Response(ShardResponse::Call { call: CallId(1), response: Box::new(ApiResponse::Done) }),
         ShardMsg::Response(ShardResponse::Token { auth: 0, level: Ok(1) }),
         ShardMsg::Credit { class: WorkClass::Deliver, count: u32::MAX },
@@ -291,17 +296,12 @@ fn unknown_ids_and_extreme_values_in_shard_msgs_are_harmless() {
     let id = PushId { reply_to: peer.reply_address(UNKNOWN_CHANNEL), number: max, attempt: max };
     let push = |slot, count| {
         let recipients =
-            vec![SlotRecipients { slot, epoch, redelivered: true, uids: Arc::from([uid(), oversized_text()]) }];
+            vec![SlotRecipients { slot, epoch, redelivered: true, uids: Arc::from([uid(), oversized_text()]) }].into();
         let deliveries = vec![delivery.clone(); count].into();
-        ShardMsg::Work(Work::SlotPush(Box::new(SlotPush {
-            id,
-            source: (UNKNOWN_SLOT, Epoch(max)),
-            recipients,
-            deliveries,
-        })))
+        ShardMsg::Work(Work::Push(Box::new(Push { id, source: (UNKNOWN_SLOT, Epoch(max)), recipients, deliveries })))
     };
     let id = PushId { reply_to: Address { shard: conn.shard, id: UNKNOWN_CHANNEL }, ..id };
-    let push_ack = PushAck { id, slots: vec![UNKNOWN_SLOT], outcome: PushOutcome::Accepted, offline: vec![] };
+    let push_ack = PushAck { id, slots: vec![UNKNOWN_SLOT].into(), outcome: PushOutcome::Accepted, offline: vec![] };
     let mut msgs = vec![
         push(UNKNOWN_SLOT, 1),
         push(SlotId(0), 0),
@@ -350,7 +350,7 @@ fn mismatched_leader_response_is_not_delivered_to_caller() {
         slots: vec![(SlotId(0), Epoch(peer.epoch.0 + 1))],
     }));
     let node = peer.cluster.node(peer.leader);
-    node.feed_and_run(0, Input::Call { call: CallId(1), request: ApiRequest::SystemUids });
+    node.feed_and_run(0, Input::Call { call: CallId(1), request: ApiRequest::SystemUids(SystemUids) });
     let is_shard_msg = |frame: &[u8]| frame[1] == wukong_core::ids::LinkClass::ShardMsg as u8;
     let frames =
         node.peer_frames.iter().filter(|(to, frame)| *to == replica(peer.node_index).node && is_shard_msg(frame));

@@ -5,11 +5,12 @@ use super::failover::{MS, OK};
 use super::leases::{call_all, sum_counter, three_node_cluster, wait_until};
 use super::{Cluster, TICK};
 use crate::support::SECOND;
+use wukong_core::Input;
 use wukong_core::api::{ApiRequest, SendRequest};
+use wukong_core::ctx_limits::CHANNEL_TAIL_BYTES;
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{CallId, SlotId, slot_of};
 use wukong_core::store::Family;
-use wukong_core::{Input, limits};
 
 #[test]
 fn returning_node_catches_up_one_page_of_channels_at_a_time() {
@@ -35,7 +36,7 @@ fn concurrent_log_reads_for_returning_node_are_limited() {
     c.partition(0, 2);
     // The messages of each channel do not fit in the leader's cache of recent entries, so the leader has to read them
     // from disk for node 2.
-    (0..14).for_each(|i| send_sized(&mut c, &format!("u{}", i / 2), i, limits::CHANNEL_TAIL_BYTES));
+    (0..14).for_each(|i| send_sized(&mut c, &format!("u{}", i / 2), i, CHANNEL_TAIL_BYTES));
     c.node(0).hold_loads = true;
     c.heal();
     c.advance(100 * MS);
@@ -68,13 +69,13 @@ fn send_sized(c: &mut Cluster, to: &str, msg_no: usize, bytes: usize) {
 #[test]
 fn follower_with_stalled_disk_defers_entries_over_write_queue_limit() {
     // With 16 shards, each shard's share of `WRITE_QUEUE_BYTES_MAX` is 16 MiB.
-    let mut c = three_node_cluster(1, 16, None);
+    let mut c = three_node_cluster(1, 16);
     c.log_in(0, 1, "alice");
     (0..40).for_each(|i| send_sized(&mut c, &format!("u{i}"), 0, 1));
     c.node(2).hold_writes = true;
     (0..40).for_each(|i| send_sized(&mut c, &format!("u{i}"), 1, 500_000));
-    let written = c.node(2).shards[0].as_ref().unwrap().view().counters().persisted_bytes;
-    assert!(written < 17 << 20 && sum_counter(&c, |counters| counters.entries_deferred) > 0, "{written} bytes");
+    let written = c.node(2).shards[0].as_ref().unwrap().view().counters().store.persisted_bytes;
+    assert!(written < 17 << 20 && sum_counter(&c, |counters| counters.shard.entries_deferred) > 0, "{written} bytes");
     c.node(2).release_writes();
     wait_until(&mut c, |c| {
         (c.node(2).disk.0.keys().filter(|(family, _)| *family == Family::Log).count() == 80).then_some(())
@@ -84,7 +85,7 @@ fn follower_with_stalled_disk_defers_entries_over_write_queue_limit() {
 #[test]
 fn follower_low_on_disk_space_defers_entries_until_space_is_free() {
     // With 16 shards, each shard's share of `LOW_SPACE_ENTRIES_BYTES` is 2 MiB.
-    let mut c = three_node_cluster(1, 16, None);
+    let mut c = three_node_cluster(1, 16);
     c.log_in(0, 1, "alice");
     c.feed_all_shards(2, &Input::DiskSpace { low: true });
     (0..8).for_each(|i| send_sized(&mut c, "bob", i, 500_000));
@@ -97,7 +98,7 @@ fn follower_low_on_disk_space_defers_entries_until_space_is_free() {
 #[test]
 fn uncommitted_leader_writes_do_not_block_followers_on_same_shard() {
     // Slots 0 and 16 are on the same shard. Node 0 leads slot 0, and node 1 leads slot 16.
-    let mut c = three_node_cluster(17, 16, None);
+    let mut c = three_node_cluster(17, 16);
     let uids_in_slot =
         |slot| (0..).map(|n| format!("u{n}")).filter(move |to| slot_of(compose("alice", to), 17) == SlotId(slot));
     let send = |c: &mut Cluster, node_index: usize, to: &str, bytes: usize| {
@@ -108,14 +109,17 @@ fn uncommitted_leader_writes_do_not_block_followers_on_same_shard() {
     own.iter().chain([&other]).for_each(|to| send(&mut c, 0, to, 1));
     (c.node(1).hold_writes, c.node(2).hold_writes) = (true, true);
     own.iter().cycle().take(56).for_each(|to| send(&mut c, 0, to, 500_000));
-    assert!(sum_counter(&c, |counters| counters.disk_refusals) > 0, "node 0 must exceed its write queue limit");
+    assert!(
+        sum_counter(&c, |counters| counters.overload.disk_refusals) > 0,
+        "node 0 must exceed its write queue limit"
+    );
     send(&mut c, 1, &other, 1);
-    assert_eq!((c.log_rows(0).len(), sum_counter(&c, |counters| counters.entries_deferred)), (9 + 8 + 1, 0));
+    assert_eq!((c.log_rows(0).len(), sum_counter(&c, |counters| counters.shard.entries_deferred)), (9 + 8 + 1, 0));
 }
 
 #[test]
 fn unresponsive_follower_is_sent_little_data() {
-    let mut c = three_node_cluster(1, 1, None);
+    let mut c = three_node_cluster(1, 1);
     c.log_in(0, 1, "alice");
     send_sized(&mut c, "bob", 0, 1);
     c.freeze(2);
@@ -135,7 +139,7 @@ fn unresponsive_follower_is_sent_little_data() {
 fn node_that_missed_many_channels_catches_up_without_link_reset() {
     let channels: usize =
         std::env::var("FAILOVER_CHANNELS").map_or(600, |n| n.parse().expect("FAILOVER_CHANNELS must be a number"));
-    let mut c = three_node_cluster(1, 1, None);
+    let mut c = three_node_cluster(1, 1);
     c.partition(0, 2);
     let messages: Vec<_> = (0..channels).map(|i| send_request(&format!("u{i}"), 1)).collect();
     messages.chunks(200).for_each(|chunk| drop(call_all(&mut c, 0, chunk.to_vec())));

@@ -9,25 +9,17 @@
 use super::{Cluster, TICK, replica};
 use crate::support::{SECOND, group_send, transient_send};
 use bytes::Bytes;
+use wukong_core::Counters;
 use wukong_core::Input;
-use wukong_core::api::{ApiRequest, ApiResponse, ListChange};
-use wukong_core::counters::Counters;
+use wukong_core::api::{ApiRequest, ApiResponse, ChangeList, ChangeSystemUids, ListChange};
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{CallId, ChannelKey, Incarnation, SlotId, slot_of};
-use wukong_core::mutants::Mutant;
 use wukong_core::store::lists::ListKind;
 use wukong_proto::ReasonCode;
 
 /// Starts three nodes and runs them for 7 s, so that all elections are over.
-pub fn three_node_cluster(slots: u16, shards: u8, mutant: Option<Mutant>) -> Cluster {
-    assert!(cfg!(feature = "mutants") || mutant.is_none());
-    let mut c = Cluster::with_config(3, shards, |config| {
-        config.slots = slots;
-        #[cfg(feature = "mutants")]
-        {
-            config.mutant = mutant;
-        }
-    });
+pub fn three_node_cluster(slots: u16, shards: u8) -> Cluster {
+    let mut c = Cluster::with_config(3, shards, |config| config.slots = slots);
     c.advance(7 * SECOND);
     c
 }
@@ -83,8 +75,8 @@ struct ChatFixture {
 impl ChatFixture {
     /// Sends a first message, so that the holder has cached the permissions and holds the leases. With one slot, the
     /// holder and the grantor are the same node.
-    fn new(slots: u16, shards: u8, mutant: Option<Mutant>) -> Self {
-        let mut cluster = three_node_cluster(slots, shards, mutant);
+    fn new(slots: u16, shards: u8) -> Self {
+        let mut cluster = three_node_cluster(slots, shards);
         let leader_of = |key: &str| slot_leader(&cluster, slot_of(key, slots)).expect("the slot must have a leader");
         let lease_grantor = slot_leader(&cluster, SlotId(0)).expect("the slot must have a leader");
         let candidates = |prefix: &'static str| (0..1_000).map(move |i| format!("{prefix}{i}"));
@@ -122,13 +114,17 @@ impl ChatFixture {
         apply_change(
             &mut self.cluster,
             node_index,
-            ApiRequest::ChangeList { channel, list: ListKind::Denied, change: alice },
+            ApiRequest::ChangeList(ChangeList { channel, list: ListKind::Denied, change: alice }),
         );
     }
 
     fn set_system_uid(&mut self, add: bool) {
         let uids = vec![self.alice.as_str().into()];
-        apply_change(&mut self.cluster, self.lease_grantor, ApiRequest::ChangeSystemUids { uids, add });
+        apply_change(
+            &mut self.cluster,
+            self.lease_grantor,
+            ApiRequest::ChangeSystemUids(ChangeSystemUids { uids, add }),
+        );
     }
 
     /// Drops all frames between the holder and the grantor without notifying either. Each of them can still form a
@@ -167,16 +163,16 @@ fn deliver_peer_frames(c: &mut Cluster, from: usize, to: usize, frames: Vec<Byte
 
 /// Adds Alice to Bob's deny list while the holder cannot receive the invalidation. Returns the reason code for her next
 /// SEND.
-fn ack_after_block_during_stall(mutant: Option<Mutant>) -> ReasonCode {
-    let mut chat = ChatFixture::new(8, 2, mutant);
+fn ack_after_block_during_stall() -> ReasonCode {
+    let mut chat = ChatFixture::new(8, 2);
     chat.stall_link();
     chat.block_alice(chat.lease_grantor);
     chat.send_during_stall()
 }
 
 /// Delays the response to a lease renewal until Alice is on Bob's deny list. Returns the reason code for her next SEND.
-fn ack_after_block_with_late_lease(mutant: Option<Mutant>) -> ReasonCode {
-    let mut chat = ChatFixture::new(8, 2, mutant);
+fn ack_after_block_with_late_lease() -> ReasonCode {
+    let mut chat = ChatFixture::new(8, 2);
     let (lease_holder, lease_grantor) = (chat.lease_holder, chat.lease_grantor);
     chat.cluster.advance(SECOND / 2);
     chat.send_transient();
@@ -193,8 +189,8 @@ fn ack_after_block_with_late_lease(mutant: Option<Mutant>) -> ReasonCode {
 /// Pauses the leader of the only slot until it is replaced, and adds Alice to Bob's deny list on the new leader. The
 /// old leader then resumes and handles a SEND before its timers fire. Returns the reason code of the ack, if one
 /// arrives.
-fn ack_after_block_by_new_leader(mutant: Option<Mutant>) -> Option<ReasonCode> {
-    let mut chat = ChatFixture::new(1, 1, mutant);
+fn ack_after_block_by_new_leader() -> Option<ReasonCode> {
+    let mut chat = ChatFixture::new(1, 1);
     let old_leader = chat.lease_holder;
     let mut paused = chat.cluster.nodes[old_leader].take().expect("the node must be running");
     (0..3).filter(|n| *n != old_leader).for_each(|n| chat.cluster.partition(old_leader, n));
@@ -209,13 +205,17 @@ fn ack_after_block_by_new_leader(mutant: Option<Mutant>) -> Option<ReasonCode> {
 
 #[test]
 fn changes_do_not_wait_for_lease_expiry_while_all_nodes_respond() {
-    let mut chat = ChatFixture::new(8, 2, None);
-    let renewals = sum_counter(&chat.cluster, |n| n.lease_renewals);
+    let mut chat = ChatFixture::new(8, 2);
+    let renewals = sum_counter(&chat.cluster, |n| n.router.lease_renewals);
     chat.cluster.advance(3 * SECOND);
-    assert_eq!(sum_counter(&chat.cluster, |n| n.lease_renewals), renewals, "an unused lease must not be renewed");
+    assert_eq!(
+        sum_counter(&chat.cluster, |n| n.router.lease_renewals),
+        renewals,
+        "an unused lease must not be renewed"
+    );
     let started = chat.cluster.time;
     assert_eq!(chat.send_and_wait(), ReasonCode::SUCCESS, "an expired lease must not cause a rejection");
-    assert!(sum_counter(&chat.cluster, |n| n.lease_renewals) > renewals);
+    assert!(sum_counter(&chat.cluster, |n| n.router.lease_renewals) > renewals);
     chat.block_alice(chat.lease_holder);
     assert_eq!(chat.send_and_wait(), ReasonCode::IN_BLACKLIST);
     chat.set_system_uid(true);
@@ -225,22 +225,22 @@ fn changes_do_not_wait_for_lease_expiry_while_all_nodes_respond() {
 
 #[test]
 fn change_waits_for_lease_expiry_of_unreachable_node() {
-    assert_eq!(ack_after_block_during_stall(None), ReasonCode::IN_BLACKLIST);
+    assert_eq!(ack_after_block_during_stall(), ReasonCode::IN_BLACKLIST);
 }
 
 #[test]
 fn late_lease_response_grants_no_lease() {
-    assert_eq!(ack_after_block_with_late_lease(None), ReasonCode::IN_BLACKLIST);
+    assert_eq!(ack_after_block_with_late_lease(), ReasonCode::IN_BLACKLIST);
 }
 
 #[test]
 fn replaced_leader_does_not_authorize_from_stale_cache() {
-    assert_ne!(ack_after_block_by_new_leader(None), Some(ReasonCode::SUCCESS));
+    assert_ne!(ack_after_block_by_new_leader(), Some(ReasonCode::SUCCESS));
 }
 
 #[test]
 fn system_uid_change_during_link_stall_takes_effect() {
-    let mut chat = ChatFixture::new(8, 2, None);
+    let mut chat = ChatFixture::new(8, 2);
     chat.block_alice(chat.lease_grantor);
     assert_eq!(chat.send_and_wait(), ReasonCode::IN_BLACKLIST);
     for (add, expected) in [(true, ReasonCode::SUCCESS), (false, ReasonCode::IN_BLACKLIST)] {
@@ -258,7 +258,7 @@ struct GroupFixture {
 
 impl GroupFixture {
     fn new() -> Self {
-        let chat = ChatFixture::new(8, 2, None);
+        let chat = ChatFixture::new(8, 2);
         let key_on_holder = |prefix: &str| {
             let mut names = (0..1_000).map(|i| format!("{prefix}{i}"));
             names
@@ -275,7 +275,8 @@ impl GroupFixture {
 
     fn add_member(&mut self, uid: &str) {
         let (channel, uids) = (ChannelKey { id: self.id.as_str().into(), kind: 2 }, vec![uid.into()]);
-        let request = ApiRequest::ChangeList { channel, list: ListKind::Members, change: ListChange::Add(uids) };
+        let request =
+            ApiRequest::ChangeList(ChangeList { channel, list: ListKind::Members, change: ListChange::Add(uids) });
         apply_change(&mut self.chat.cluster, self.chat.lease_holder, request);
     }
 
@@ -320,18 +321,10 @@ fn sender_stops_waiting_for_system_uids_after_joining_group() {
 
 #[test]
 fn send_resumes_when_recipient_slot_elects_new_leader() {
-    let mut chat = ChatFixture::new(8, 2, None);
+    let mut chat = ChatFixture::new(8, 2);
     chat.cluster.crash(chat.lease_grantor);
     chat.send_transient();
     wait_until(&mut chat.cluster, |c| slot_leader(c, slot_of(&chat.bob, 8)));
     let elected_at = chat.cluster.time;
     assert_eq!((chat.wait_for_ack(), chat.cluster.time), (ReasonCode::SUCCESS, elected_at));
-}
-
-#[cfg(feature = "mutants")]
-#[test]
-fn lease_mutants_let_blocked_sender_through() {
-    assert_eq!(ack_after_block_during_stall(Some(Mutant::ChangeAckedBeforeLeaseExpiry)), ReasonCode::SUCCESS);
-    assert_eq!(ack_after_block_with_late_lease(Some(Mutant::NodeLeaseStartsAtResponse)), ReasonCode::SUCCESS);
-    assert_eq!(ack_after_block_by_new_leader(Some(Mutant::NewLeaderSkipsLeaseWait)), Some(ReasonCode::SUCCESS));
 }

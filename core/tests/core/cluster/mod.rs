@@ -21,13 +21,12 @@ mod transfer;
 
 use crate::support::{Disk, Node, SECOND, START_WALL_MS, config};
 use std::collections::BTreeSet;
-use wukong_core::api::{ApiRequest, ApiResponse};
+use wukong_core::api::{ApiRequest, ApiResponse, SetToken};
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{
     CallId, ChannelKey, Epoch, Incarnation, LinkEnd, NodeId, PeerProcess, Position, SlotId, StoreId,
 };
 use wukong_core::link::WIRE_VERSION;
-use wukong_core::mutants::Mutant;
 use wukong_core::raft::config::Replica;
 use wukong_core::store::rows::{CommitHint, RowFormat, SnapshotRow};
 use wukong_core::store::{Family, Record, keys};
@@ -40,25 +39,6 @@ const TICK: u64 = 5_000_000;
 /// Returns the replica of the node with index `n`. Node ids start at 1, and indexes start at 0.
 fn replica(n: usize) -> Replica {
     Replica { node: NodeId(n as u16 + 1), store: StoreId(n as u128 + 1) }
-}
-
-#[cfg(feature = "mutants")]
-fn set_mutant(config: &mut ShardConfig, mutant: Option<Mutant>) {
-    config.mutant = mutant;
-}
-
-#[cfg(not(feature = "mutants"))]
-fn set_mutant(_: &mut ShardConfig, mutant: Option<Mutant>) {
-    assert!(mutant.is_none());
-}
-
-/// Asserts that `test` passes without a mutant and fails with each of `mutants`.
-#[cfg(feature = "mutants")]
-fn assert_detects_mutants(test: fn(Option<Mutant>), mutants: &[Mutant]) {
-    test(None);
-    for &mutant in mutants {
-        assert!(std::panic::catch_unwind(move || test(Some(mutant))).is_err(), "mutant {mutant:?} was not detected");
-    }
 }
 
 /// A cluster in memory. Frames arrive immediately and in order, unless the link is partitioned or delayed, or the
@@ -289,21 +269,6 @@ impl Cluster {
         .collect()
     }
 
-    /// Deletes the person channel of `a` and `b`, and waits for the response.
-    fn delete_channel(&mut self, node_index: usize, a: &str, b: &str) {
-        let request = ApiRequest::DeleteChannel { channel_id: compose(a, b), channel_type: 1 };
-        let shard = request.target_shard(self.config.slots, self.config.shards);
-        self.node(node_index).feed_and_run(usize::from(shard.0), Input::Call { call: CallId(1), request });
-        for _ in 0..400 {
-            self.run_until_idle();
-            if let Some(response) = self.node(node_index).responses.pop() {
-                return assert_eq!(response, ApiResponse::Done);
-            }
-            self.advance(TICK);
-        }
-        panic!("timed out waiting for the DeleteChannel response");
-    }
-
     /// Logs in and waits for a successful CONNACK.
     fn log_in(&mut self, n: usize, conn: u64, uid: &str) {
         self.node(n).connect(0, conn, uid, "dev");
@@ -452,7 +417,8 @@ fn stalled_leader_with_open_links_is_replaced() {
 fn staged_snapshot_is_restored_at_boot() {
     let token = |n: &Node| n.disk.0.get(&(Family::Meta, keys::device(SlotId(0), "u", 1).to_vec())).cloned();
     let mut source_node = Node::new(ShardConfig { slots: 1, ..config(1) });
-    let set_token = ApiRequest::SetToken { uid: "u".into(), token: "t".into(), device_flag: 1, device_level: 0 };
+    let set_token =
+        ApiRequest::SetToken(SetToken { uid: "u".into(), token: "t".into(), device_flag: 1, device_level: 0 });
     assert_eq!(source_node.call(set_token), ApiResponse::Done);
     let row = token(&source_node).expect("the token must be stored");
 
@@ -482,13 +448,13 @@ fn staged_snapshot_is_restored_at_boot() {
     let node = boot(disk);
     assert_eq!((leads_slot(&node), token(&node).as_deref()), (Some(true), Some(&row[..])));
     let rows = |family| node.disk.0.keys().filter(|(f, _)| *f == family).map(|(_, k)| k.clone()).collect::<Vec<_>>();
-    assert_eq!(rows(Family::Meta).len(), 2, "only the token and the applied index must remain");
+    assert_eq!(rows(Family::Meta).len(), 3, "only the token, the applied index and the presence row must remain");
     // 0x06 and 0x07 are the tables `SNAPSHOT` and `SNAPSHOT_ROW`.
     assert!(!rows(Family::Raft).iter().any(|k| [0x06, 0x07].contains(&k[2])), "the staged snapshot must be removed");
 }
 
 #[test]
-fn recreated_channel_starts_at_seq_1_and_replicas_drop_old_log() {
+fn replicas_drop_log_of_deleted_channel() {
     let mut c = Cluster::new(3, 1);
     let leader = c.wait_for_leader();
     c.log_in(leader, 1, "alice");
@@ -500,20 +466,11 @@ fn recreated_channel_starts_at_seq_1_and_replicas_drop_old_log() {
     c.crash(offline);
     assert_eq!(c.log_rows(offline).len(), 5);
     c.advance(SECOND);
-    c.delete_channel(leader, "alice", "bob");
-    assert_eq!(c.log_rows(leader), [], "the log must already be deleted when the call completes");
-    // The `client_msg_no` of a deleted message is no longer treated as a duplicate.
-    for (i, msg_no) in ["new1", "old1", "new2"].into_iter().enumerate() {
-        assert_eq!(c.send_acked(leader, 1, "bob", msg_no).1, i as u64 + 1, "{msg_no}");
-    }
+    c.node(leader).propose_channel_deletion(&ChannelKey { id: compose("alice", "bob"), kind: 1 });
+    c.advance(SECOND);
+    assert_eq!(c.log_rows(leader), []);
     c.start(offline);
     c.advance(SECOND * 3);
-    assert_eq!(c.log_rows(leader).len(), 3);
-    assert_eq!((c.log_rows(0), c.log_rows(0)), (c.log_rows(1), c.log_rows(2)));
-    // A deleted channel that is not used again leaves no rows on any node. Deletion is idempotent.
-    c.delete_channel(leader, "alice", "bob");
-    c.delete_channel(leader, "alice", "bob");
-    c.advance(SECOND * 2);
     for n in 0..3 {
         let remaining = c.node(n).disk.0.keys().filter(|(family, key)| match family {
             Family::Log | Family::Index | Family::EpochMarkers => true,
@@ -522,7 +479,6 @@ fn recreated_channel_starts_at_seq_1_and_replicas_drop_old_log() {
         });
         assert_eq!(remaining.collect::<Vec<_>>(), Vec::<&(Family, Vec<u8>)>::new(), "node {n}");
     }
-    assert_eq!(c.send_acked(leader, 1, "bob", "once more").1, 1);
 }
 
 #[test]
@@ -565,7 +521,8 @@ fn stopped_slot_leaves_no_expired_timer() {
     let channel = ChannelKey { id: "u".into(), kind: 1 };
     let row = (Family::Meta, keys::record(SlotId(0), &channel).to_vec());
     c.node(follower).disk.0.insert(row, b"corrupt".to_vec());
-    let request = ApiRequest::SetToken { uid: "u".into(), token: "t".into(), device_flag: 0, device_level: 1 };
+    let request =
+        ApiRequest::SetToken(SetToken { uid: "u".into(), token: "t".into(), device_flag: 0, device_level: 1 });
     c.node(leader).feed(0, Input::Call { call: CallId(1), request });
     // Advance by half a heartbeat interval, so that the election timers are not due yet.
     c.advance(50_000_000);

@@ -4,11 +4,10 @@
 //! The *owner* is the node that holds the connection's socket. The slot leader keeps a *registry* of the connections in
 //! memory. A new leader rebuilds the registry by asking the owners, which is called a *presence resync*.
 
-use super::{Cluster, set_mutant};
+use super::Cluster;
 use crate::support::SECOND;
 use wukong_core::CloseReason;
-use wukong_core::api::{ApiRequest, ApiResponse};
-use wukong_core::mutants::Mutant;
+use wukong_core::api::{ApiRequest, ApiResponse, QuitDevices};
 use wukong_proto::{Frame, ReasonCode};
 
 const BOB: u64 = 1;
@@ -16,8 +15,8 @@ const OTHER_CONN: u64 = 2;
 
 /// Starts a cluster with Bob logged in on a follower. Returns the cluster and the indexes of the leader, Bob's node and
 /// the third node.
-fn cluster_with_bob(mutant: Option<Mutant>) -> (Cluster, [usize; 3]) {
-    let mut c = Cluster::with_config(3, 1, |config| set_mutant(config, mutant));
+fn cluster_with_bob() -> (Cluster, [usize; 3]) {
+    let mut c = Cluster::new(3, 1);
     let leader = c.wait_for_leader();
     let nodes = [leader, (leader + 1) % 3, (leader + 2) % 3];
     c.log_in(nodes[1], BOB, "bob");
@@ -41,11 +40,7 @@ fn stall_link(c: &mut Cluster, a: usize, b: usize) {
 
 #[test]
 fn connection_and_pending_login_survive_leader_crash() {
-    check_leader_crash(None);
-}
-
-fn check_leader_crash(mutant: Option<Mutant>) {
-    let (mut c, [leader, owner, third]) = cluster_with_bob(mutant);
+    let (mut c, [leader, owner, third]) = cluster_with_bob();
     assert_eq!([leader, owner, third].map(|n| users_online(&mut c, n)), [1, 0, 0]);
     c.node(third).connect(0, OTHER_CONN, "alice", "dev");
     c.crash(leader);
@@ -62,12 +57,8 @@ fn check_leader_crash(mutant: Option<Mutant>) {
 
 #[test]
 fn connection_dropped_from_registry_is_closed_by_old_or_new_leader() {
-    check_owner_link_loss(None);
-}
-
-fn check_owner_link_loss(mutant: Option<Mutant>) {
     for leader_crashes in [false, true] {
-        let (mut c, [leader, owner, third]) = cluster_with_bob(mutant);
+        let (mut c, [leader, owner, third]) = cluster_with_bob();
         c.log_in(third, OTHER_CONN, "alice");
         c.partition(leader, owner);
         c.advance(SECOND / 10);
@@ -87,11 +78,7 @@ fn check_owner_link_loss(mutant: Option<Mutant>) {
 
 #[test]
 fn newer_login_wins_even_if_kick_was_lost() {
-    check_lost_kick(None);
-}
-
-fn check_lost_kick(mutant: Option<Mutant>) {
-    let (mut c, [leader, owner, third]) = cluster_with_bob(mutant);
+    let (mut c, [leader, owner, third]) = cluster_with_bob();
     stall_link(&mut c, leader, owner);
     c.log_in(third, OTHER_CONN, "bob");
     c.crash(leader);
@@ -106,12 +93,13 @@ fn check_lost_kick(mutant: Option<Mutant>) {
 #[test]
 fn sign_out_responds_only_after_it_is_irreversible() {
     for stalled in [false, true] {
-        let (mut c, [leader, owner, _]) = cluster_with_bob(None);
+        let (mut c, [leader, owner, _]) = cluster_with_bob();
         if stalled {
             stall_link(&mut c, leader, owner);
         }
         assert_eq!(
-            c.node(leader).call_on_shard(0, ApiRequest::QuitDevices { uid: "bob".into(), flags: vec![0, 1, 2] }),
+            c.node(leader)
+                .call_on_shard(0, ApiRequest::QuitDevices(QuitDevices { uid: "bob".into(), flags: vec![0, 1, 2] })),
             None
         );
         c.advance(SECOND / 2);
@@ -130,11 +118,7 @@ fn sign_out_responds_only_after_it_is_irreversible() {
 
 #[test]
 fn leader_without_quorum_accepts_no_logins() {
-    check_unconfirmed_login(None);
-}
-
-fn check_unconfirmed_login(mutant: Option<Mutant>) {
-    let (mut c, [leader, ..]) = cluster_with_bob(mutant);
+    let (mut c, [leader, ..]) = cluster_with_bob();
     c.freeze(leader);
     c.node(leader).connect(0, OTHER_CONN, "alice", "dev");
     c.advance(6 * SECOND);
@@ -143,12 +127,8 @@ fn check_unconfirmed_login(mutant: Option<Mutant>) {
 
 #[test]
 fn partitioned_node_closes_its_clients_and_recovers() {
-    check_partitioned_owner(None);
-}
-
-fn check_partitioned_owner(mutant: Option<Mutant>) {
     for from_all in [false, true] {
-        let (mut c, [leader, owner, third]) = cluster_with_bob(mutant);
+        let (mut c, [leader, owner, third]) = cluster_with_bob();
         // A follower learns from the next heartbeat that the cluster state is committed.
         c.advance(SECOND / 2);
         assert!(c.node(owner).is_ready());
@@ -174,11 +154,7 @@ fn check_partitioned_owner(mutant: Option<Mutant>) {
 
 #[test]
 fn push_waits_for_late_presence_resync() {
-    check_late_presence_resync(None);
-}
-
-fn check_late_presence_resync(mutant: Option<Mutant>) {
-    let (mut c, [leader, owner, third]) = cluster_with_bob(mutant);
+    let (mut c, [leader, owner, third]) = cluster_with_bob();
     c.log_in(third, OTHER_CONN, "alice");
     c.advance(7 * SECOND);
     c.delayed.extend([(owner, leader), (owner, third)]);
@@ -193,11 +169,7 @@ fn check_late_presence_resync(mutant: Option<Mutant>) {
 
 #[test]
 fn late_delivery_from_former_leader_is_dropped() {
-    check_late_delivery(None);
-}
-
-fn check_late_delivery(mutant: Option<Mutant>) {
-    let (mut c, [leader, owner, third]) = cluster_with_bob(mutant);
+    let (mut c, [leader, owner, third]) = cluster_with_bob();
     c.log_in(third, OTHER_CONN, "alice");
     c.advance(7 * SECOND);
     c.delayed.insert((leader, owner));
@@ -210,17 +182,4 @@ fn check_late_delivery(mutant: Option<Mutant>) {
     c.advance(3 * SECOND);
     // Each pair is (seq, DUP flag).
     assert_eq!(c.node(owner).take_recvs(BOB), [(1, true), (2, false)]);
-}
-
-#[cfg(feature = "mutants")]
-#[test]
-fn tests_detect_mutants() {
-    use super::assert_detects_mutants;
-    assert_detects_mutants(check_leader_crash, &[Mutant::PresenceResyncSkipped]);
-    assert_detects_mutants(check_owner_link_loss, &[Mutant::PresenceWatermarksIgnored]);
-    assert_detects_mutants(check_lost_kick, &[Mutant::OlderLoginWins]);
-    assert_detects_mutants(check_unconfirmed_login, &[Mutant::UnconfirmedToken]);
-    assert_detects_mutants(check_partitioned_owner, &[Mutant::PartitionedNodeKeepsClients]);
-    assert_detects_mutants(check_late_presence_resync, &[Mutant::PushSkipsResyncWait]);
-    assert_detects_mutants(check_late_delivery, &[Mutant::OldAuthorityDelivers]);
 }

@@ -4,11 +4,12 @@
 //! The group's leader sends each message in a *push* to the leaders of the recipients' slots. These leaders forward it
 //! to the *owners*, the shards that hold the recipients' sockets.
 
-use super::{Cluster, TICK, set_mutant};
+use super::{Cluster, TICK};
 use crate::support::{SECOND, group_send};
-use wukong_core::api::{ApiRequest, ApiResponse, ListChange, SendRequest};
+use wukong_core::api::{ApiRequest, ApiResponse, ChangeList, ListChange, SendRequest};
+use wukong_core::channel::limits::{PENDING_PUSH_BYTES_MAX, UNSENT_PUSH_BYTES_MAX};
 use wukong_core::ids::{CallId, ChannelKey, SlotId, slot_of};
-use wukong_core::mutants::Mutant;
+use wukong_core::pusher::limits::OWNER_RESERVE_CHANNEL_BYTES;
 use wukong_core::store::lists::ListKind;
 use wukong_core::{Input, limits};
 use wukong_proto::{Flags, ReasonCode, Text};
@@ -30,11 +31,10 @@ struct GroupFixture {
 impl GroupFixture {
     /// Creates the group. If `members_per_page` is less than the group's size, each push reads the member list in
     /// several pages.
-    fn new(members_per_page: u32, mutant: Option<Mutant>) -> Self {
+    fn new(members_per_page: u32) -> Self {
         let mut cluster = Cluster::with_config(3, 2, |config| {
             (config.slots, config.shard_msg_credit) = (12, limits::CONNS_PER_UID);
             (config.page_sizes.members, config.page_sizes.push) = (members_per_page, 3);
-            set_mutant(config, mutant);
         });
         cluster.advance(5 * SECOND);
         let mut group = Self { cluster, group_leader: 0, sent: 0 };
@@ -45,8 +45,11 @@ impl GroupFixture {
         group.group_leader = group.slot_leader(slot_of("g", 12));
         let (c, group_leader) = (&mut group.cluster, group.group_leader);
         let change = ListChange::Add((1..=READERS).chain([WRITER]).map(|r| format!("u{r}").as_str().into()).collect());
-        let request =
-            ApiRequest::ChangeList { channel: ChannelKey { id: "g".into(), kind: 2 }, list: ListKind::Members, change };
+        let request = ApiRequest::ChangeList(ChangeList {
+            channel: ChannelKey { id: "g".into(), kind: 2 },
+            list: ListKind::Members,
+            change,
+        });
         let shard = c.node(group_leader).shard_for_key("g");
         c.node(group_leader).feed_and_run(shard, Input::Call { call: CallId(1), request });
         c.node(group_leader).connect(0, WRITER, &format!("u{WRITER}"), "d");
@@ -74,12 +77,7 @@ impl GroupFixture {
         let shards = self.cluster.nodes.iter().flatten().flat_map(|node| node.shards.iter().flatten());
         shards
             .map(|s| {
-                s.view()
-                    .counters()
-                    .iter()
-                    .find(|(counter_name, _)| *counter_name == name)
-                    .expect("the counter must exist")
-                    .1
+                s.view().counters().iter().find(|counter| counter.name == name).expect("the counter must exist").value
             })
             .sum()
     }
@@ -111,7 +109,7 @@ impl GroupFixture {
 
 #[test]
 fn push_is_sent_once_per_node_and_once_per_recipient() {
-    let mut group = GroupFixture::new(512, None);
+    let mut group = GroupFixture::new(512);
     group.send_messages(1);
     group.cluster.advance(SECOND);
     group.send_messages(19);
@@ -122,12 +120,8 @@ fn push_is_sent_once_per_node_and_once_per_recipient() {
 
 #[test]
 fn stalled_node_blocks_no_other_slot_and_its_slots_catch_up_from_log() {
-    check_stalled_node(None);
-}
-
-fn check_stalled_node(mutant: Option<Mutant>) {
     for members_per_page in [512, 5] {
-        let mut group = GroupFixture::new(members_per_page, mutant);
+        let mut group = GroupFixture::new(members_per_page);
         let stalled = (group.group_leader + 1) % 3;
         let other_readers = (1..=READERS).filter(|r| *r as usize % 3 != stalled);
         let (delayed_readers, unaffected_readers): (Vec<u64>, Vec<u64>) =
@@ -163,7 +157,7 @@ fn check_stalled_node(mutant: Option<Mutant>) {
 #[test]
 fn deliveries_unacked_by_owner_are_pushed_by_new_leaders() {
     for members_per_page in [512, 5] {
-        let mut group = GroupFixture::new(members_per_page, None);
+        let mut group = GroupFixture::new(members_per_page);
         let (group_leader, owner) = (group.group_leader, (group.group_leader + 1) % 3);
         group.send_messages(5);
         group.cluster.partitions.insert((group_leader.min(owner), group_leader.max(owner)));
@@ -178,12 +172,8 @@ fn deliveries_unacked_by_owner_are_pushed_by_new_leaders() {
 
 #[test]
 fn deliveries_unacked_by_owner_survive_recipient_slot_leader_crash() {
-    check_reader_slot_leader_crash(None);
-}
-
-fn check_reader_slot_leader_crash(mutant: Option<Mutant>) {
     for (owner, leader) in [(1, 2), (2, 1)] {
-        let mut group = GroupFixture::new(512, mutant);
+        let mut group = GroupFixture::new(512);
         let (owner, leader) = ((group.group_leader + owner) % 3, (group.group_leader + leader) % 3);
         group.send_messages(1);
         group.cluster.advance(SECOND);
@@ -205,8 +195,11 @@ fn large_payloads_cross_link_once_for_all_recipients() {
     let owner = (leader + 1) % 3;
     (1..=8).for_each(|r| c.log_in(owner, r, &format!("u{r}")));
     let change = ListChange::Add((1..=8).map(|r| format!("u{r}").as_str().into()).collect());
-    let request =
-        ApiRequest::ChangeList { channel: ChannelKey { id: "g".into(), kind: 2 }, list: ListKind::Members, change };
+    let request = ApiRequest::ChangeList(ChangeList {
+        channel: ChannelKey { id: "g".into(), kind: 2 },
+        list: ListKind::Members,
+        change,
+    });
     c.node(leader).feed_and_run(0, Input::Call { call: CallId(1), request });
     c.advance(SECOND);
     let before = c.bytes_sent;
@@ -251,7 +244,7 @@ fn flood_to_remote_owner_closes_only_flooded_recipients() {
     // queue for the owner.
     (0..limits::CONNS_PER_UID).for_each(|_| send_to(0, "flooded", 1, transient));
     (0..limits::OWNER_QUEUE_BYTES >> 20).for_each(|n| send_to(n / 4, "flooded", max_payload.len(), transient));
-    (0..2).for_each(|_| send_to(0, "flooded", limits::OWNER_RESERVE_CHANNEL_BYTES, stored));
+    (0..2).for_each(|_| send_to(0, "flooded", OWNER_RESERVE_CHANNEL_BYTES, stored));
     (0..3).for_each(|_| send_to(0, "other", 100, stored));
     cluster.advance(SECOND / 4);
     let before = cluster.bytes_sent;
@@ -277,8 +270,7 @@ fn transient_commands_are_rate_limited_when_push_backlog_is_full() {
             (vec![b'x'; bytes].into(), Flags::default().with(Flags::NO_PERSIST).with(Flags::SYNC_ONCE));
         let send = SendRequest { subscribers, payload, flags, ..SendRequest::default() };
         // Time does not advance here, so no push is accepted and the backlog grows.
-        let commands_max =
-            (limits::UNSENT_PUSH_BYTES_MAX + limits::PENDING_PUSH_BYTES_MAX) / (bytes + others * limits::UID_MAX);
+        let commands_max = (UNSENT_PUSH_BYTES_MAX + PENDING_PUSH_BYTES_MAX) / (bytes + others * limits::UID_MAX);
         let first_refused =
             (0..commands_max).position(|_| api_send(&mut cluster, leader, send.clone()) == ReasonCode::RATE_LIMIT);
         assert!(first_refused > Some(commands_max / 2), "{first_refused:?} of {commands_max}");
@@ -286,12 +278,4 @@ fn transient_commands_are_rate_limited_when_push_backlog_is_full() {
         assert_eq!(api_send(&mut cluster, leader, send), ReasonCode::SUCCESS);
         GroupFixture { cluster, group_leader: leader, sent: 0 }.assert_pushes_drain();
     }
-}
-
-#[cfg(feature = "mutants")]
-#[test]
-fn tests_detect_mutants() {
-    use super::assert_detects_mutants;
-    assert_detects_mutants(check_stalled_node, &[Mutant::BlockedSlotStallsAllPushes, Mutant::DeferredPushLost]);
-    assert_detects_mutants(check_reader_slot_leader_crash, &[Mutant::AcceptedBeforeOwner]);
 }

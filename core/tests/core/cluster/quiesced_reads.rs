@@ -14,7 +14,6 @@ use crate::support::SECOND;
 use std::ops::Range;
 use wukong_core::api::{ApiRequest, ApiResponse, MessageSync, SendRequest};
 use wukong_core::ids::SlotId;
-use wukong_core::mutants::Mutant;
 use wukong_proto::ReasonCode;
 
 const CONCURRENT_CALLS: usize = 1_000;
@@ -62,9 +61,14 @@ fn read_message_count(c: &mut Cluster, node_index: usize, channels: Range<usize>
 #[allow(clippy::disallowed_macros)]
 fn assert_quiesced_reads(c: &mut Cluster, node_index: usize, channels: usize, phase: &str) -> u64 {
     let metrics = |c: &Cluster| {
-        let woken = sum_counter(c, |n| n.channels_activated + n.channels_quiesced);
+        let woken = sum_counter(c, |n| n.channel.channels_activated + n.channel.channels_quiesced);
         // Electing a channel leader adds an entry to the slot's log, so `slot_entries` counts the elections.
-        [sum_counter(c, |n| n.slot_entries), sum_counter(c, |n| n.persists), woken, sum_counter(c, |n| n.head_requests)]
+        [
+            sum_counter(c, |n| n.slot.slot_entries),
+            sum_counter(c, |n| n.store.persists),
+            woken,
+            sum_counter(c, |n| n.channel.head_requests),
+        ]
     };
     let before = metrics(c);
     assert_eq!(read_message_count(c, node_index, 0..channels + 10), channels);
@@ -86,7 +90,7 @@ fn assert_quiesced_reads(c: &mut Cluster, node_index: usize, channels: usize, ph
 fn reading_quiesced_channels_causes_no_elections_writes_or_wakeups() {
     let channels =
         std::env::var("QUIESCED_CHANNELS").map_or(200, |n| n.parse().expect("QUIESCED_CHANNELS must be a number"));
-    let mut c = three_node_cluster(SLOTS, 1, None);
+    let mut c = three_node_cluster(SLOTS, 1);
     let victim = slot_leader(&c, SlotId(0)).expect("the slot must have a leader");
     let reading_node = (victim + 1) % 3;
     send_to_channels(&mut c, reading_node, 0..channels);
@@ -134,8 +138,8 @@ fn restart_led_by(c: &mut Cluster, winner: usize, other: usize) {
 }
 
 /// Starts a cluster with one quiesced channel that has one message on every node. Returns (cluster, leader).
-fn cluster_with_quiesced_channel(mutant: Option<Mutant>) -> (Cluster, usize) {
-    let mut c = three_node_cluster(1, 1, mutant);
+fn cluster_with_quiesced_channel() -> (Cluster, usize) {
+    let mut c = three_node_cluster(1, 1);
     let first_leader = c.wait_for_leader();
     send_to_channels(&mut c, first_leader, 0..1);
     c.advance(12 * SECOND);
@@ -144,8 +148,8 @@ fn cluster_with_quiesced_channel(mutant: Option<Mutant>) -> (Cluster, usize) {
 
 /// Writes a second message while one node is down, then makes that node the slot leader. Returns the number of messages
 /// that a read on that node finds.
-fn read_at_lagging_new_leader(mutant: Option<Mutant>) -> usize {
-    let (mut c, first_leader) = cluster_with_quiesced_channel(mutant);
+fn read_at_lagging_new_leader() -> usize {
+    let (mut c, first_leader) = cluster_with_quiesced_channel();
     let offline = (first_leader + 1) % 3;
     c.crash(offline);
     send_to_channels(&mut c, first_leader, 0..1);
@@ -157,8 +161,8 @@ fn read_at_lagging_new_leader(mutant: Option<Mutant>) -> usize {
 
 /// Writes a second message that the leader loses in a crash, although both followers have stored it. Returns the number
 /// of messages that a read on the restarted leader finds.
-fn read_after_leader_lost_write(mutant: Option<Mutant>) -> usize {
-    let (mut c, first_leader) = cluster_with_quiesced_channel(mutant);
+fn read_after_leader_lost_write() -> usize {
+    let (mut c, first_leader) = cluster_with_quiesced_channel();
     c.node(first_leader).hold_writes = true;
     send_to_channels(&mut c, first_leader, 0..1);
     restart_led_by(&mut c, first_leader, (first_leader + 1) % 3);
@@ -168,25 +172,18 @@ fn read_after_leader_lost_write(mutant: Option<Mutant>) -> usize {
 
 #[test]
 fn quiesced_read_does_not_trust_minority_rows() {
-    assert_eq!(read_at_lagging_new_leader(None), 2);
+    assert_eq!(read_at_lagging_new_leader(), 2);
 }
 
 #[test]
 fn restarted_leader_does_not_trust_its_local_rows() {
-    assert_eq!(read_after_leader_lost_write(None), 2);
+    assert_eq!(read_after_leader_lost_write(), 2);
 }
 
 #[test]
 fn leader_without_quorum_rejects_reads_even_of_missing_channels() {
-    let (mut c, first_leader) = cluster_with_quiesced_channel(None);
+    let (mut c, first_leader) = cluster_with_quiesced_channel();
     c.freeze(first_leader);
     let responses = call_per_channel(&mut c, first_leader, 0..2, sync_request);
     assert!(responses.iter().all(|response| matches!(response, ApiResponse::Refused(_))), "{responses:?}");
-}
-
-#[cfg(feature = "mutants")]
-#[test]
-fn quiesced_read_mutants_miss_acked_message() {
-    assert_eq!(read_at_lagging_new_leader(Some(Mutant::QuiescedReadWithoutQuorum)), 1);
-    assert_eq!(read_after_leader_lost_write(Some(Mutant::StaleLocalReadAfterRestart)), 1);
 }

@@ -9,7 +9,7 @@ use super::leases::{call_all, slot_leader};
 use super::{Cluster, Family, TICK, keys};
 use crate::support::SECOND;
 use wukong_core::Input;
-use wukong_core::api::{ApiRequest, ListChange};
+use wukong_core::api::{ApiRequest, ChangeList, ListChange, TransferSlot};
 use wukong_core::ids::{CallId, ChannelKey, NodeId, SlotId};
 use wukong_core::store::lists::ListKind;
 use wukong_core::store::{Load, Query};
@@ -46,7 +46,7 @@ fn run_one_second(c: &mut Cluster, should_hold: &impl Fn(&Load) -> bool) {
 /// Transfers the slot from the node with index `from` to the node with index `to`. Loads that match `should_hold` stay
 /// held.
 fn transfer(c: &mut Cluster, from: usize, to: usize, should_hold: &impl Fn(&Load) -> bool) {
-    let request = ApiRequest::TransferSlot { slot: SLOT, to: NodeId(to as u16 + 1) };
+    let request = ApiRequest::TransferSlot(TransferSlot { slot: SLOT, to: NodeId(to as u16 + 1) });
     c.node(from).feed(0, Input::Call { call: CallId(1), request });
     run_one_second(c, should_hold);
     assert_eq!(slot_leader(c, SLOT), Some(to));
@@ -137,7 +137,8 @@ fn page_requested_in_earlier_epoch_does_not_make_sweep_skip_lists() {
     let mut c = Cluster::with_config(3, 1, |config| config.page_sizes.sweep = 1);
     c.advance(2 * SECOND);
     let channel = |n| ChannelKey { id: format!("team{n}").into(), kind: 2 };
-    let change = |n, change| ApiRequest::ChangeList { channel: channel(n), list: ListKind::Allowed, change };
+    let change =
+        |n, change| ApiRequest::ChangeList(ChangeList { channel: channel(n), list: ListKind::Allowed, change });
     call_all(&mut c, 0, (0..5).map(|n| change(n, ListChange::Add(vec!["u".into()]))).collect());
     // Replace the five allow lists, which makes the old lists *obsolete*. A background *sweep* deletes obsolete lists.
     // To delay it, hold all reads of the table of obsolete lists and all reads of the lists' rows.

@@ -4,14 +4,13 @@
 //! In these tests, `owner` is the index of the node that holds Alice's connection.
 
 use super::leases::{sum_counter, three_node_cluster};
-use super::{Cluster, Family, Record, TICK, set_mutant};
+use super::{Cluster, Family, Record, TICK};
 use crate::support::{SECOND, send_frame};
 use wukong_core::Input;
-use wukong_core::api::ApiRequest;
+use wukong_core::api::{ApiRequest, SendBatch};
 use wukong_core::config::UserLimits;
 use wukong_core::ids::CallId;
 use wukong_core::limits::CHANNEL_QUEUE_MAX;
-use wukong_core::mutants::Mutant;
 use wukong_proto::{Flags, Frame, ReasonCode};
 
 /// The ID of Alice's connection.
@@ -20,8 +19,8 @@ const OK: ReasonCode = ReasonCode::SUCCESS;
 
 /// Starts a cluster in which Alice has sent "first" to Bob from a follower. The leader's wall clock is one minute
 /// ahead. Returns (cluster, leader, Alice's node).
-fn cluster_with_chat(mutant: Option<Mutant>) -> (Cluster, usize, usize) {
-    let mut c = Cluster::with_config(3, 1, |config| set_mutant(config, mutant));
+fn cluster_with_chat() -> (Cluster, usize, usize) {
+    let mut c = Cluster::new(3, 1);
     let leader = c.wait_for_leader();
     let owner = (leader + 1) % 3;
     c.node(leader).now.wall.0 += 60_000;
@@ -54,16 +53,12 @@ fn stored_payloads(c: &Cluster, n: usize) -> Vec<String> {
 /// Returns node `n`'s counts of SEND attempts as (forwarded, retried).
 fn send_attempts(c: &mut Cluster, n: usize) -> (u64, u64) {
     let view = c.node(n).shards[0].as_ref().unwrap().view();
-    (view.counters().sends_forwarded, view.counters().sends_retried)
+    (view.counters().router.sends_forwarded, view.counters().router.sends_retried)
 }
 
 #[test]
 fn send_is_forwarded_once_unless_pipelined_after_refused_send() {
-    check_sends_after_refusal(None);
-}
-
-fn check_sends_after_refusal(mutant: Option<Mutant>) {
-    let (mut c, _, owner) = cluster_with_chat(mutant);
+    let (mut c, _, owner) = cluster_with_chat();
     send_messages(&mut c, owner, &[("a", "a"), ("", "b")]);
     assert_eq!((take_acks(&mut c, owner), send_attempts(&mut c, owner)), (vec![(OK, 2), (OK, 3)], (3, 0)));
     // The first SEND is rejected, because it reuses the `client_msg_no` "a" with a different payload.
@@ -75,7 +70,7 @@ fn check_sends_after_refusal(mutant: Option<Mutant>) {
 
 #[test]
 fn unacked_sends_are_stored_once_and_in_order_after_leader_crash() {
-    let (mut c, leader, owner) = cluster_with_chat(None);
+    let (mut c, leader, owner) = cluster_with_chat();
     // The first message reaches the followers' logs. The next two queue behind it on the leader, and the last one is
     // sent while there is no leader.
     (0..3).for_each(|n| c.node(n).hold_writes = true);
@@ -99,7 +94,7 @@ fn send_of_closed_connection_does_not_overtake_timed_out_send() {
     // The other nodes restart either before "a" times out, or between the timeouts of "a" and "b". A SEND times out
     // after 10 s.
     for (outage, expected) in [(2 * SECOND, &["first", "a", "b"][..]), (6 * SECOND + SECOND / 5, &["first"])] {
-        let (mut c, _, owner) = cluster_with_chat(None);
+        let (mut c, _, owner) = cluster_with_chat();
         let others = [(owner + 1) % 3, (owner + 2) % 3];
         others.iter().for_each(|n| c.crash(*n));
         send_messages(&mut c, owner, &[("a", "a")]);
@@ -117,7 +112,7 @@ fn send_of_closed_connection_does_not_overtake_timed_out_send() {
 
 #[test]
 fn sends_to_stalled_leader_are_retried_at_new_leader() {
-    let (mut c, leader, owner) = cluster_with_chat(None);
+    let (mut c, leader, owner) = cluster_with_chat();
     c.freeze(leader);
     send_messages(&mut c, owner, &[("a", "a"), ("b", "b")]);
     c.advance(8 * SECOND);
@@ -126,7 +121,7 @@ fn sends_to_stalled_leader_are_retried_at_new_leader() {
 
 #[test]
 fn leader_low_on_disk_space_rejects_burst_without_retries() {
-    let (mut c, leader, owner) = cluster_with_chat(None);
+    let (mut c, leader, owner) = cluster_with_chat();
     c.feed_all_shards(leader, &wukong_core::Input::DiskSpace { low: true });
     send_messages(&mut c, owner, &[("", "text"); 40]);
     assert_eq!(take_acks(&mut c, owner), [(ReasonCode::SYSTEM_ERROR, 0); 40]);
@@ -135,16 +130,11 @@ fn leader_low_on_disk_space_rejects_burst_without_retries() {
 
 #[test]
 fn sends_after_rate_limited_send_are_rejected_without_retry() {
-    check_burst_at_full_channel(None);
-}
-
-fn check_burst_at_full_channel(mutant: Option<Mutant>) {
     // The smallest valid value of `shard_msg_credit`. Each forwarded SEND consumes one credit.
     const CREDIT: usize = wukong_core::limits::CONNS_PER_UID;
     let mut c = Cluster::with_config(3, 1, |config| {
         config.shard_msg_credit = CREDIT;
         config.user_limits.messages = 0;
-        set_mutant(config, mutant);
     });
     let leader = c.wait_for_leader();
     let owner = (leader + 1) % 3;
@@ -174,7 +164,8 @@ fn check_burst_at_full_channel(mutant: Option<Mutant>) {
     // An API call from Alice to Bob joins the same send window (the queue of one sender's messages to one channel). Its
     // message must not be rejected together with the SENDs.
     let (from_uid, subscribers) = ("alice".into(), vec!["bob".into()]);
-    let request = ApiRequest::SendBatch { from_uid, subscribers, flags: Flags::default(), payload: "call".into() };
+    let request =
+        ApiRequest::SendBatch(SendBatch { from_uid, subscribers, flags: Flags::default(), payload: "call".into() });
     c.node(owner).feed(0, Input::Call { call: CallId(1), request });
     c.advance(SECOND / 20);
     c.delayed.clear();
@@ -190,18 +181,10 @@ fn check_burst_at_full_channel(mutant: Option<Mutant>) {
     assert!(stored_payloads(&c, leader).iter().all(|text| text != "refused" && text != "behind"));
 }
 
-#[cfg(feature = "mutants")]
-#[test]
-fn tests_detect_mutants() {
-    use super::assert_detects_mutants;
-    assert_detects_mutants(check_burst_at_full_channel, &[Mutant::RetryLoopAfterRateLimit]);
-    assert_detects_mutants(check_sends_after_refusal, &[Mutant::SendAcceptedAfterGap]);
-}
-
 #[test]
 fn timestamps_recover_after_clock_was_far_ahead() {
     const YEAR_MS: u64 = 365 * 24 * 3_600_000;
-    let (mut c, leader, owner) = cluster_with_chat(None);
+    let (mut c, leader, owner) = cluster_with_chat();
     let shift_all_clocks = |c: &mut Cluster, ms: i64| {
         c.nodes.iter_mut().flatten().for_each(|node| node.now.wall.0 = node.now.wall.0.saturating_add_signed(ms));
         c.advance(2 * SECOND);
@@ -244,8 +227,8 @@ fn connection_over_rate_limit_pauses_before_remote_authority_responds() {
 ///
 /// Finally, "x" is sent once more. Returns the payloads that are stored under the seq and message id that this last
 /// send gets in its ack.
-fn payloads_acked_after_truncation(mutant: Option<Mutant>) -> Vec<String> {
-    let mut c = three_node_cluster(1, 1, mutant);
+fn payloads_acked_after_truncation() -> Vec<String> {
+    let mut c = three_node_cluster(1, 1);
     let isolate = |c: &mut Cluster| (1..3).for_each(|n| c.partition(0, n));
     let send_x = |c: &mut Cluster| {
         c.node(0).feed(0, Input::Call { call: CallId(1), request: super::calls::send_request("x", "x") })
@@ -263,7 +246,7 @@ fn payloads_acked_after_truncation(mutant: Option<Mutant>) -> Vec<String> {
     c.partitions.clear();
     (0..3).for_each(|n| c.start(n));
     send_x(&mut c);
-    while sum_counter(&c, |counters| counters.dedup_hits) == 0 {
+    while sum_counter(&c, |counters| counters.channel.dedup_hits) == 0 {
         if !(0..3).any(|n| c.forward_frames(n)) {
             // The call is rejected until the node is ready.
             if c.node(0).responses.pop().is_some() {
@@ -288,8 +271,5 @@ fn payloads_acked_after_truncation(mutant: Option<Mutant>) -> Vec<String> {
 
 #[test]
 fn resend_is_not_acked_with_truncated_entry() {
-    assert_eq!(payloads_acked_after_truncation(None), ["x"]);
-    if cfg!(feature = "mutants") {
-        assert_eq!(payloads_acked_after_truncation(Some(Mutant::UncommittedDedupKeyCached)), [""; 0]);
-    }
+    assert_eq!(payloads_acked_after_truncation(), ["x"]);
 }

@@ -39,9 +39,10 @@ fn restart_with_state(c: &mut Cluster, count: usize, state: ClusterState) {
     c.advance(SECOND * 4);
 }
 
-fn check_state_is_replicated(mutant: Option<Mutant>) {
+#[test]
+fn cluster_state_reaches_all_nodes_and_voter_count_is_odd() {
     for (nodes, voters) in [(2, 1), (3, 3), (4, 3), (5, 5), (7, 5)] {
-        let mut c = Cluster::with_config(nodes, 1, |config| set_mutant(config, mutant));
+        let mut c = Cluster::new(nodes, 1);
         c.advance(SECOND * 3);
         for n in 0..nodes {
             let report = cluster_report(&mut c, n);
@@ -60,8 +61,9 @@ fn check_state_is_replicated(mutant: Option<Mutant>) {
     }
 }
 
-fn check_mismatch_is_rejected(mutant: Option<Mutant>) {
-    let mut c = Cluster::with_config(3, 1, |config| set_mutant(config, mutant));
+#[test]
+fn mismatched_node_neither_serves_nor_overwrites_cluster_state() {
+    let mut c = Cluster::new(3, 1);
     c.advance(SECOND * 3);
     let identity = ClusterIdentity { cluster: 43, ..initial_state(3).identity };
     for (state, remedy) in [
@@ -85,26 +87,6 @@ fn check_mismatch_is_rejected(mutant: Option<Mutant>) {
 }
 
 #[test]
-fn cluster_state_reaches_all_nodes_and_voter_count_is_odd() {
-    check_state_is_replicated(None);
-}
-
-#[test]
-fn mismatched_node_neither_serves_nor_overwrites_cluster_state() {
-    check_mismatch_is_rejected(None);
-}
-
-#[cfg(feature = "mutants")]
-#[test]
-fn tests_detect_mutants() {
-    assert_detects_mutants(
-        check_state_is_replicated,
-        &[Mutant::ClusterSlotSkipsLearners, Mutant::NewLeaderOverwritesSettings],
-    );
-    assert_detects_mutants(check_mismatch_is_rejected, &[Mutant::ServesWithoutAdmission]);
-}
-
-#[test]
 fn settings_revised_by_majority_reach_other_nodes_by_snapshot() {
     let mut c = Cluster::with_config(3, 1, |config| (config.slot_log_suffix, config.slot_log_max) = (1, 1));
     c.advance(SECOND * 3);
@@ -120,7 +102,7 @@ fn settings_revised_by_majority_reach_other_nodes_by_snapshot() {
     c.advance(SECOND * 3);
     assert_eq!((c.node(2).is_ready(), cluster_report(&mut c, 2).stored), (true, Some(revised_state(6))));
     assert_eq!(
-        c.node(2).shards[0].as_ref().unwrap().view().counters().snapshots_restored,
+        c.node(2).shards[0].as_ref().unwrap().view().counters().slot.snapshots_restored,
         2,
         "expected one snapshot per slot"
     );

@@ -10,11 +10,10 @@ use super::{Cluster, TICK};
 use crate::events::{delta, event, lane_text};
 use crate::support::SECOND;
 use wukong_core::Input;
-use wukong_core::api::{ApiRequest, ApiResponse, EventRequest, EventSync, SendRequest};
+use wukong_core::api::{ApiRequest, ApiResponse, EventRequest, EventSync, LanePage, SendRequest, TransferSlot};
 use wukong_core::error::Refusal;
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{CallId, ChannelKey, NodeId, SlotId, slot_of};
-use wukong_core::mutants::Mutant;
 
 fn slot_leaders(c: &Cluster) -> Vec<usize> {
     (0..c.config.slots).filter_map(|slot| slot_leader(c, SlotId(slot))).collect()
@@ -25,7 +24,10 @@ fn has_stopped(c: &Cluster, n: usize) -> bool {
 }
 
 fn transfer_call(slot: u16, to: u16) -> Input {
-    Input::Call { call: CallId(2), request: ApiRequest::TransferSlot { slot: SlotId(slot), to: NodeId(to) } }
+    Input::Call {
+        call: CallId(2),
+        request: ApiRequest::TransferSlot(TransferSlot { slot: SlotId(slot), to: NodeId(to) }),
+    }
 }
 
 /// Requests a transfer of `slot` to the node with id `to`. Returns the rejection message, or "done" on success.
@@ -64,8 +66,8 @@ fn count_failures_under_load(c: &mut Cluster, disrupt: impl Fn(&mut Cluster)) ->
 }
 
 /// Shuts down node 0 under load. Returns the cluster and the number of failed requests.
-fn shut_down_under_load(slots: u16, mutant: Option<Mutant>) -> (Cluster, usize) {
-    let mut c = three_node_cluster(slots, 2, mutant);
+fn shut_down_under_load(slots: u16) -> (Cluster, usize) {
+    let mut c = three_node_cluster(slots, 2);
     c.log_in(1, 1, "alice");
     let failed = count_failures_under_load(&mut c, |c| c.feed_all_shards(0, &Input::Shutdown));
     (c, failed)
@@ -73,26 +75,20 @@ fn shut_down_under_load(slots: u16, mutant: Option<Mutant>) -> (Cluster, usize) 
 
 #[test]
 fn shutdown_and_rebalance_fail_no_requests() {
-    assert_eq!(shut_down_under_load(1, None).1, 0);
-    let (mut c, failed) = shut_down_under_load(6, None);
+    assert_eq!(shut_down_under_load(1).1, 0);
+    let (mut c, failed) = shut_down_under_load(6);
     assert_eq!((failed, slot_leaders(&c), c.nodes[0].is_none()), (0, vec![1, 1, 2, 2, 1, 2], true));
     c.start(0);
     // Slots return to a restarted node only after `BALANCE_DELAY` (5 s).
     c.advance(4_900 * MS);
     assert!(!slot_leaders(&c).contains(&0));
     assert_eq!((count_failures_under_load(&mut c, |_| {}), slot_leaders(&c)), (0, vec![0, 1, 2, 0, 1, 2]));
-    assert_eq!((c.log_rows(1).len(), sum_counter(&c, |counters| counters.slot_drains_timed_out)), (240, 0));
-}
-
-#[cfg(feature = "mutants")]
-#[test]
-fn shutdown_without_transfer_mutant_fails_requests() {
-    assert!(shut_down_under_load(1, Some(Mutant::ShutdownWithoutTransfer)).1 > 0);
+    assert_eq!((c.log_rows(1).len(), sum_counter(&c, |counters| counters.shard.slot_drains_timed_out)), (240, 0));
 }
 
 #[test]
 fn shutdown_transfers_slots_before_closing_clients_and_never_campaigns() {
-    let mut c = three_node_cluster(1, 1, None);
+    let mut c = three_node_cluster(1, 1);
     c.log_in(0, 1, "alice");
     c.feed_all_shards(0, &Input::Shutdown);
     wait_until(&mut c, |c| c.node(0).closed.get(&1).copied());
@@ -104,7 +100,7 @@ fn shutdown_transfers_slots_before_closing_clients_and_never_campaigns() {
 
 #[test]
 fn nodes_shutting_down_together_do_not_wait_for_each_other() {
-    let mut c = three_node_cluster(3, 1, None);
+    let mut c = three_node_cluster(3, 1);
     (0..3).for_each(|n| c.feed_all_shards(n, &Input::Shutdown));
     c.advance(50 * MS);
     assert!((0..3).all(|n| has_stopped(&c, n)));
@@ -112,7 +108,7 @@ fn nodes_shutting_down_together_do_not_wait_for_each_other() {
 
 #[test]
 fn manual_transfer_lasts_until_chosen_leader_crashes() {
-    let mut c = three_node_cluster(1, 1, None);
+    let mut c = three_node_cluster(1, 1);
     assert_eq!(transfer(&mut c, 1, 1), "there is no slot 1: choose one from 0 to 0");
     assert_eq!(transfer(&mut c, 0, 9), "node 9 has no replica of slot 0: choose one of [1, 2, 3]");
     assert_eq!(transfer(&mut c, 0, 3), "done");
@@ -125,7 +121,7 @@ fn manual_transfer_lasts_until_chosen_leader_crashes() {
 
 #[test]
 fn requests_queued_during_failed_transfer_are_served() {
-    let mut c = three_node_cluster(1, 1, None);
+    let mut c = three_node_cluster(1, 1);
     c.log_in(1, 1, "alice");
     c.freeze(2);
     c.node(0).feed_and_run(0, transfer_call(0, 3));
@@ -189,7 +185,7 @@ fn outage_ms_per_step(mut c: Cluster, to: usize, victim: usize, order: [usize; 3
 
 #[test]
 fn crash_at_any_transfer_step_recovers_without_timeout() {
-    let (c, mut slow) = (three_node_cluster(1, 1, None), Vec::new());
+    let (c, mut slow) = (three_node_cluster(1, 1), Vec::new());
     for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
         for (to, victim) in [1, 2].into_iter().flat_map(|to| [0, 1, 2].map(|victim| (to, victim))) {
             let durations_ms = outage_ms_per_step(c.clone(), to, victim, order);
@@ -220,7 +216,7 @@ fn five_node_cluster_stores_channel_on_three_and_serves_it_on_all() {
 
 /// Appends a delta in every tick while `disrupt` moves the only slot. Asserts that every delta is accepted and stored.
 fn assert_stream_survives(disrupt: impl Fn(&mut Cluster)) {
-    let mut c = three_node_cluster(1, 1, None);
+    let mut c = three_node_cluster(1, 1);
     let call = |c: &mut Cluster, request| {
         c.node(1).feed_and_run(0, Input::Call { call: CallId(1), request });
         wait_until(c, |c| c.node(1).responses.pop())
@@ -248,7 +244,9 @@ fn assert_stream_survives(disrupt: impl Fn(&mut Cluster)) {
     let responses: Vec<_> = c.node(1).responses.drain(..).collect();
     assert_eq!(responses.iter().filter(|r| matches!(r, ApiResponse::Event(_))).count(), 60, "{responses:?}");
     call(&mut c, append(event("stream.close", "end", "")));
-    let ApiResponse::Events(lanes, _) = call(&mut c, ApiRequest::EventSync(Box::new(query))) else { unreachable!() };
+    let ApiResponse::Events(LanePage { lanes, .. }) = call(&mut c, ApiRequest::EventSync(Box::new(query))) else {
+        unreachable!()
+    };
     assert_eq!((lane_text(&lanes[0]), lanes[0].incomplete), (Some("x".repeat(60).into()), false));
 }
 

@@ -7,13 +7,20 @@ use bytes::{Bytes, BytesMut};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use wukong_core::api::hooks::HookCall;
-use wukong_core::api::{ApiRequest, ApiResponse, MessageSync};
+use wukong_core::api::{ApiRequest, ApiResponse, MessageSync, RequestSpec, ResponseData};
 use wukong_core::error::StoreFault;
-use wukong_core::ids::{CallId, ConnId, HookId, Incarnation, NodeId, OpId, ShardId, StoreId, shard_of, slot_of};
+use wukong_core::ids::{
+    Address, CallId, ChannelKey, ConnId, HookId, Incarnation, NodeId, OpId, ShardAddr, ShardId, StoreId, shard_of,
+    slot_of,
+};
 use wukong_core::observation::Observation;
 use wukong_core::rng::Seed;
-use wukong_core::shard_msg::ShardMsg;
-use wukong_core::store::{Family, Load, Query, Snapshot, WriteBatch, execute_load};
+use wukong_core::shard_msg::{ShardMsg, ShardRequest};
+use wukong_core::store::rows::{Assignment, RowFormat};
+use wukong_core::store::{Family, Load, Query, Snapshot, WriteBatch, execute_load, keys};
+use wukong_core::tables::Command;
+use wukong_core::tables::assignment::AssignCommand;
+use wukong_core::tables::channel::ChannelCommand;
 use wukong_core::time::{Instant, Now, WallTime};
 use wukong_core::{
     BootInfo, CloseCause, CloseReason, Completion, Effect, Input, Output, Shard, ShardConfig, Transport,
@@ -114,6 +121,8 @@ pub struct Node {
     pub persists: usize,
     /// Number of storage failures that the shards have reported.
     pub store_failures: usize,
+    /// The queues that the shards have reported as nearly full, as (pool, queue, length).
+    pub queue_warnings: Vec<(&'static str, &'static str, usize)>,
 }
 
 pub fn config(shards: u8) -> ShardConfig {
@@ -155,6 +164,7 @@ impl Node {
             hook_calls: VecDeque::new(),
             persists: 0,
             store_failures: 0,
+            queue_warnings: Vec::new(),
         }
     }
 
@@ -285,6 +295,9 @@ impl Node {
             Output::Hook { id, call } => self.hook_calls.push_back((s, id, *call)),
             Output::PeerReset { to, .. } => self.link_resets.push(to),
             Output::Observation(Observation::StoreFailed { .. }) => self.store_failures += 1,
+            Output::Observation(Observation::QueueNearlyFull { pool, queue, length, .. }) => {
+                self.queue_warnings.push((pool, queue, length));
+            }
             Output::Observation(_) => {}
         }
     }
@@ -494,9 +507,30 @@ impl Node {
     }
 
     /// Makes an API call on the shard that is responsible for it. Panics if the call does not complete immediately.
-    pub fn call(&mut self, request: ApiRequest) -> ApiResponse {
+    pub fn call(&mut self, request: impl Into<ApiRequest>) -> ApiResponse {
+        let request = request.into();
         let shard = request.target_shard(self.config.slots, self.config.shards);
         self.call_on_shard(usize::from(shard.0), request).expect("the call must complete immediately")
+    }
+
+    /// Makes a call that must succeed, and returns its typed response.
+    pub fn request<R: RequestSpec>(&mut self, request: R) -> R::Response {
+        let response = self.call(request);
+        R::Response::from_response(response.clone()).unwrap_or_else(|| panic!("unexpected response: {response:?}"))
+    }
+
+    /// Proposes the slot command that deletes a channel. No request creates this command, but a stored slot log may
+    /// contain it. Does nothing if the channel has no assignment.
+    pub fn propose_channel_deletion(&mut self, channel: &ChannelKey) {
+        let (slot, shard) = (slot_of(&channel.id, self.config.slots), self.shard_for_key(&channel.id));
+        let Some(row) = self.disk.0.get(&(Family::Meta, keys::assignment(slot, channel).to_vec())) else { return };
+        let generation = Assignment::decode(&row.clone().into()).unwrap().generation;
+        let command = AssignCommand::Delete { generation, last_seq: 0 };
+        let command = Box::new(Command::Channel(ChannelCommand::Assign { channel: channel.clone(), command }));
+        let from = ShardId(shard as u8);
+        let reply_to = Address { shard: ShardAddr::new(self.config.node, Incarnation(self.incarnation), from), id: 0 };
+        let msg = ShardMsg::Request(ShardRequest::Propose { reply_to, slot, command });
+        self.feed_and_run(shard, Input::ShardMsg { from, msg });
     }
 
     /// Returns the messages between `uid` and `peer` as (seq, payload).
@@ -508,7 +542,7 @@ impl Node {
             limit: 10_000,
             ..MessageSync::default()
         };
-        match self.call(ApiRequest::MessageSync(query)) {
+        match self.call(query) {
             ApiResponse::Messages(page) => {
                 page.messages.iter().map(|m| (m.seq, String::from_utf8(m.payload.to_vec()).unwrap())).collect()
             }
@@ -524,7 +558,7 @@ impl Node {
     /// Returns the counter `name`, summed over all running shards. Panics if there is no such counter.
     pub fn counter(&self, name: &str) -> u64 {
         let counters = self.shards.iter().flatten().flat_map(|s| s.view().counters().iter());
-        let values = counters.filter(|(counter_name, _)| *counter_name == name).map(|(_, value)| value);
+        let values = counters.filter(|counter| counter.name == name).map(|counter| counter.value);
         values.reduce(|a, b| a + b).unwrap_or_else(|| panic!("unknown counter {name}"))
     }
 

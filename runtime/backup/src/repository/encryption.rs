@@ -5,7 +5,7 @@
 //! repository confirm a guess of the content. The key is derived from the recipients and the cluster id, and the
 //! repository stores neither of them.
 
-use crate::{Result, limits};
+use crate::{Error, Result, limits};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -30,7 +30,9 @@ fn parse_recipient(text: &str) -> Result<Recipient> {
     classic.ok().or_else(|| Some(Box::new(text.parse::<age::pq::Recipient>().ok()?) as Recipient)).ok_or_else(|| {
         // Do not print a secret key.
         let value = if text.contains("age-secret-key") { "a secret key".to_owned() } else { format!("`{text:.80}`") };
-        format!("--recipient must be an age public key (age1...), but is {value}. `age-keygen -y FILE` prints the key")
+        Error::Usage(format!(
+            "--recipient must be an age public key (age1...), but is {value}. `age-keygen -y FILE` prints the key"
+        ))
     })
 }
 
@@ -42,7 +44,11 @@ impl Recipients {
     pub fn parse(texts: &[String]) -> Result<Option<Self>> {
         let texts = BTreeSet::from_iter(texts.iter().map(|text| text.trim().to_lowercase()));
         if texts.len() > limits::RECIPIENTS_MAX {
-            return Err(format!("{} recipients are too many. The maximum is {}", texts.len(), limits::RECIPIENTS_MAX));
+            return Err(Error::Usage(format!(
+                "{} recipients are too many. The maximum is {}",
+                texts.len(),
+                limits::RECIPIENTS_MAX
+            )));
         }
         let keys = texts.iter().map(|text| parse_recipient(text)).collect::<Result<Vec<_>>>()?;
         let recipients = Some(Self { keys, texts }).filter(|recipients| !recipients.keys.is_empty());
@@ -52,12 +58,16 @@ impl Recipients {
 
     fn encrypt(&self, content: &[u8]) -> Result<Vec<u8>> {
         let encryptor = age::Encryptor::with_recipients(self.keys.iter().map(|key| &**key as &dyn age::Recipient))
-            .map_err(|_| "age cannot combine post-quantum recipients (age1pq...) with others. Use only one kind")?;
+            .map_err(|_| {
+                Error::Usage(
+                    "age cannot combine post-quantum recipients (age1pq...) with others. Use only one kind".to_owned(),
+                )
+            })?;
         let encrypted = encryptor.wrap_output(Vec::new()).and_then(|mut writer| {
             writer.write_all(content)?;
             writer.finish()
         });
-        encrypted.map_err(|e| format!("encryption failed: {e}"))
+        encrypted.map_err(|e| Error::System("encrypt", e))
     }
 }
 
@@ -72,7 +82,7 @@ impl Encryption {
     pub fn new(recipients: Recipients, cluster_id: &str) -> Result<Self> {
         let key =
             format!("wukongim backup {cluster_id} {}", Vec::from_iter(recipients.texts.iter().cloned()).join(" "));
-        let mac = Hmac::new_from_slice(key.as_bytes()).map_err(|e| e.to_string())?;
+        let mac = Hmac::new_from_slice(key.as_bytes()).expect("HMAC accepts keys of any length");
         Ok(Self { recipients, mac })
     }
 
@@ -111,7 +121,9 @@ impl Identities {
     pub fn read(path: &Path) -> Result<Self> {
         let path = path.display().to_string();
         let error = |reason: String| {
-            format!("cannot use the identity file {path}: {reason}. Pass an unencrypted file that `age-keygen` wrote")
+            Error::Usage(format!(
+                "cannot use the identity file {path}: {reason}. Pass an unencrypted file that `age-keygen` wrote"
+            ))
         };
         let file = age::IdentityFile::from_file(path.clone()).map_err(|e| error(e.to_string()))?;
         let keys = file.into_identities().ok().filter(|keys| !keys.is_empty());

@@ -1,13 +1,14 @@
 //! The repository backend for a directory in the local file system.
 
 use crate::repository::FileStore;
-use crate::{Result, limits, random_name};
+use crate::{Error, Result, limits};
 use bytes::Bytes;
 use rustix::fs::{Advice, fadvise};
 use rustix::io::Errno;
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use wukong_storage::file::sync_dir;
 
@@ -17,10 +18,15 @@ pub struct LocalDir(pub PathBuf);
 impl LocalDir {
     /// Resolves `path` against the root directory and runs `work` on the absolute path. Adds the operation and the path
     /// to any error.
-    fn with_path<T>(&self, operation: &str, path: &str, work: impl FnOnce(&Path) -> io::Result<T>) -> Result<T> {
+    fn with_path<T>(
+        &self,
+        operation: &'static str,
+        path: &str,
+        work: impl FnOnce(&Path) -> io::Result<T>,
+    ) -> Result<T> {
         let path = self.0.join(path);
         let result = std::path::absolute(&path).and_then(|path| work(&path));
-        result.map_err(|e| format!("cannot {operation} {}: {e}", path.display()))
+        result.map_err(|e| Error::File(operation, path, e))
     }
 }
 
@@ -50,21 +56,19 @@ impl FileStore for LocalDir {
     }
 
     fn put(&self, path: &str, content: Bytes) -> Result<()> {
-        // The temporary name is random because two workers may write the same object concurrently.
-        let extension = format!("{}.tmp", random_name()?);
         self.with_path("write", path, |path| {
             let missing_dirs = Vec::from_iter(parent(path).ancestors().take_while(|dir| !dir.exists()));
             fs::create_dir_all(parent(path))?;
-            let tmp_path = path.with_extension(extension);
-            let mut file = File::create(&tmp_path)?;
-            // After a failure, remove the partial file, because the disk may be full.
-            file.write_all(&content)
-                .and_then(|()| file.sync_all())
-                .inspect_err(|_| drop(fs::remove_file(&tmp_path)))?;
+            // Prune recognizes the temporary file of a killed process by its prefix, which is the name of the object.
+            let (mut builder, prefix) = (tempfile::Builder::new(), path.with_extension("tmp"));
+            builder.prefix(prefix.file_name().unwrap_or_default()).permissions(Permissions::from_mode(0o666));
+            let mut file = builder.tempfile_in(parent(path))?;
+            file.as_file_mut().write_all(&content)?;
+            file.as_file().sync_all()?;
             // Drop the file from the page cache, because a server on the same host needs that memory. This is only a
             // hint, so a failure is ignored.
             let _ = fadvise(&file, 0, None, Advice::DontNeed);
-            fs::rename(tmp_path, path)?;
+            file.persist(path)?;
             // Make the new directories and the rename durable.
             missing_dirs.into_iter().chain([path]).try_for_each(|created| sync_dir(parent(created)))
         })

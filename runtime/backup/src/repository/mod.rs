@@ -19,7 +19,7 @@ pub use encryption::{Identities, Recipients};
 pub use objects::FileCheck;
 pub use writer::BackupWriter;
 
-use crate::{Result, limits};
+use crate::{Error, Result, limits};
 use bytes::Bytes;
 use local_dir::LocalDir;
 use objects::ObjectCache;
@@ -188,11 +188,11 @@ impl Repository {
             None if !location.is_empty() => Box::new(LocalDir(location.into())),
             Some(("s3", rest)) => Box::new(S3::from_environment(rest, retry_timeout)?),
             _ => {
-                return Err(
+                return Err(Error::Usage(
                     "the repository must be a directory or s3://BUCKET/PREFIX. To use another S3 endpoint, set \
                      AWS_ENDPOINT_URL"
-                        .into(),
-                );
+                        .to_owned(),
+                ));
             }
         };
         Ok(Self {
@@ -231,7 +231,9 @@ impl Repository {
         };
         self.backup_names()?.into_iter().rfind(is_match).ok_or_else(|| {
             let (location, description) = (&self.location, selector.unwrap_or("that is complete"));
-            format!("{location} has no backup {description}. Run `wukongim backup list` to see the available backups")
+            Error::Usage(format!(
+                "{location} has no backup {description}. Run `wukongim backup list` to see the available backups"
+            ))
         })
     }
 
@@ -240,7 +242,8 @@ impl Repository {
     /// # Errors
     /// Fails if the manifest and its copy are missing or corrupt, or if the manifest has an unsupported format.
     pub fn read_manifest(&self, name: &str) -> Result<Manifest> {
-        self.try_read_manifest(name)?.ok_or_else(|| format!("{}/{BACKUPS_DIR}/{name} is corrupt", self.location))
+        self.try_read_manifest(name)?
+            .ok_or_else(|| Error::Corrupt(format!("{}/{BACKUPS_DIR}/{name} is corrupt", self.location)))
     }
 
     /// Like [`Self::read_manifest`], but returns `None` if the manifest and its copy are missing or corrupt.
@@ -254,7 +257,9 @@ impl Repository {
             [FORMAT, ENCRYPTED_FORMAT].contains(&manifest.format) && manifest.slots.len() == usize::from(SLOTS)
         };
         serde_json::from_str(&text).ok().filter(is_supported).map(Some).ok_or_else(|| {
-            format!("backup {name} has an unsupported format. Use the version that created it, or a later one")
+            Error::Version(format!(
+                "backup {name} has an unsupported format. Use the version that created it, or a later one"
+            ))
         })
     }
 
@@ -300,16 +305,18 @@ impl Repository {
         let name = &manifest.name;
         match (&manifest.key_check, &self.identities) {
             (None, None) => Ok(()),
-            (None, Some(_)) => Err(format!("backup {name} is not encrypted. Run the command without --identity")),
-            (Some(_), None) => {
-                Err(format!("backup {name} is encrypted. Pass the file that holds its secret key with --identity"))
+            (None, Some(_)) => {
+                Err(Error::Usage(format!("backup {name} is not encrypted. Run the command without --identity")))
             }
+            (Some(_), None) => Err(Error::Usage(format!(
+                "backup {name} is encrypted. Pass the file that holds its secret key with --identity"
+            ))),
             (Some(key_check), Some(identities)) if identities.can_decrypt(key_check) => Ok(()),
-            (Some(_), Some(identities)) => Err(format!(
+            (Some(_), Some(identities)) => Err(Error::Usage(format!(
                 "no key in {} can decrypt backup {name}. Use the identity file of a recipient that was passed to \
                  `wukongim backup`",
                 identities.path
-            )),
+            ))),
         }
     }
 }

@@ -7,7 +7,7 @@
 //!   name, followed by the size and the checksum of the file. The file of such an object is found in a listing.
 
 use super::{COPIES_DIR, Catalog, Manifest, OBJECTS_DIR, Object, RECHECK_PREFIX, Repository, STATE_DIR, content_hash};
-use crate::{Result, limits};
+use crate::{Error, Result, limits};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
@@ -156,7 +156,10 @@ impl Repository {
         let Some(mut compressed) = stored else { return Ok(None) };
         if object.is_encrypted() {
             compressed = self.identities.as_ref().and_then(|keys| keys.decrypt(&compressed)).ok_or_else(|| {
-                format!("{}/{OBJECTS_DIR}/{} cannot be decrypted. Check --identity", self.location, object.name)
+                Error::Usage(format!(
+                    "{}/{OBJECTS_DIR}/{} cannot be decrypted. Check --identity",
+                    self.location, object.name
+                ))
             })?;
         }
         let mut out = vec![0; object.unpacked.min(limits::FILE_BYTES_MAX)];
@@ -179,9 +182,10 @@ impl Repository {
         self.try_get_value(object)?.ok_or_else(|| self.describe_loss(object))
     }
 
-    fn describe_loss(&self, object: &Object) -> String {
+    fn describe_loss(&self, object: &Object) -> Error {
         let fault = self.cache.result(OBJECTS_DIR, object).flatten();
-        fault.unwrap_or_else(|| format!("{}/{OBJECTS_DIR}/{} has an unsupported encoding", self.location, object.name))
+        let unsupported = || format!("{}/{OBJECTS_DIR}/{} has an unsupported encoding", self.location, object.name);
+        Error::Corrupt(fault.unwrap_or_else(unsupported))
     }
 
     /// Creates an object that only this command can read. The repository is not modified.

@@ -4,7 +4,7 @@ use super::objects::object_name;
 use super::writer::WriteLock;
 use super::{BACKUPS_DIR, COPIES_DIR, OBJECTS_DIR, RECHECK_PREFIX, STATE_DIR};
 use super::{Catalog, Manifest, Repository, backup_number};
-use crate::Result;
+use crate::{Error, Result};
 use std::collections::HashSet;
 use std::num::NonZeroUsize;
 
@@ -32,7 +32,7 @@ impl Repository {
         }
         let names = self.backup_names()?;
         let (old, retained) = names.split_at(names.len().saturating_sub(keep.get()));
-        let refusal = |reason: String| format!("nothing was pruned, because {reason}");
+        let refusal = |reason: Error| Error::NotPruned(reason.into());
         let referenced = self.referenced_objects(retained).map_err(refusal)?;
         if let Some(newest) = retained.last().filter(|_| !old.is_empty()) {
             check(&self.read_manifest(newest)?, old).map_err(refusal)?;
@@ -63,10 +63,10 @@ impl Repository {
             }
             for object in catalogs.iter().flat_map(Catalog::objects).chain(manifest.objects()) {
                 if self.files_of(OBJECTS_DIR, object)?.is_empty() && self.files_of(COPIES_DIR, object)?.is_empty() {
-                    return Err(format!(
+                    return Err(Error::Corrupt(format!(
                         "backup {name} is missing {OBJECTS_DIR}/{}. Run `wukongim verify --backup {name}`",
                         object.name
-                    ));
+                    )));
                 }
                 referenced.insert(object.name.clone());
             }

@@ -1,12 +1,12 @@
 //! Decides whether a failed S3 request is retried, and explains the failure to the operator.
 
-use crate::now_ms;
 use crate::retry::Failure;
-use bytes::Bytes;
-use hyper::{Response, StatusCode};
+use reqwest::StatusCode;
+use reqwest::header::HeaderMap;
 use rusty_s3::Bucket;
 use std::error::Error;
 use wukong_client::tls;
+use wukong_util::clock::wall_ms;
 use wukong_util::time_format::rfc3339;
 
 /// Maximum number of characters of a text from the store that an error message quotes.
@@ -37,15 +37,15 @@ pub struct ErrorResponse {
 }
 
 impl ErrorResponse {
-    pub fn parse(response: &Response<Bytes>) -> Self {
-        let body = String::from_utf8_lossy(response.body());
+    pub fn parse(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Self {
+        let body = String::from_utf8_lossy(body);
         let quote = |text: Option<&str>| -> String {
             text.unwrap_or_default().chars().filter(|c| !c.is_control()).take(QUOTE_CHARS_MAX).collect()
         };
         let element = |tag: &str| body.split_once(tag).and_then(|(_, rest)| rest.split('<').next());
-        let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok());
+        let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         Self {
-            status: response.status(),
+            status,
             code: quote(element("<Code>")),
             message: quote(element("<Message>")).replace("&#39;", "'").replace("&#34;", "\""),
             region: quote(element("<Region>").or(header("x-amz-bucket-region"))),
@@ -80,7 +80,7 @@ impl ErrorResponse {
             "BadDigest" => "The upload was corrupted in transit, so the store rejected it".to_owned(),
             code if code == "RequestTimeTooSkewed" || (code == "AccessDenied" && is_wrong_time) => format!(
                 "The clock of this host ({}) differs from the clock of the store ({date}). Correct the wrong clock",
-                rfc3339(now_ms())
+                rfc3339(wall_ms())
             ),
             "AccessDenied" => {
                 "The access key needs permission to list the bucket, and to get, put and delete its objects".to_owned()
@@ -124,8 +124,8 @@ mod tests {
             (503, "<Code>SlowDown</Code><Message>Reduce your rate</Message>", true, "Reduce your rate"),
             (507, "<Code>XMinioStorageFull</Code><Message>disk is full</Message>", false, "disk is full"),
         ] {
-            let response = Response::builder().status(status as u16).body(Bytes::from(body)).unwrap();
-            let failure = ErrorResponse::parse(&response).to_failure(&bucket);
+            let status = StatusCode::from_u16(status).unwrap();
+            let failure = ErrorResponse::parse(status, &HeaderMap::new(), body.as_bytes()).to_failure(&bucket);
             let (Failure::Transient(text) | Failure::Permanent(text)) = &failure;
             assert!(text.contains(remedy) && matches!(failure, Failure::Transient(_)) == is_retried, "{failure:?}");
         }

@@ -5,7 +5,7 @@ use super::objects::{ENCRYPTED_SUFFIX, object_name};
 use super::{BACKUPS_DIR, COPIES_DIR, ENCRYPTED_FORMAT, OBJECTS_DIR, RECHECK_PREFIX, STATE_DIR};
 use super::{Catalog, Manifest, Object, Pack, Repository, backup_number, content_hash};
 use crate::workers::print_notice;
-use crate::{Result, limits, random_name};
+use crate::{Error, Result, limits, random_name};
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -48,10 +48,10 @@ impl<'a> WriteLock<'a> {
                 return Ok(());
             }
         }
-        Err(format!(
+        Err(Error::Unavailable(format!(
             "another backup or prune has started in {}, so this one was aborted. Run only one at a time",
             self.repository.location
-        ))
+        )))
     }
 }
 
@@ -85,12 +85,12 @@ fn check_encryption(repository: &Repository, state: &BTreeMap<String, u64>, is_e
     })?;
     let location = &repository.location;
     match (has_encrypted_objects || state.contains_key(ENCRYPTED_MARKER), is_encrypted) {
-        (true, false) => {
-            Err(format!("{location} holds encrypted backups. Pass --recipient, or use another repository"))
-        }
-        (false, true) if has_objects => {
-            Err(format!("{location} holds unencrypted backups. Use a new repository for encrypted backups"))
-        }
+        (true, false) => Err(Error::Usage(format!(
+            "{location} holds encrypted backups. Pass --recipient, or use another repository"
+        ))),
+        (false, true) if has_objects => Err(Error::Usage(format!(
+            "{location} holds unencrypted backups. Use a new repository for encrypted backups"
+        ))),
         _ => Ok(()),
     }
 }
@@ -192,7 +192,7 @@ impl<'a> BackupWriter<'a> {
     /// Stores a catalog or the runs of a pack, with a copy. These are never encrypted, because the next backup and a
     /// prune read them without a secret key. `value` must therefore contain only numbers and keyed hashes.
     pub fn put_unencrypted(&self, value: &impl Serialize) -> Result<Object> {
-        self.store(&postcard::to_allocvec(value).map_err(|e| e.to_string())?, &[OBJECTS_DIR, COPIES_DIR], None)
+        self.store(&postcard::to_allocvec(value)?, &[OBJECTS_DIR, COPIES_DIR], None)
     }
 
     /// Compresses `content`, and writes it to each of `dirs` that has no reusable file of it.
@@ -216,7 +216,9 @@ impl<'a> BackupWriter<'a> {
     fn write_file(&self, dir: &'static str, object: &Object, stored: Bytes) -> Result<()> {
         let (Repository { files, cache, .. }, bytes) = (self.repository, object.unpacked.max(stored.len()));
         if bytes > limits::FILE_BYTES_MAX {
-            return Err(format!("an object of {bytes} bytes exceeds the maximum size that a restore can read"));
+            return Err(Error::Rejected(format!(
+                "an object of {bytes} bytes exceeds the maximum size that a restore can read"
+            )));
         }
         let (name, previous) = (object.file_name(&stored), self.repository.files_of(dir, object)?);
         if self.read_back.is_some() && !previous.is_empty() {
@@ -236,7 +238,7 @@ impl<'a> BackupWriter<'a> {
         let (object, mut latest_catalogs) = (self.put_unencrypted(catalog)?, lock(&self.latest_catalogs));
         if !catalog.packs.is_empty() && latest_catalogs.insert(slot.0, object.clone()).as_ref() != Some(&object) {
             self.write_lock.check()?;
-            let text = serde_json::to_vec(&*latest_catalogs).map_err(|e| e.to_string())?;
+            let text = serde_json::to_vec(&*latest_catalogs)?;
             self.repository.files.put(LATEST_PATH, text.into())?;
         }
         Ok(object)
@@ -258,18 +260,22 @@ impl<'a> BackupWriter<'a> {
         for object in objects() {
             if !self.is_listed(OBJECTS_DIR, object)? {
                 let name = &object.name;
-                return Err(format!("{OBJECTS_DIR}/{name} was removed during the backup. Run the command again"));
+                return Err(Error::Unavailable(format!(
+                    "{OBJECTS_DIR}/{name} was removed during the backup. Run the command again"
+                )));
             }
         }
         files.sync(&[OBJECTS_DIR])?;
-        let text = append_checksum(&(serde_json::to_string_pretty(&manifest).map_err(|e| e.to_string())? + "\n"));
+        let text = append_checksum(&(serde_json::to_string_pretty(&manifest)? + "\n"));
         for dir in [COPIES_DIR, BACKUPS_DIR] {
             files.put(&format!("{dir}/{}", manifest.name), text.clone().into())?;
         }
         // A prune may have started since the last check. If that prune did not see this manifest, it may have deleted
         // this backup's objects, so do not report success. But do not delete the manifest either: if the prune did see
         // the manifest, it may have deleted all other backups.
-        self.write_lock.check().map_err(|reason| format!("{reason}, and verify backup {}", manifest.name))?;
+        self.write_lock
+            .check()
+            .map_err(|reason| Error::Unavailable(format!("{reason}, and verify backup {}", manifest.name)))?;
         // Each suspect that the backup uses has been read back or written again.
         let is_suspect = |name: &&String| self.read_back.as_ref().is_some_and(|read| read.suspects.contains(*name));
         for name in BTreeSet::from_iter(objects().map(|object| &object.name).filter(is_suspect)) {

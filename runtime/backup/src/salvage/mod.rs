@@ -43,7 +43,7 @@ pub fn salvage(repository: &Repository, manifest: &Manifest, dir: &Path) -> Resu
     let (mut losses, mut unknown_to) = (Vec::new(), 0);
     for (index, (reference, slot)) in salvaged.slots.iter_mut().zip(slots).enumerate() {
         let Some((catalog, loss)) = slot.replacement else { continue };
-        *reference = repository.put_in_memory(&postcard::to_allocvec(&catalog).map_err(|e| e.to_string())?);
+        *reference = repository.put_in_memory(&postcard::to_allocvec(&catalog)?);
         if loss.has_unknown_channels {
             // An older manifest has no last seqs. Estimate them from the packs, or from the number of lost messages.
             let estimate = loss.unknown_channels_last_seq.max(manifest.restore_history.skipped_seqs + in_lost_catalogs);

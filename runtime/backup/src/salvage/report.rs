@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use wukong_api::ids::SlotId;
 use wukong_api::store::Family;
 use wukong_api::store::keys::table;
-use wukong_api::tables::registry::{TABLES, Table};
+use wukong_api::tables::{TABLES, Table};
 use wukong_storage::file;
 
 /// The name of the report in the restored directory.
@@ -156,7 +156,7 @@ impl LossReport {
     /// # Errors
     /// Fails if the file cannot be written.
     pub fn write(&self, dir: &Path) -> Result<PathBuf> {
-        let text = serde_json::to_string_pretty(self).map_err(|e| e.to_string())? + "\n";
+        let text = serde_json::to_string_pretty(self)? + "\n";
         file::write_atomic(dir, REPORT_FILE, text.as_bytes())?;
         Ok(dir.join(REPORT_FILE))
     }

@@ -160,7 +160,7 @@ impl<'a> SlotSalvage<'a> {
                 _ => runs.push(MessageRun::without_digest(generation, record.seq..=record.seq)),
             }
         }
-        let encoded_runs = postcard::to_allocvec(&runs).map_err(|e| e.to_string())?;
+        let encoded_runs = postcard::to_allocvec(&runs)?;
         Ok((!kept.is_empty()).then(|| Pack {
             messages: if kept.len() == encoded_len {
                 pack.messages.clone()

@@ -9,17 +9,21 @@ pub mod stream;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use placeholder::{PageItem, Placeholder};
+use placeholder::PageItem;
 use serde::Serialize;
+use std::borrow::Cow;
 use std::io;
 use stream::StreamFields;
+use utoipa::ToSchema;
 use wukong_api::api::{Conversation, Events, MessagePage};
 use wukong_api::ids::channel::{SYSTEM_UID, split};
 use wukong_api::ids::channel_type;
 use wukong_api::store::Record;
 use wukong_proto::Text;
 
-#[derive(Debug, Serialize)]
+/// The flags of a message, each 0 or 1.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = MessageHeader)]
 struct Header {
     no_persist: u8,
     red_dot: u8,
@@ -27,17 +31,18 @@ struct Header {
 }
 
 /// A stored message in upstream's JSON format (http-api 2.7).
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, ToSchema)]
 pub struct Message<'a> {
     header: Header,
     setting: u8,
     message_id: i64,
+    /// The message ID as a string, which JavaScript does not round.
     message_idstr: String,
-    client_msg_no: &'a str,
+    client_msg_no: Cow<'a, str>,
     #[serde(flatten)]
     stream: StreamFields<'a>,
     message_seq: u64,
-    /// The sender's uid. [`Message::new`] leaves it empty for the system user.
+    /// The sender's uid. Empty for the system user.
     pub from_uid: &'a str,
     /// The channel id as clients see it. In a person channel, this is the uid of one participant.
     pub channel_id: &'a str,
@@ -45,8 +50,15 @@ pub struct Message<'a> {
     #[serde(skip_serializing_if = "str::is_empty")]
     topic: &'a str,
     expire: u32,
+    /// The time of the message, in Unix seconds.
     timestamp: i32,
+    /// The payload, encoded as Base64.
+    #[schema(format = Byte)]
     payload: String,
+    /// 1 for a placeholder, which has no content. The mobile SDKs store such a message, and do not display it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    is_deleted: Option<u8>,
 }
 
 impl<'a> Message<'a> {
@@ -64,7 +76,7 @@ impl<'a> Message<'a> {
             setting: record.setting.0,
             message_id: record.message_id,
             message_idstr: record.message_id.to_string(),
-            client_msg_no: record.client_msg_no.as_str(),
+            client_msg_no: record.client_msg_no.as_str().into(),
             stream: StreamFields::default(),
             message_seq: record.seq,
             from_uid,
@@ -74,6 +86,7 @@ impl<'a> Message<'a> {
             expire: record.expire,
             timestamp: record.timestamp(),
             payload: STANDARD.encode(&record.payload),
+            is_deleted: None,
         }
     }
 
@@ -197,56 +210,50 @@ pub fn msg_no_or_generate(client_msg_no: &str) -> Text {
     }
 }
 
-/// The response body of `/channel/messagesync`.
-#[derive(Debug, Serialize)]
+/// A page of a channel's messages.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = MessagePage)]
 pub struct Page<'a> {
     start_message_seq: u64,
     end_message_seq: u64,
+    /// 1 if more messages follow in the read direction.
     more: u8,
+    /// All messages up to this seq are deleted. Present only if the page reaches the deleted messages.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     deleted_to_seq: Option<u64>,
-    messages: Vec<PageItem<Message<'a>, Placeholder<'a>>>,
+    messages: Vec<Message<'a>>,
 }
 
 impl<'a> From<&'a MessagePage> for Page<'a> {
     fn from(page: &'a MessagePage) -> Self {
-        Self::new(page, true)
+        let (id, channel_type) = (page.channel_id.as_str(), page.channel_type);
+        let items = placeholder::merge(&page.messages, |record| record.seq, &page.placeholders);
+        let messages = items.into_iter().map(|item| match item {
+            PageItem::Message(record) => Message::with_events(record, id, channel_type, &page.events, true),
+            PageItem::Placeholder(seq) => Message::placeholder(&page.placeholders, channel_type, seq),
+        });
+        Self { messages: messages.collect(), ..Self::without_messages(page) }
     }
 }
 
-impl<'a> Page<'a> {
-    /// The text that follows the last message in a serialized page. Code that streams a page appends it after the
-    /// messages.
-    pub const JSON_SUFFIX: &'static str = "]}";
-
-    /// Creates the JSON form of `page`. If `with_snapshots` is `true`, a message that has lanes (streams of updates)
-    /// includes the accumulated content of each lane.
+impl Page<'_> {
+    /// Creates the JSON form of `page` with an empty list of messages, for a caller that streams them.
     #[must_use]
-    pub fn new(page: &'a MessagePage, with_snapshots: bool) -> Self {
-        let (id, channel_type) = (page.channel_id.as_str(), page.channel_type);
-        let to_json = |item| match item {
-            PageItem::Message(r) => {
-                PageItem::Message(Message::with_events(r, id, channel_type, &page.events, with_snapshots))
-            }
-            PageItem::Placeholder(seq) => {
-                PageItem::Placeholder(Placeholder::new(&page.placeholders, channel_type, seq))
-            }
-        };
+    pub fn without_messages(page: &MessagePage) -> Self {
         Self {
             start_message_seq: page.start,
             end_message_seq: page.end,
             more: u8::from(page.more),
             deleted_to_seq: Some(page.deleted_to).filter(|seq| *seq > 0),
-            messages: placeholder::merge(&page.messages, |r| r.seq, &page.placeholders)
-                .into_iter()
-                .map(to_json)
-                .collect(),
+            messages: Vec::new(),
         }
     }
 }
 
 /// One conversation in the response of `/conversation/sync`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Conversation)]
 pub struct ConversationItem<'a> {
     channel_id: &'a str,
     channel_type: u8,

@@ -1,18 +1,16 @@
 //! The JSON form of a *placeholder*: a deleted message without content, which stands for a seq that has no message for
 //! the reader (semantics 6.6.9).
 
-use super::Header;
-use serde::Serialize;
+use super::{Header, Message, StreamFields};
 use wukong_api::api::Placeholders;
 
 /// One element of the `messages` array of a page.
-#[derive(Debug, Serialize)]
-#[serde(untagged)]
-pub enum PageItem<M, P> {
+#[derive(Debug)]
+pub enum PageItem<M> {
     /// A stored message.
     Message(M),
-    /// A placeholder.
-    Placeholder(P),
+    /// The seq of a placeholder.
+    Placeholder(u64),
 }
 
 /// Merges `messages` with the seqs of `placeholders`, in ascending seq order. `seq_of` returns the seq of a message. If
@@ -21,7 +19,7 @@ pub fn merge<M>(
     messages: impl IntoIterator<Item = M>,
     seq_of: impl Fn(&M) -> u64,
     placeholders: &Placeholders,
-) -> Vec<PageItem<M, u64>> {
+) -> Vec<PageItem<M>> {
     let mut seqs = placeholders.seqs.runs().iter().cloned().flatten().peekable();
     let mut items = Vec::new();
     for message in messages {
@@ -34,47 +32,31 @@ pub fn merge<M>(
     items
 }
 
-/// A placeholder, with the fields of a [`Message`](super::Message). All values depend only on the channel and the seq.
-#[derive(Debug, Serialize)]
-pub struct Placeholder<'a> {
-    header: Header,
-    setting: u8,
-    message_id: i64,
-    message_idstr: &'static str,
-    /// Unique across channels, because the databases of the mobile SDKs have a unique index on this field.
-    client_msg_no: String,
-    message_seq: u64,
-    from_uid: &'static str,
-    channel_id: &'a str,
-    channel_type: u8,
-    /// With `timestamp`, marks the placeholder as expired. The TangSengDaoDao backend ignores `is_deleted` in this
-    /// response, but sets that field itself for an expired message.
-    expire: u32,
-    timestamp: i32,
-    payload: &'static str,
-    /// Always 1. The mobile SDKs store such a message, and do not display it.
-    is_deleted: u8,
-}
-
-impl<'a> Placeholder<'a> {
-    /// Creates the placeholder for `seq`, which is one of `placeholders`.
+impl<'a> Message<'a> {
+    /// Creates the placeholder for `seq`, which is one of `placeholders`. All values depend only on the channel and the
+    /// seq.
     #[must_use]
-    pub fn new(placeholders: &'a Placeholders, channel_type: u8, seq: u64) -> Self {
+    pub fn placeholder(placeholders: &'a Placeholders, channel_type: u8, seq: u64) -> Self {
         let channel_id = placeholders.channel_id.as_str();
         Self {
             header: Header { no_persist: 0, red_dot: 0, sync_once: 0 },
             setting: 0,
             message_id: 0,
-            message_idstr: "0",
-            client_msg_no: format!("placeholder:{channel_type}:{seq}:{channel_id}"),
+            message_idstr: "0".to_owned(),
+            // Unique across channels, because the databases of the mobile SDKs have a unique index on this field.
+            client_msg_no: format!("placeholder:{channel_type}:{seq}:{channel_id}").into(),
+            stream: StreamFields::default(),
             message_seq: seq,
             from_uid: "",
             channel_id,
             channel_type,
+            topic: "",
+            // With `timestamp`, marks the placeholder as expired. The TangSengDaoDao backend ignores `is_deleted` in
+            // this response, but sets that field itself for an expired message.
             expire: 1,
             timestamp: 0,
-            payload: "",
-            is_deleted: 1,
+            payload: String::new(),
+            is_deleted: Some(1),
         }
     }
 }

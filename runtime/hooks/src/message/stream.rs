@@ -8,18 +8,18 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use serde_json::value::RawValue;
+use utoipa::ToSchema;
 use wukong_api::store::events::{Lane, LaneStatus, MessageEvents};
 use wukong_api::tables::events::FINISH_LANE;
 use wukong_proto::events::parse_text;
 
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
 /// The JSON fields that a message has only if the stream bit of its `setting` is set. The default value serializes to
 /// no fields.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Serialize, ToSchema)]
 pub struct StreamFields<'a> {
     #[serde(skip_serializing_if = "is_zero")]
     end: u8,
@@ -28,22 +28,25 @@ pub struct StreamFields<'a> {
     #[serde(skip_serializing_if = "str::is_empty")]
     error: &'a str,
     #[serde(skip_serializing_if = "String::is_empty")]
+    #[schema(format = Byte)]
     stream_data: String,
     #[serde(skip_serializing_if = "is_zero")]
     incomplete: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     event_meta: Option<EventMeta<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     event_sync_hint: Option<SyncHint<'a>>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, ToSchema)]
 struct SyncHint<'a> {
     client_msg_no: &'a str,
     from_msg_event_seq: u64,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, ToSchema)]
 struct EventMeta<'a> {
     has_events: bool,
     completed: bool,
@@ -59,13 +62,14 @@ struct EventMeta<'a> {
     events: Vec<LaneSummary<'a>>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, ToSchema)]
 struct LaneSummary<'a> {
     event_key: &'a str,
     status: &'static str,
     #[serde(skip_serializing_if = "is_zero")]
     last_msg_event_seq: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = serde_json::Value)]
     snapshot: Option<&'a RawValue>,
     #[serde(skip_serializing_if = "is_zero")]
     end_reason: u8,
@@ -123,7 +127,7 @@ impl<'a> StreamFields<'a> {
 }
 
 /// One row in the response of `/message/eventsync`: the last stored event of a lane.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, ToSchema)]
 pub struct EventRow<'a> {
     msg_event_seq: u64,
     event_id: &'a str,
@@ -133,6 +137,8 @@ pub struct EventRow<'a> {
     occurred_at: i64,
     #[serde(skip_serializing_if = "is_zero")]
     incomplete: bool,
+    /// The accumulated content of the lane. If it has none, an object with `status`, `end_reason` and `error`.
+    #[schema(value_type = serde_json::Value)]
     payload: EventRowPayload<'a>,
 }
 

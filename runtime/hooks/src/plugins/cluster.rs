@@ -6,6 +6,7 @@
 //! after all acknowledged changes. The change is acknowledged when every connected node has it on disk, and these nodes
 //! form a majority. A node that was disconnected receives the change from any other node after it reconnects.
 
+use super::error::{PluginError, Result};
 use super::proto::{ForwardHttpReq, HttpResponse};
 use super::records::PluginRecords;
 use super::shared::{EntryKey, SharedState, VersionVector};
@@ -46,24 +47,27 @@ impl Rpc for PluginRpc {
 async fn call_quorum<T: DeserializeOwned + Send + 'static>(
     cluster: &Arc<Cluster>,
     request: PluginRpc,
-) -> Result<Vec<T>, String> {
+) -> Result<Vec<T>> {
     let mut responses = Vec::new();
     for (node, response) in cluster.call_linked_nodes(request).await {
         match response {
             Ok(response) => responses.push(response),
-            Err(error) if cluster.link(node).is_some() => return Err(error.msg),
+            Err(error) if cluster.link(node).is_some() => return Err(PluginError::RemoteNode(error.msg)),
             // The node has disconnected. It receives the changes after it reconnects.
             Err(_) => {}
         }
     }
     if 2 * (responses.len() + 1) <= cluster.nodes().len() {
-        return Err("no majority of the nodes responded".to_owned());
+        return Err(PluginError::NoMajority);
     }
     Ok(responses)
 }
 
-fn decode_protobuf<T: Message + Default>(encoded: &Base64Bytes) -> Result<T, String> {
-    encoded.decode().and_then(|bytes| T::decode(&bytes[..]).ok()).ok_or_else(|| Base64Bytes::DECODE_ERROR.to_owned())
+fn decode_protobuf<T: Message + Default>(encoded: &Base64Bytes) -> Result<T> {
+    encoded
+        .decode()
+        .and_then(|bytes| T::decode(&bytes[..]).ok())
+        .ok_or_else(|| PluginError::RemoteNode(Base64Bytes::DECODE_ERROR.to_owned()))
 }
 
 impl Plugins {
@@ -71,8 +75,8 @@ impl Plugins {
     pub(super) async fn apply_change(
         self: &Arc<Self>,
         key: EntryKey,
-        change: impl FnOnce(&mut PluginRecords) -> Result<(), String> + Send + 'static,
-    ) -> Result<(), String> {
+        change: impl FnOnce(&mut PluginRecords) -> Result<()> + Send + 'static,
+    ) -> Result<()> {
         let Some(cluster) = &self.context.cluster else {
             self.update_records(change).await?;
             return self.push_config(&key).await;
@@ -81,9 +85,7 @@ impl Plugins {
         let updates =
             call_quorum::<Option<SharedState>>(cluster, PluginRpc::PluginFetch(self.records().shared.version.clone()))
                 .await;
-        let updates = updates.map_err(|reason| {
-            format!("nothing was changed: {reason}. Check `wukongim cluster status` and try again")
-        })?;
+        let updates = updates.map_err(|reason| PluginError::NotChanged(reason.into()))?;
         for shared in updates.into_iter().flatten() {
             self.merge(shared).await?;
         }
@@ -91,11 +93,7 @@ impl Plugins {
         self.update_records(move |records| records.apply_shared_change(node, changed_key, change)).await?;
         let broadcast = call_quorum::<()>(cluster, PluginRpc::PluginChanges(self.records().shared.clone()));
         let (broadcast_result, push_result) = tokio::join!(broadcast, self.push_config(&key));
-        broadcast_result.map_err(|reason| {
-            format!(
-                "the change is stored on this node and will be replicated when the other nodes are reachable: {reason}"
-            )
-        })?;
+        broadcast_result.map_err(|reason| PluginError::NotReplicated(reason.into()))?;
         push_result
     }
 
@@ -111,7 +109,7 @@ impl Plugins {
     ///
     /// # Errors
     /// Returns an error if the records cannot be written to disk or the server is shutting down.
-    pub async fn merge(self: &Arc<Self>, shared: SharedState) -> Result<(), String> {
+    pub async fn merge(self: &Arc<Self>, shared: SharedState) -> Result<()> {
         let plugins = self.clone();
         let merge_task = async move {
             // The same change can arrive from two nodes at once. The lock makes the second merge wait until the first
@@ -132,7 +130,7 @@ impl Plugins {
             }
             Ok(())
         };
-        tokio::spawn(merge_task).await.unwrap_or_else(|_| Err("the server is stopping".to_owned()))
+        tokio::spawn(merge_task).await.unwrap_or_else(|_| Err(PluginError::Stopping))
     }
 
     /// Sends the shared state to `node` after every change and after every reconnect. Polls for both once per
@@ -158,19 +156,22 @@ impl Plugins {
 
     /// Handles `/plugin/httpForward`: calls the `Route` hook (the HTTP handler) of a plugin on the node
     /// `forward.to_node_id`. An id of 0 or less means the local node.
-    pub(super) async fn forward_http(&self, forward: ForwardHttpReq) -> Result<HttpResponse, String> {
+    pub(super) async fn forward_http(&self, forward: ForwardHttpReq) -> Result<HttpResponse> {
         let Some(id) = u64::try_from(forward.to_node_id).ok().filter(|id| ![0, self.context.node_id].contains(id))
         else {
-            return self
-                .route(&forward.plugin_no, &forward.request.unwrap_or_default())
-                .await
-                .map_err(|e| e.to_string());
+            return Ok(self.route(&forward.plugin_no, &forward.request.unwrap_or_default()).await?);
         };
         let target = self.context.cluster.as_ref().and_then(|cluster| Some((cluster, cluster.find_remote_node(id)?)));
-        let (cluster, node) =
-            target.ok_or_else(|| format!("node {id} does not exist: /cluster/config lists the nodes"))?;
+        let (cluster, node) = target.ok_or_else(|| {
+            PluginError::Invalid(format!("node {id} does not exist: /cluster/config lists the nodes"))
+        })?;
         let encoded = Base64Bytes::encode(&ForwardHttpReq { to_node_id: 0, ..forward }.encode_to_vec());
-        decode_protobuf(&cluster.call(node, &PluginRpc::PluginRoute(encoded)).await.map_err(|error| error.msg)?)
+        decode_protobuf(
+            &cluster
+                .call(node, &PluginRpc::PluginRoute(encoded))
+                .await
+                .map_err(|error| PluginError::RemoteNode(error.msg))?,
+        )
     }
 
     /// Handles a `/plugin/httpForward` request that another node forwarded. The request and the response are encoded as
@@ -179,7 +180,7 @@ impl Plugins {
     /// # Errors
     /// Returns an error if the request is malformed, the plugin is not running on this node, or the call to the plugin
     /// fails.
-    pub async fn handle_forwarded_http(&self, request: &Base64Bytes) -> Result<Base64Bytes, String> {
+    pub async fn handle_forwarded_http(&self, request: &Base64Bytes) -> Result<Base64Bytes> {
         Ok(Base64Bytes::encode(&self.forward_http(decode_protobuf(request)?).await?.encode_to_vec()))
     }
 }

@@ -4,7 +4,6 @@
 use super::{frame, limits, output};
 use bytes::Bytes;
 use std::collections::HashMap;
-use std::fmt;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -25,24 +24,17 @@ pub enum CloseReason {
 }
 
 /// The error of a call to a plugin.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum CallError {
     /// The plugin is not connected, or it disconnected during the call.
+    #[error("the plugin is not connected")]
     NotConnected,
     /// The plugin did not respond before the timeout.
+    #[error("the plugin did not respond in time")]
     Timeout,
     /// The plugin returned an error or a malformed response.
+    #[error("{0}")]
     Failed(String),
-}
-
-impl fmt::Display for CallError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NotConnected => "the plugin is not connected",
-            Self::Timeout => "the plugin did not respond in time",
-            Self::Failed(reason) => reason,
-        })
-    }
 }
 
 impl From<prost::DecodeError> for CallError {

@@ -48,11 +48,22 @@ pub struct Request {
     pub body: Bytes,
 }
 
+/// A violation of the framing.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FrameError {
+    #[error("the plugin sent a frame that does not start with WUKONG")]
+    BadMagic,
+    #[error("the plugin sent a frame of {0} bytes; the limit is {FRAME_BYTES_MAX}")]
+    TooLarge(usize),
+    #[error("the plugin sent a malformed frame of type {0}")]
+    Malformed(u8),
+}
+
 /// Removes and returns the first frame of `input`, or returns `None` if the frame is incomplete. After an error, the
 /// connection must be closed.
-pub fn decode(input: &mut BytesMut) -> Result<Option<Frame>, String> {
+pub fn decode(input: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
     if !input.iter().zip(MAGIC).all(|(actual, expected)| actual == expected) {
-        return Err("the plugin sent a frame that does not start with WUKONG".to_owned());
+        return Err(FrameError::BadMagic);
     }
     let Some((&kind, mut rest)) = input.get(MAGIC.len()..).and_then(<[u8]>::split_first) else { return Ok(None) };
     if kind == HEARTBEAT {
@@ -61,10 +72,10 @@ pub fn decode(input: &mut BytesMut) -> Result<Option<Frame>, String> {
     }
     let Ok(length) = rest.try_get_u32().map(|length| length as usize) else { return Ok(None) };
     if length > FRAME_BYTES_MAX {
-        return Err(format!("the plugin sent a frame of {length} bytes; the limit is {FRAME_BYTES_MAX}"));
+        return Err(FrameError::TooLarge(length));
     }
     let Some(body) = rest.get(..length) else { return Ok(None) };
-    let frame = parse(kind, body).ok_or_else(|| format!("the plugin sent a malformed frame of type {kind}"))?;
+    let frame = parse(kind, body).ok_or(FrameError::Malformed(kind))?;
     let frame_len = input.len() - rest.len() + length;
     input.advance(frame_len);
     Ok(Some(frame))

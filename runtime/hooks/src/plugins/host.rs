@@ -1,9 +1,11 @@
 //! The API that the server offers to plugins: sending and reading messages, cluster information and streams
 //! (backend-integration 4.5). A *stream* is a message that users can read while the plugin is still writing it.
 
+use super::error::{PluginError, Result};
 use super::proto::{
-    BelongNodeBatchResp, BelongNodeResp, Channel, ChannelMessageBatchReq, ChannelMessageBatchResp, ChannelMessageReq,
-    ChannelMessageResp, Channels, ClusterConfig, ConversationChannelReq, Message, Node, SendReq, SendResp, Slot,
+    Channel, ChannelMessageBatchReq, ChannelMessageBatchResp, ChannelMessageReq, ChannelMessageResp, Channels,
+    ClusterChannelBelongNodeBatchResp, ClusterChannelBelongNodeResp, ClusterConfig, ConversationChannelReq, Message,
+    Node, SendReq, SendResp, Slot,
 };
 use super::streams::OpenStreams;
 use super::{Plugins, limits};
@@ -11,11 +13,10 @@ use bytes::Bytes;
 use prost::Message as _;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use wukong_api::api::{ApiRequest, ApiResponse, MessageSync, SendRequest, SendResult};
+use wukong_api::api::{ConversationChannels, MessageSync, RequestSpec, SendRequest, SendResult};
 use wukong_api::error::Refusal;
 use wukong_api::ids::{ChannelKey, channel, slot_of};
-use wukong_api::limits::{SYNC_MESSAGES_DEFAULT, SYNC_MESSAGES_MAX};
-use wukong_net::shards::refusal_text;
+use wukong_api::limits::{CALL_TIMEOUT, SYNC_MESSAGES_DEFAULT, SYNC_MESSAGES_MAX};
 use wukong_proto::{Flags, ReasonCode};
 
 const READ_MESSAGES_PATH: &str = "/channel/messages";
@@ -29,28 +30,24 @@ pub struct HostApi {
 }
 
 /// Decodes a request, calls `handler` and encodes the response.
-async fn call_handler<Req, Resp, F>(body: Bytes, handler: impl FnOnce(Req) -> F) -> Result<Vec<u8>, String>
+async fn call_handler<Req, Resp, F>(body: Bytes, handler: impl FnOnce(Req) -> F) -> Result<Vec<u8>>
 where
     Req: prost::Message + Default,
     Resp: prost::Message,
-    F: Future<Output = Result<Resp, String>>,
+    F: Future<Output = Result<Resp>>,
 {
     if body.len() > limits::REQUEST_BYTES_MAX {
-        return Err(format!("a request must be at most {} bytes", limits::REQUEST_BYTES_MAX));
+        return Err(PluginError::Limit(format!("a request must be at most {} bytes", limits::REQUEST_BYTES_MAX)));
     }
-    let request = Req::decode(body).map_err(|e| e.to_string())?;
+    let request = Req::decode(body)?;
     Ok(handler(request).await?.encode_to_vec())
 }
 
-fn parse_channel_type(value: u32) -> Result<u8, String> {
-    u8::try_from(value).map_err(|_| "channelType must be at most 255".to_owned())
+fn parse_channel_type(value: u32) -> Result<u8> {
+    u8::try_from(value).map_err(|_| PluginError::Invalid("channelType must be at most 255".to_owned()))
 }
 
-fn unexpected_response() -> String {
-    "internal error: the shard returned an unexpected response type".to_owned()
-}
-
-pub fn to_send_request(message: SendReq) -> Result<SendRequest, String> {
+pub fn to_send_request(message: SendReq) -> Result<SendRequest> {
     let header = message.header.unwrap_or_default();
     let flags = [
         (header.no_persist, Flags::NO_PERSIST),
@@ -85,7 +82,7 @@ impl HostApi {
     }
 
     /// Handles one request and returns the encoded response. Returns `None` if the path is unknown.
-    pub async fn handle_request(&self, path: &str, body: Bytes) -> Option<Result<Vec<u8>, String>> {
+    pub async fn handle_request(&self, path: &str, body: Bytes) -> Option<Result<Vec<u8>>> {
         Some(match path {
             "/message/send" => call_handler(body, |message| self.send_message(message)).await,
             READ_MESSAGES_PATH => call_handler(body, |batch| self.read_channels(batch)).await,
@@ -100,32 +97,32 @@ impl HostApi {
         })
     }
 
-    /// Executes an API request on the shards. A refusal is returned as an error message.
-    pub(super) async fn call_core(&self, mut request: ApiRequest) -> Result<ApiResponse, String> {
-        request.normalize_and_check().map_err(refusal_text)?;
-        match self.plugins.context.core.call(request).map_err(refusal_text)?.await {
-            Ok(ApiResponse::Refused(refusal)) => Err(refusal_text(refusal)),
-            Ok(response) => Ok(response),
-            Err(_) => Err("the server is stopping".to_owned()),
+    /// Executes an API request on the shards.
+    pub(super) async fn call_core<R: RequestSpec>(&self, mut request: R) -> Result<R::Response> {
+        request.normalize_and_check().map_err(PluginError::Refused)?;
+        self.plugins.context.core.request(request, CALL_TIMEOUT).await.map_err(PluginError::Refused)
+    }
+
+    pub(super) async fn send(&self, message: SendRequest) -> Result<SendResult> {
+        let result = self.call_core(message).await?;
+        if result.reason == ReasonCode::SUCCESS {
+            Ok(result)
+        } else {
+            Err(PluginError::Refused(Refusal::Reason(result.reason)))
         }
     }
 
-    pub(super) async fn send(&self, message: SendRequest) -> Result<SendResult, String> {
-        match self.call_core(ApiRequest::Send(Box::new(message))).await? {
-            ApiResponse::Sent(result) if result.reason == ReasonCode::SUCCESS => Ok(result),
-            ApiResponse::Sent(result) => Err(refusal_text(Refusal::Reason(result.reason))),
-            _ => Err(unexpected_response()),
-        }
-    }
-
-    async fn send_message(&self, message: SendReq) -> Result<SendResp, String> {
+    async fn send_message(&self, message: SendReq) -> Result<SendResp> {
         let result = self.send(to_send_request(message)?).await?;
         Ok(SendResp { message_id: result.message_id, ..SendResp::default() })
     }
 
-    async fn read_channels(&self, batch: ChannelMessageBatchReq) -> Result<ChannelMessageBatchResp, String> {
+    async fn read_channels(&self, batch: ChannelMessageBatchReq) -> Result<ChannelMessageBatchResp> {
         if batch.channels.len() > limits::READ_CHANNELS_MAX {
-            return Err(format!("a request can read at most {} channels", limits::READ_CHANNELS_MAX));
+            return Err(PluginError::Limit(format!(
+                "a request can read at most {} channels",
+                limits::READ_CHANNELS_MAX
+            )));
         }
         let (mut channels, mut bytes_left) = (Vec::new(), limits::READ_BYTES_MAX);
         for request in batch.channels {
@@ -150,7 +147,7 @@ impl HostApi {
         request: &ChannelMessageReq,
         limit: usize,
         bytes_left: &mut usize,
-    ) -> Result<Vec<Message>, String> {
+    ) -> Result<Vec<Message>> {
         let mut query = MessageSync {
             login_uid: channel::SYSTEM_UID.into(),
             channel_id: request.channel_id.as_str().into(),
@@ -162,9 +159,7 @@ impl HostApi {
         };
         let mut messages = Vec::new();
         while *bytes_left > 0 && messages.len() < limit {
-            let ApiResponse::Messages(page) = self.call_core(ApiRequest::MessageSync(query.clone())).await? else {
-                return Err(unexpected_response());
-            };
+            let page = self.call_core(query.clone()).await?;
             for message in page
                 .messages
                 .iter()
@@ -181,23 +176,21 @@ impl HostApi {
         Ok(messages)
     }
 
-    async fn conversations(&self, request: ConversationChannelReq) -> Result<Channels, String> {
+    async fn conversations(&self, request: ConversationChannelReq) -> Result<Channels> {
         let channel = |key: ChannelKey| Channel { channel_id: key.id.to_string(), channel_type: key.kind.into() };
-        match self.call_core(ApiRequest::ConversationChannels { uid: request.uid.into() }).await? {
-            ApiResponse::Channels(keys) => Ok(Channels { channels: keys.into_iter().map(channel).collect() }),
-            _ => Err(unexpected_response()),
-        }
+        let keys = self.call_core(ConversationChannels { uid: request.uid.into() }).await?;
+        Ok(Channels { channels: keys.into_iter().map(channel).collect() })
     }
 
     /// Returns the leader's node id for each slot, or 0 if the slot has no known leader.
-    async fn slot_leaders(&self) -> Result<Vec<u64>, String> {
+    async fn slot_leaders(&self) -> Result<Vec<u64>> {
         let context = &self.plugins.context;
         let Some(cluster) = &context.cluster else { return Ok(vec![context.node_id; context.voters.len()]) };
-        let routes = cluster.routes().await.ok_or_else(|| refusal_text(Refusal::Busy))?;
+        let routes = cluster.routes().await.ok_or(PluginError::Refused(Refusal::Busy))?;
         Ok(routes.iter().map(|route| route.leader.node().0.into()).collect())
     }
 
-    async fn cluster_config(&self) -> Result<ClusterConfig, String> {
+    async fn cluster_config(&self) -> Result<ClusterConfig> {
         let (context, mut nodes) = (&self.plugins.context, Vec::new());
         if let Some(cluster) = &context.cluster {
             for node in cluster.nodes() {
@@ -224,18 +217,18 @@ impl HostApi {
     }
 
     /// Groups channels by the node that leads their slot. The hooks for a channel are called on that node.
-    async fn group_by_node(&self, request: Channels) -> Result<BelongNodeBatchResp, String> {
+    async fn group_by_node(&self, request: Channels) -> Result<ClusterChannelBelongNodeBatchResp> {
         let (leaders, mut by_node) = (self.slot_leaders().await?, BTreeMap::<u64, Vec<Channel>>::new());
         for channel in request.channels {
             match leaders[usize::from(slot_of(&channel.channel_id, leaders.len() as u16).0)] {
-                0 => return Err(format!("channel {} currently has no leader: try again", channel.channel_id)),
+                0 => return Err(PluginError::NoLeader(channel.channel_id)),
                 node => by_node.entry(node).or_default().push(channel),
             }
         }
         if by_node.is_empty() {
             by_node.insert(self.plugins.context.node_id, Vec::new());
         }
-        let nodes = by_node.into_iter().map(|(node_id, channels)| BelongNodeResp { node_id, channels });
-        Ok(BelongNodeBatchResp { nodes: nodes.collect() })
+        let nodes = by_node.into_iter().map(|(node_id, channels)| ClusterChannelBelongNodeResp { node_id, channels });
+        Ok(ClusterChannelBelongNodeBatchResp { nodes: nodes.collect() })
     }
 }

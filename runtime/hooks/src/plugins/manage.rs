@@ -2,9 +2,10 @@
 //! plugin is identified by its *plugin number*, a string such as `wk.plugin.hello`.
 
 use super::conn::{CallError, CloseReason};
+use super::error::{PluginError, Result};
 use super::output::ProcessLog;
 use super::proto::{HttpRequest, HttpResponse};
-use super::records::{InstalledPlugin, PluginConfig, unknown_plugin_error};
+use super::records::{InstalledPlugin, PluginConfig};
 use super::shared::EntryKey;
 use super::{Plugins, limits};
 use prost::Message as _;
@@ -27,7 +28,7 @@ pub struct PluginStatus {
 
 /// The status of a file in the plugin directory, as returned by `GET /plugin/files`. Files whose process never reported
 /// a plugin number are included.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct PluginFile {
     name: String,
     running: bool,
@@ -105,7 +106,7 @@ impl Plugins {
     /// # Errors
     /// Returns an error if the plugin number or uid is invalid, the limit of bindings is reached, or the change cannot
     /// be stored or replicated.
-    pub async fn bind(self: &Arc<Self>, plugin_no: String, uid: String) -> Result<(), String> {
+    pub async fn bind(self: &Arc<Self>, plugin_no: String, uid: String) -> Result<()> {
         self.apply_change(EntryKey::Binding { no: plugin_no.clone(), uid: uid.clone() }, |records| {
             records.bind(plugin_no, uid)
         })
@@ -116,7 +117,7 @@ impl Plugins {
     ///
     /// # Errors
     /// Returns an error if the change cannot be stored or replicated.
-    pub async fn unbind(self: &Arc<Self>, plugin_no: String, uid: String) -> Result<(), String> {
+    pub async fn unbind(self: &Arc<Self>, plugin_no: String, uid: String) -> Result<()> {
         self.apply_change(EntryKey::Binding { no: plugin_no.clone(), uid: uid.clone() }, move |records| {
             records.unbind(&plugin_no, &uid);
             Ok(())
@@ -130,29 +131,30 @@ impl Plugins {
     /// Returns an error if the plugin is not installed, the configuration does not match the plugin's fields, or the
     /// change cannot be stored or replicated. Also returns an error if the running plugin rejects the configuration,
     /// but the configuration stays stored in that case.
-    pub async fn configure(self: &Arc<Self>, plugin_no: String, json: &str) -> Result<(), String> {
+    pub async fn configure(self: &Arc<Self>, plugin_no: String, json: &str) -> Result<()> {
         let config: Option<PluginConfig> =
             (json.len() <= limits::INFO_BYTES_MAX).then(|| serde_json::from_str(json).ok()).flatten();
-        let config =
-            config.ok_or_else(|| format!("config must be an object of at most {} bytes", limits::INFO_BYTES_MAX))?;
+        let config = config.ok_or_else(|| {
+            PluginError::Invalid(format!("config must be an object of at most {} bytes", limits::INFO_BYTES_MAX))
+        })?;
         let key = EntryKey::Config { no: plugin_no.clone() };
         self.apply_change(key, move |records| {
-            records.installed.get_mut(&plugin_no).ok_or_else(unknown_plugin_error)?.configure(config)
+            records.installed.get_mut(&plugin_no).ok_or(PluginError::UnknownPlugin)?.configure(config)
         })
         .await
     }
 
     /// Sends the latest configuration to the plugin that `changed_key` names. Does nothing if the plugin is not running
     /// or if `changed_key` identifies a binding.
-    pub(super) async fn push_config(&self, changed_key: &EntryKey) -> Result<(), String> {
+    pub(super) async fn push_config(&self, changed_key: &EntryKey) -> Result<()> {
         let EntryKey::Config { no: plugin_no } = changed_key else { return Ok(()) };
         let _guard = self.push_config_lock.lock().await;
         // If the plugin is starting, wait until it has applied its initial configuration.
         self.wait_until(|state| state.conns.get(plugin_no).is_none_or(|conn| conn.is_serving())).await;
         let Some(conn) = self.serving_conn(plugin_no) else { return Ok(()) };
-        let config = self.records().installed.get(plugin_no).ok_or_else(unknown_plugin_error)?.config_json();
+        let config = self.records().installed.get(plugin_no).ok_or(PluginError::UnknownPlugin)?.config_json();
         match conn.request("/plugin/config_update", &config, limits::CONFIG_UPDATE_TIMEOUT).await {
-            Err(CallError::Failed(reason)) => return Err(format!("the config is stored, but {reason}")),
+            Err(error @ CallError::Failed(_)) => return Err(PluginError::ConfigRejected(error)),
             // Closing the connection with a fault restarts the plugin. It receives the new configuration when it
             // starts.
             Err(CallError::Timeout) => {
@@ -170,23 +172,23 @@ impl Plugins {
     /// # Errors
     /// Returns an error if the plugin is not installed or is listed in `plugin.failClosed`, or if its file or record
     /// cannot be removed.
-    pub async fn uninstall(self: &Arc<Self>, plugin_no: String) -> Result<(), String> {
+    pub async fn uninstall(self: &Arc<Self>, plugin_no: String) -> Result<()> {
         let records = self.records();
-        let plugin = records.installed.get(&plugin_no).ok_or_else(unknown_plugin_error)?;
+        let plugin = records.installed.get(&plugin_no).ok_or(PluginError::UnknownPlugin)?;
         if self.options.fail_closed.contains(&plugin_no) {
-            return Err(
-                "clients cannot send messages without this plugin: remove it from plugin.failClosed first".to_owned()
-            );
+            return Err(PluginError::Invalid(
+                "clients cannot send messages without this plugin: remove it from plugin.failClosed first".to_owned(),
+            ));
         }
         if let Some(path) = plugin.file.as_ref().map(|file| self.dir.join(file))
             && let Err(e) = std::fs::remove_file(&path)
             && e.kind() != ErrorKind::NotFound
         {
-            return Err(format!("cannot remove {}: {e}. Remove the file manually and try again", path.display()));
+            return Err(PluginError::Remove(path, e));
         }
         let removed_no = plugin_no.clone();
         self.update_records(move |records| {
-            records.installed.remove(&removed_no).map(drop).ok_or_else(unknown_plugin_error)
+            records.installed.remove(&removed_no).map(drop).ok_or(PluginError::UnknownPlugin)
         })
         .await?;
         self.update(|state| {

@@ -15,6 +15,7 @@
 mod caller;
 mod cluster;
 mod conn;
+mod error;
 mod frame;
 mod hook_config;
 mod host;
@@ -33,9 +34,10 @@ mod supervisor;
 
 pub use cluster::PluginRpc;
 pub use conn::CallError;
+pub use error::PluginError;
 pub use limits::STOP_TIMEOUT;
 pub use manage::{Binding, PluginFile, PluginStatus};
-pub use proto::{HttpRequest, HttpResponse};
+pub use proto::{ConfigTemplate, HttpRequest, HttpResponse};
 pub use records::PluginRecords;
 pub use records::check_plugin_no;
 pub use shared::{SharedState, VersionVector};
@@ -43,6 +45,7 @@ pub use socket::check_socket_path;
 
 use crate::Hub;
 use conn::PluginConn;
+use error::Result;
 use process::Process;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -167,7 +170,7 @@ impl Plugins {
     ///
     /// # Errors
     /// Returns an error if the records file exists but is unreadable or corrupt. The message includes the remedy.
-    pub fn open(options: PluginOptions, mut context: NodeContext) -> Result<Arc<Self>, String> {
+    pub fn open(options: PluginOptions, mut context: NodeContext) -> Result<Arc<Self>> {
         let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
         context.data_dir = absolute(context.data_dir);
         let dir = absolute(options.dir(&context.data_dir));
@@ -267,8 +270,8 @@ impl Plugins {
     /// future is dropped.
     async fn update_records(
         self: &Arc<Self>,
-        change: impl FnOnce(&mut PluginRecords) -> Result<(), String> + Send + 'static,
-    ) -> Result<(), String> {
+        change: impl FnOnce(&mut PluginRecords) -> Result<()> + Send + 'static,
+    ) -> Result<()> {
         let plugins = self.clone();
         let write = move || {
             let _guard = lock(&plugins.write_lock);
@@ -281,7 +284,7 @@ impl Plugins {
             }
             Ok(())
         };
-        tokio::task::spawn_blocking(write).await.unwrap_or_else(|_| Err("the server is stopping".to_owned()))
+        tokio::task::spawn_blocking(write).await.unwrap_or_else(|_| Err(PluginError::Stopping))
     }
 
     /// Returns the parent of the sandbox directories. Each plugin gets a sandbox directory, in which it can store its

@@ -12,7 +12,7 @@ use wukong_util::clock::wall_ms;
 use wukong_util::sync::lock;
 
 /// One line of plugin output.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct OutputLine {
     at_ms: u64,
     text: String,
@@ -53,9 +53,10 @@ impl OutputLine {
 }
 
 /// The number of times that one plugin file was started, and the most recent output of its processes.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ProcessLog {
     pub(super) starts: u64,
+    #[schema(value_type = Vec<OutputLine>)]
     pub(super) output: VecDeque<OutputLine>,
 }
 

@@ -2,6 +2,7 @@
 //! (backend-integration 3.1).
 
 use super::conn::{CloseReason, PluginConn};
+use super::error::{PluginError, Result};
 use super::supervisor::DesiredProcess;
 use super::{Plugins, limits, output};
 use rustix::process::{Pid, Signal, getpgid, kill_process_group};
@@ -45,16 +46,16 @@ pub fn find_by_pid(plugins: &Plugins, pid: i32) -> Option<Arc<Process>> {
 
 impl Process {
     /// Makes `conn` the current connection of the process and closes the previous one. Called for `/plugin/start`.
-    pub fn attach(&self, plugins: &Plugins, conn: &Arc<PluginConn>) -> Result<(), String> {
+    pub fn attach(&self, plugins: &Plugins, conn: &Arc<PluginConn>) -> Result<()> {
         if self.stopping.load(Ordering::SeqCst) || !plugins.dir.join(&self.file).exists() {
-            return Err("the plugin is being stopped".to_owned());
+            return Err(PluginError::Invalid("the plugin is being stopped".to_owned()));
         }
         if let Some(previous) = self.conn().filter(|previous| !Arc::ptr_eq(previous, conn)) {
             if previous.plugin_no != conn.plugin_no {
-                return Err(format!(
+                return Err(PluginError::Invalid(format!(
                     "a process cannot change its plugin number; this process already uses {}",
                     previous.plugin_no
-                ));
+                )));
             }
             previous.close(CloseReason::Closed);
         }

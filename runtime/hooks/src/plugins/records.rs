@@ -5,6 +5,7 @@
 //! of a plugin, so that the plugin receives the messages to that user. Each installed plugin also has a numeric
 //! *receiver id*, to which the shards address its hook tasks.
 
+use super::error::{PluginError, Result};
 use super::limits;
 use super::proto::{Field, PluginInfo};
 use super::shared::{Entry, EntryKey, EntryValues, SharedState};
@@ -12,10 +13,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::time::SystemTime;
 use wukong_api::ids::channel::check_uid;
 use wukong_api::ids::{NodeId, Receiver};
 use wukong_storage::{OpenError, PLUGINS_FILE, file};
+use wukong_util::clock::wall_ms;
 
 /// Replaces a secret in API responses and in plugin output. In a configuration update, it means "keep the stored
 /// secret".
@@ -66,23 +67,15 @@ pub struct InstalledPlugin {
 /// # Errors
 /// Returns an error if the number is empty or too long, starts with `.`, or contains a character that is not
 /// alphanumeric, `.`, `-` or `_`.
-pub fn check_plugin_no(plugin_no: &str) -> Result<(), String> {
+pub fn check_plugin_no(plugin_no: &str) -> Result<()> {
     let has_valid_chars = plugin_no.chars().all(|c| c.is_alphanumeric() || matches!(c, '.' | '-' | '_'));
     if has_valid_chars && !plugin_no.starts_with('.') && (1..=limits::PLUGIN_NO_BYTES_MAX).contains(&plugin_no.len()) {
         return Ok(());
     }
-    Err(format!(
+    Err(PluginError::Invalid(format!(
         "a plugin number must consist of 1 to {} alphanumeric characters, '.', '-' or '_', such as wk.plugin.hello",
         limits::PLUGIN_NO_BYTES_MAX
-    ))
-}
-
-pub fn unknown_plugin_error() -> String {
-    "no plugin with this number has started on this node: GET /plugins lists the installed plugins".to_owned()
-}
-
-pub fn now_ms() -> u64 {
-    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64)
+    )))
 }
 
 impl PluginRecords {
@@ -90,7 +83,7 @@ impl PluginRecords {
     ///
     /// # Errors
     /// Returns an error if the file is unreadable or corrupt, or has an unsupported format.
-    pub fn read(dir: &Path) -> Result<Self, String> {
+    pub fn read(dir: &Path) -> Result<Self> {
         let path = dir.join(PLUGINS_FILE);
         let reason = match file::read_checksummed(&path) {
             Ok(None) => return Ok(Self::default()),
@@ -100,22 +93,18 @@ impl PluginRecords {
                 Err(e) => format!("this server version cannot parse line {}", e.line()),
             },
             Err(OpenError::BadFile { reason, .. }) => reason,
-            Err(e) => return Err(e.to_string()),
+            Err(e) => return Err(e.into()),
         };
-        Err(format!(
-            "{} cannot be used: {reason}. Restore it from a backup. Alternatively, remove it, then configure the \
-             plugins and bind their bots again; this does not lose any messages.",
-            path.display()
-        ))
+        Err(PluginError::BadRecords(path, reason))
     }
 
     /// Atomically replaces the file in the data directory `dir`.
     ///
     /// # Errors
     /// Returns an error if the file cannot be written.
-    pub fn write(&self, dir: &Path) -> Result<(), String> {
-        let text = serde_json::to_string_pretty(self).map_err(|e| e.to_string())? + "\n";
-        file::write_atomic(dir, PLUGINS_FILE, file::append_checksum(&text).as_bytes()).map_err(|e| e.to_string())
+    pub fn write(&self, dir: &Path) -> Result<()> {
+        let text = serde_json::to_string_pretty(self)? + "\n";
+        Ok(file::write_atomic(dir, PLUGINS_FILE, file::append_checksum(&text).as_bytes())?)
     }
 
     /// Converts the records in `dir` after a backup of a standalone node was restored into a cluster, or vice versa.
@@ -124,7 +113,7 @@ impl PluginRecords {
     ///
     /// # Errors
     /// Returns an error if the file cannot be read or written.
-    pub fn adapt_after_restore(dir: &Path, standalone: bool) -> Result<(), String> {
+    pub fn adapt_after_restore(dir: &Path, standalone: bool) -> Result<()> {
         let original = Self::read(dir)?;
         let mut records = original.clone();
         if standalone {
@@ -154,8 +143,8 @@ impl PluginRecords {
     /// # Errors
     /// Returns an error if too many plugins are installed or, in a cluster, if the receiver id collides with that of
     /// another plugin.
-    pub fn install(&mut self, info: PluginInfo, file: Option<String>, standalone: bool) -> Result<(), String> {
-        let now = now_ms();
+    pub fn install(&mut self, info: PluginInfo, file: Option<String>, standalone: bool) -> Result<()> {
+        let now = wall_ms();
         // The file may have contained another plugin before. Remove the file name from that plugin's record, so that
         // uninstalling that plugin does not delete the file.
         let others = self.installed.values_mut().filter(|other| other.info.no != info.no && other.file == file);
@@ -174,7 +163,9 @@ impl PluginRecords {
             self.cluster_receiver(&info.no)?
         };
         if self.installed.len() >= limits::INSTALLED_MAX || receiver == MISSING_PLUGIN_RECEIVER {
-            return Err("too many plugins are installed: remove some with POST /plugin/uninstall".to_owned());
+            return Err(PluginError::Limit(
+                "too many plugins are installed: remove some with POST /plugin/uninstall".to_owned(),
+            ));
         }
         self.receivers += u16::from(standalone);
         let plugin = InstalledPlugin {
@@ -195,16 +186,16 @@ impl PluginRecords {
 
     /// Derives a plugin's receiver id from the plugin number alone. All nodes must agree on the id, because hook tasks
     /// move between nodes with their slots. The id is part of storage keys, so this formula must not change.
-    fn cluster_receiver(&self, plugin_no: &str) -> Result<Receiver, String> {
+    fn cluster_receiver(&self, plugin_no: &str) -> Result<Receiver> {
         let first = Receiver::FIRST_PLUGIN.0;
         let receiver = Receiver(
             first + (crc32fast::hash(plugin_no.as_bytes()) % u32::from(MISSING_PLUGIN_RECEIVER.0 - first)) as u16,
         );
         match self.installed.values().find(|other| other.receiver == receiver) {
-            Some(other) => Err(format!(
+            Some(other) => Err(PluginError::Invalid(format!(
                 "the plugin number has the same checksum as {}; in a cluster, one of the two numbers must be changed",
                 other.info.no
-            )),
+            ))),
             None => Ok(receiver),
         }
     }
@@ -217,19 +208,17 @@ impl PluginRecords {
         &mut self,
         node: NodeId,
         key: EntryKey,
-        change: impl FnOnce(&mut Self) -> Result<(), String>,
-    ) -> Result<(), String> {
+        change: impl FnOnce(&mut Self) -> Result<()>,
+    ) -> Result<()> {
         change(self)?;
         let values = self.values(&key);
         let is_upsert = values.is_some();
-        self.shared.set(node.0, now_ms(), key, values);
-        if is_upsert
-            && serde_json::to_vec(&self.shared).map_err(|e| e.to_string())?.len() > limits::SHARED_STATE_BYTES_MAX
-        {
-            return Err(format!(
+        self.shared.set(node.0, wall_ms(), key, values);
+        if is_upsert && serde_json::to_vec(&self.shared)?.len() > limits::SHARED_STATE_BYTES_MAX {
+            return Err(PluginError::Limit(format!(
                 "the total size of configurations and bindings must be at most {} bytes: remove some",
                 limits::SHARED_STATE_BYTES_MAX
-            ));
+            )));
         }
         self.apply_shared_state();
         Ok(())
@@ -273,18 +262,18 @@ impl PluginRecords {
     ///
     /// # Errors
     /// Returns an error if the plugin number or uid is invalid, or the limit of bindings is reached.
-    pub fn bind(&mut self, plugin_no: String, uid: String) -> Result<(), String> {
+    pub fn bind(&mut self, plugin_no: String, uid: String) -> Result<()> {
         check_plugin_no(&plugin_no)?;
-        check_uid(&uid)?;
+        check_uid(&uid).map_err(|e| PluginError::Invalid(e.to_string()))?;
         if !self.is_bound(&plugin_no, &uid)
             && self.bindings.values().map(BTreeMap::len).sum::<usize>() >= limits::BINDINGS_MAX
         {
-            return Err(format!(
+            return Err(PluginError::Limit(format!(
                 "the limit of {} bindings is reached: remove some with POST /plugin/unbind",
                 limits::BINDINGS_MAX
-            ));
+            )));
         }
-        self.bindings.entry(plugin_no).or_default().entry(uid).or_insert_with(now_ms);
+        self.bindings.entry(plugin_no).or_default().entry(uid).or_insert_with(wall_ms);
         Ok(())
     }
 
@@ -354,22 +343,27 @@ impl InstalledPlugin {
 
     /// Replaces the whole configuration (backend-integration 4.6). A `null` value leaves its field unset, and a secret
     /// with the value [`MASK`] keeps its stored value.
-    pub(super) fn configure(&mut self, requested: PluginConfig) -> Result<(), String> {
+    pub(super) fn configure(&mut self, requested: PluginConfig) -> Result<()> {
         let mut config = PluginConfig::new();
         for (name, value) in requested.into_iter().filter(|(_, value)| !value.is_null()) {
             let Some(field) = self.field(&name) else {
                 let names: Vec<&str> = self.info.fields().iter().map(|field| field.name.as_str()).collect();
-                return Err(format!("the plugin's config has no field {name:?}; its fields are {names:?}"));
+                return Err(PluginError::Invalid(format!(
+                    "the plugin's config has no field {name:?}; its fields are {names:?}"
+                )));
             };
             if !matches_field_type(field, &value) {
-                return Err(format!("config.{name} must be a {}", field.r#type.replace("secret", "string")));
+                return Err(PluginError::Invalid(format!(
+                    "config.{name} must be a {}",
+                    field.r#type.replace("secret", "string")
+                )));
             }
             let stored_value = || self.config.as_ref()?.get(&name).cloned();
             let value = if value == MASK && self.is_secret(&name) { stored_value() } else { Some(value) };
             config.extend(value.map(|value| (name, value)));
         }
         self.secrets = config.keys().filter(|name| self.is_secret(name)).cloned().collect();
-        (self.config, self.updated_ms) = (Some(config), now_ms());
+        (self.config, self.updated_ms) = (Some(config), wall_ms());
         Ok(())
     }
 }

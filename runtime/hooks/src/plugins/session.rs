@@ -2,12 +2,13 @@
 //! 3.3).
 
 use super::conn::{CloseReason, PluginConn, QueuedFrame};
+use super::error::{PluginError, Result};
 use super::frame::{self, Frame, Request};
 use super::host::HostApi;
 use super::process::{self, Process};
 use super::proto::{PluginInfo, StartupResp};
 use super::rate_limiter::RateLimiter;
-use super::records::{check_plugin_no, unknown_plugin_error};
+use super::records::check_plugin_no;
 use super::socket::create_private_dir;
 use super::{Plugins, limits, output};
 use bytes::{Bytes, BytesMut};
@@ -36,7 +37,7 @@ struct FrameReader {
 impl FrameReader {
     async fn next(&mut self) -> Result<Frame, CloseReason> {
         loop {
-            if let Some(frame) = frame::decode(&mut self.input).map_err(CloseReason::Fault)? {
+            if let Some(frame) = frame::decode(&mut self.input).map_err(|e| CloseReason::Fault(e.to_string()))? {
                 return Ok(frame);
             }
             self.input.reserve(READ_BUFFER_BYTES);
@@ -142,10 +143,10 @@ async fn write_loop(mut socket_writer: OwnedWriteHalf, mut queued_frames: mpsc::
 }
 
 /// Writes the response to request `id`. A `result` of `None` means that the path is unknown.
-async fn respond(conn: &PluginConn, id: u64, result: Option<Result<Vec<u8>, String>>) {
+async fn respond(conn: &PluginConn, id: u64, result: Option<Result<Vec<u8>>>) {
     let (status, body) = match result {
         Some(Ok(body)) => (frame::OK, body),
-        Some(Err(reason)) => (frame::ERROR, reason.into_bytes()),
+        Some(Err(reason)) => (frame::ERROR, reason.to_string().into_bytes()),
         None => (frame::NOT_FOUND, Vec::new()),
     };
     let _ = conn.write(frame::response(id, status, &body)).await;
@@ -193,7 +194,12 @@ impl Session {
                     respond(&conn, id, host.handle_request(&path, body).await).await;
                 });
             } else {
-                respond(&self.conn, id, Some(Err("/plugin/start must be the first request".to_owned()))).await;
+                respond(
+                    &self.conn,
+                    id,
+                    Some(Err(PluginError::Invalid("/plugin/start must be the first request".to_owned()))),
+                )
+                .await;
             }
         }
         CloseReason::Closed
@@ -202,7 +208,7 @@ impl Session {
     /// Handles `/plugin/start`. Returns `false` if the plugin is rejected.
     async fn handle_start(&self, id: u64, info: Bytes) -> bool {
         let result = self.register(info).await;
-        let error = result.as_ref().err().cloned();
+        let error = result.as_ref().err().map(PluginError::to_string);
         respond(&self.conn, id, Some(result)).await;
         sleep(limits::WARM_UP_DELAY).await;
         let plugin_no = &self.conn.plugin_no;
@@ -221,23 +227,25 @@ impl Session {
 
     /// Validates and installs the plugin, and replaces any previous connection with the same plugin number (the string
     /// that identifies a plugin). Returns the encoded `StartupResp`.
-    async fn register(&self, info: Bytes) -> Result<Vec<u8>, String> {
+    async fn register(&self, info: Bytes) -> Result<Vec<u8>> {
         let Self { plugins, conn, process } = self;
         if info.len() > limits::INFO_BYTES_MAX {
-            return Err(format!("PluginInfo must be at most {} bytes", limits::INFO_BYTES_MAX));
+            return Err(PluginError::Limit(format!("PluginInfo must be at most {} bytes", limits::INFO_BYTES_MAX)));
         }
-        let info = PluginInfo::decode(info).map_err(|e| e.to_string())?;
+        let info = PluginInfo::decode(info)?;
         check_plugin_no(&info.no)?;
         if info.no != conn.plugin_no {
-            return Err("the plugin number in /plugin/start must equal the uid in the connect frame".to_owned());
+            return Err(PluginError::Invalid(
+                "the plugin number in /plugin/start must equal the uid in the connect frame".to_owned(),
+            ));
         }
         match process {
             Some(process) => process.attach(plugins, conn)?,
             None if plugins.options.socket.is_some() => {}
             None => {
-                return Err(
-                    "this server did not start the plugin; set plugin.socketPath to run plugins manually".to_owned()
-                );
+                return Err(PluginError::Invalid(
+                    "this server did not start the plugin; set plugin.socketPath to run plugins manually".to_owned(),
+                ));
             }
         }
         let sandbox = plugins.sandbox_root().join(&conn.plugin_no);
@@ -265,7 +273,7 @@ impl Session {
                 .installed
                 .get(&conn.plugin_no)
                 .map(|plugin| plugin.config_json().into())
-                .ok_or_else(unknown_plugin_error)
+                .ok_or(PluginError::UnknownPlugin)
         })?;
         let sandbox_dir = sandbox.to_string_lossy().into_owned();
         Ok(StartupResp { node_id: plugins.context.node_id, success: true, sandbox_dir, config }.encode_to_vec())

@@ -2,6 +2,7 @@
 //! only root and the OS user that runs the server may access the socket.
 
 use super::PluginOptions;
+use super::error::{PluginError, Result};
 use super::limits::SOCKET_PATH_MAX;
 use rustix::process::geteuid;
 use std::fs::{self, DirBuilder, Permissions};
@@ -26,18 +27,18 @@ pub struct PluginSocket {
 /// # Errors
 /// Returns an error if the absolute path is too long, is not UTF-8 or contains uppercase characters
 /// (backend-integration 3.1).
-pub fn check_socket_path(path: &Path) -> Result<PathBuf, String> {
-    let path = std::path::absolute(path).map_err(|e| e.to_string())?;
+pub fn check_socket_path(path: &Path) -> Result<PathBuf> {
+    let path = std::path::absolute(path).map_err(|e| PluginError::Invalid(e.to_string()))?;
     let display_path = path.display();
     if path.to_str().is_none_or(|text| text != text.to_lowercase()) {
-        return Err(format!(
+        return Err(PluginError::Invalid(format!(
             "{display_path} contains capital letters, but plugins convert it to lowercase: choose a lowercase path"
-        ));
+        )));
     }
     if path.as_os_str().len() > SOCKET_PATH_MAX {
-        return Err(format!(
+        return Err(PluginError::Invalid(format!(
             "{display_path} is too long for a socket: choose a path of at most {SOCKET_PATH_MAX} bytes"
-        ));
+        )));
     }
     Ok(path)
 }

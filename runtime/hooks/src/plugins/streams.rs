@@ -2,22 +2,22 @@
 //! while the plugin is still writing it. Opening a stream sends the message, and each write appends an event to that
 //! message.
 
+use super::error::{PluginError, Result};
 use super::host::{HostApi, to_send_request};
 use super::limits;
 use super::proto::{SendReq, SendResp, StreamNo, StreamWriteReq};
-use super::records::now_ms;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::time::Instant;
-use wukong_api::api::{ApiRequest, EventRequest};
+use wukong_api::api::EventRequest;
 use wukong_proto::Setting;
+use wukong_util::clock::wall_ms;
 use wukong_util::sync::lock;
 
 /// The payload of a stream that is opened without one. Every message must have a payload, but upstream's plugin
 /// development kit (PDK) sends none by default.
 const EMPTY_TEXT_PAYLOAD: &str = r#"{"type":1,"content":""}"#;
-const NOT_OPEN_ERROR: &str = "no stream with this streamNo is open";
 
 /// The open streams of a connection, by stream number. The stream number is the `client_msg_no` of the stream's
 /// message.
@@ -31,15 +31,15 @@ pub struct OpenStream {
 }
 
 impl OpenStream {
-    fn next_event(&mut self, kind: &str, payload: &Value) -> ApiRequest {
+    fn next_event(&mut self, kind: &str, payload: &Value) -> EventRequest {
         (self.event_count, self.last_used) = (self.event_count + 1, Instant::now());
-        ApiRequest::AppendEvent(Box::new(EventRequest {
+        EventRequest {
             // Include the time to keep ids unique when a stream is reopened with the same `client_msg_no`.
-            event_id: format!("{}-{}-{}", self.event_template.message_id, now_ms(), self.event_count).into(),
+            event_id: format!("{}-{}-{}", self.event_template.message_id, wall_ms(), self.event_count).into(),
             event_type: kind.into(),
             payload: payload.to_string().into(),
             ..self.event_template.clone()
-        }))
+        }
     }
 }
 
@@ -55,7 +55,7 @@ fn chunk_text(payload: &[u8]) -> String {
 }
 
 impl HostApi {
-    pub(super) async fn open_stream(&self, message: SendReq) -> Result<StreamNo, String> {
+    pub(super) async fn open_stream(&self, message: SendReq) -> Result<StreamNo> {
         self.check_can_open(&message.client_msg_no)?;
         let mut request = to_send_request(message)?;
         request.setting = Setting::STREAM;
@@ -82,34 +82,37 @@ impl HostApi {
 
     /// Returns an error if `stream_no` is already open or the limit of open streams is reached. At the limit, first
     /// forgets the idle streams.
-    fn check_can_open(&self, stream_no: &str) -> Result<(), String> {
+    fn check_can_open(&self, stream_no: &str) -> Result<()> {
         let mut streams = lock(&self.streams);
         if streams.contains_key(stream_no) {
-            return Err("a stream with this clientMsgNo is already open".to_owned());
+            return Err(PluginError::Invalid("a stream with this clientMsgNo is already open".to_owned()));
         }
         if streams.len() >= limits::STREAMS_MAX {
             streams.retain(|_, stream| stream.last_used.elapsed() < limits::STREAM_IDLE_TIMEOUT);
         }
         if streams.len() >= limits::STREAMS_MAX {
-            return Err(format!("the limit of {} open streams is reached: close some", limits::STREAMS_MAX));
+            return Err(PluginError::Limit(format!(
+                "the limit of {} open streams is reached: close some",
+                limits::STREAMS_MAX
+            )));
         }
         Ok(())
     }
 
-    pub(super) async fn write_stream(&self, chunk: StreamWriteReq) -> Result<SendResp, String> {
+    pub(super) async fn write_stream(&self, chunk: StreamWriteReq) -> Result<SendResp> {
         let delta = json!({"kind": "text", "delta": chunk_text(&chunk.payload)});
         let delta_event =
             |stream: &mut OpenStream| (stream.event_template.message_id, stream.next_event("stream.delta", &delta));
         let (message_id, event) =
-            lock(&self.streams).get_mut(&chunk.stream_no).map(delta_event).ok_or(NOT_OPEN_ERROR)?;
+            lock(&self.streams).get_mut(&chunk.stream_no).map(delta_event).ok_or(PluginError::StreamNotOpen)?;
         self.call_core(event).await?;
         Ok(SendResp { message_id, client_msg_no: chunk.stream_no })
     }
 
-    pub(super) async fn close_stream(&self, request: StreamNo) -> Result<(), String> {
+    pub(super) async fn close_stream(&self, request: StreamNo) -> Result<()> {
         let event = lock(&self.streams)
             .get_mut(&request.stream_no)
-            .ok_or(NOT_OPEN_ERROR)?
+            .ok_or(PluginError::StreamNotOpen)?
             .next_event("stream.close", &json!({}));
         self.call_core(event).await?;
         lock(&self.streams).remove(&request.stream_no);

@@ -81,9 +81,10 @@ pub fn run(plugins: &Arc<Plugins>, mut stopping: watch::Receiver<bool>) {
         } else {
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => return runtime.block_on(supervisor.serve(&mut stopping)),
-                Err(e) => supervisor.warn(format!(
-                    "failed to create the plugin event loop: {e}. Raise the open file limit (ulimit -n)."
-                )),
+                Err(error) if supervisor.should_warn(&error) => {
+                    tracing::warn!(%error, "failed to create the plugin event loop; raise the open file limit");
+                }
+                Err(_) => {}
             }
             plugins.update(|state| state.pending_startup.clear());
             std::thread::park_timeout(limits::IDLE_SCAN_INTERVAL);
@@ -112,11 +113,9 @@ impl Supervisor {
         Self { plugins, socket: None, files, supervised: BTreeMap::new(), log_limiter: LogLimiter::default() }
     }
 
-    /// Logs a warning, with a rate limit for each distinct text.
-    fn warn(&mut self, text: String) {
-        if self.log_limiter.should_log(text.clone(), Instant::now()) {
-            tracing::warn!("{text}");
-        }
+    /// Returns `true` unless a warning about the same `problem` was logged recently.
+    fn should_warn(&mut self, problem: impl ToString) -> bool {
+        self.log_limiter.should_log(problem.to_string(), Instant::now())
     }
 
     async fn serve(mut self, stopping: &mut watch::Receiver<bool>) {
@@ -158,10 +157,14 @@ impl Supervisor {
 
     /// Scans the plugin directory. Returns `None` if the scan fails; running plugins must not be stopped in that case.
     fn scan(&mut self) -> Option<BTreeMap<String, FileVersion>> {
-        let dir = self.plugins.dir.clone();
-        scan_dir(&dir)
-            .map_err(|e| self.warn(format!("failed to scan the plugin directory {} (plugin.dir): {e}", dir.display())))
-            .ok()
+        let scanned = scan_dir(&self.plugins.dir);
+        if let Err(error) = &scanned
+            && self.should_warn(error)
+        {
+            let dir = self.plugins.dir.display();
+            tracing::warn!(%dir, %error, "failed to scan the plugin directory (plugin.dir)");
+        }
+        scanned.ok()
     }
 
     fn refresh_files(&mut self) {
@@ -179,9 +182,10 @@ impl Supervisor {
         if self.socket.is_none() {
             match PluginSocket::open(&self.plugins.options, &self.plugins.context.data_dir) {
                 Ok(socket) => self.socket = Some(socket),
-                Err(e) => self.warn(format!(
-                    "failed to open the plugin socket: {e}. Choose another path with plugin.socketPath."
-                )),
+                Err(error) if self.should_warn(&error) => {
+                    tracing::warn!(%error, "failed to open the plugin socket; set another plugin.socketPath");
+                }
+                Err(_) => {}
             }
         }
     }
@@ -210,12 +214,9 @@ impl Supervisor {
                 self.supervised.insert(name.clone(), (desired, task));
             }
         }
-        if self.files.len() > limits::PROCESSES_MAX {
-            self.warn(format!(
-                "only {} of the {} plugin files can run: remove some",
-                limits::PROCESSES_MAX,
-                self.files.len()
-            ));
+        let (files, max) = (self.files.len(), limits::PROCESSES_MAX);
+        if files > max && self.should_warn(files) {
+            tracing::warn!(files, max, "too many plugin files to run them all; remove some");
         }
     }
 

@@ -12,8 +12,7 @@ use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use wukong_api::api::retention::{LogState, RetentionRequest, RetentionResponse};
-use wukong_api::api::{ApiRequest, ApiResponse};
+use wukong_api::api::retention::{LogState, ReadLogStates};
 use wukong_api::ids::{ChannelKey, SlotId, kind, slot_of};
 use wukong_api::limits::LOG_STATES_MAX;
 use wukong_api::store::retention::SeqSet;
@@ -136,17 +135,14 @@ impl Search {
             let mut requests = Vec::new();
             for (slot, channels) in &by_slot {
                 let channels = channels[..channels.len().min(LOG_STATES_MAX)].to_vec();
-                requests.push(ApiRequest::Retention(Box::new(RetentionRequest::LogStates { slot: *slot, channels })));
+                requests.push(ReadLogStates { slot: *slot, channels });
             }
             let responses = self.call_core_batch(requests).await?;
-            for (channels, response) in by_slot.values_mut().zip(responses) {
-                let ApiResponse::Retention(response) = response else { return Err(Error::UnexpectedResponse) };
-                match *response {
-                    RetentionResponse::LogStates(page) if (1..=channels.len()).contains(&page.len()) => {
-                        states.0.extend(channels.drain(..page.len()).zip(page));
-                    }
-                    _ => return Err(Error::UnexpectedResponse),
+            for (channels, page) in by_slot.values_mut().zip(responses) {
+                if !(1..=channels.len()).contains(&page.len()) {
+                    return Err(Error::UnexpectedResponse);
                 }
+                states.0.extend(channels.drain(..page.len()).zip(page));
             }
             by_slot.retain(|_, channels| !channels.is_empty());
         }

@@ -6,11 +6,11 @@ use super::{Error, Search, limits};
 use crate::{CallFuture, HookCaller};
 use std::sync::Arc;
 use wukong_api::api::hooks::{HookCall, HookItem, HookPayload, HookResult};
-use wukong_api::api::{ApiRequest, ApiResponse, ChannelLocator, EventSync};
+use wukong_api::api::{ChannelLocator, EventSync, FindMessages};
+use wukong_api::config::limits::HOOK_BACKOFF_MAX;
 use wukong_api::config::{ChannelTypes, FeedConfig, HookConfig};
 use wukong_api::error::{Refusal, StoreFault};
 use wukong_api::ids::{ChannelKey, FeedKind, Receiver, kind};
-use wukong_api::limits::HOOK_BACKOFF_MAX;
 use wukong_api::store::Record;
 use wukong_api::store::events::Lane;
 use wukong_api::store::hooks::EndedStream;
@@ -109,11 +109,8 @@ impl Search {
             channel_type: ended.channel.kind,
         };
         let (seqs, ids, client_msg_nos) = (vec![ended.seq], Vec::new(), Vec::new());
-        let request = ApiRequest::FindMessages { locator, seqs, ids, client_msg_nos, from_uid: Text::EMPTY };
-        match self.call_core(request).await? {
-            ApiResponse::Messages(page) => Ok(page.messages),
-            _ => Err(Error::UnexpectedResponse),
-        }
+        let request = FindMessages { locator, seqs, ids, client_msg_nos, from_uid: Text::EMPTY };
+        Ok(self.call_core(request).await?.messages)
     }
 
     /// Returns the lanes of a message that are not private, ordered by the seq of their last event.
@@ -129,12 +126,11 @@ impl Search {
             for_message_id: record.message_id,
             ..EventSync::default()
         };
-        match self.call_core(ApiRequest::EventSync(Box::new(query))).await {
-            Ok(ApiResponse::Events(lanes, _)) => Ok(lanes),
+        match self.call_core(query).await {
             // The message's channel id or `client_msg_no` is not valid in an event request, so the message cannot have
             // events.
             Err(Error::Core(Refusal::Invalid(_))) => Ok(Vec::new()),
-            other => other.and(Err(Error::UnexpectedResponse)),
+            result => Ok(result?.lanes),
         }
     }
 }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 use tokio::sync::SemaphorePermit;
-use wukong_api::api::{ApiRequest, ApiResponse, ChannelLocator, Events};
+use wukong_api::api::{ChannelLocator, Events, FindMessages, ReadableChannels};
 use wukong_api::ids::ChannelKey;
 use wukong_api::store::Record;
 use wukong_api::store::events::MessageEvents;
@@ -63,10 +63,8 @@ impl Search {
     /// Returns an error if the concurrency, time or page size limit is exceeded, or if a shard or the index fails.
     pub async fn find(&self, query: &Query) -> Result<Matches<'_>, Error> {
         let permit = self.query_permits.try_acquire().map_err(|_| Error::Busy)?;
-        let request = ApiRequest::ReadableChannels { uid: query.uid.clone(), only_channel: query.channel.clone() };
-        let ApiResponse::Readable(readable) = self.call_core(request).await? else {
-            return Err(Error::UnexpectedResponse);
-        };
+        let request = ReadableChannels { uid: query.uid.clone(), only_channel: query.channel.clone() };
+        let readable = self.call_core(request).await?;
         let all_matches = self.find_undeleted(query, Arc::new(readable)).await?;
         let (total, page) = (all_matches.len(), all_matches.into_iter().skip(query.skip).take(query.limit).collect());
         let matches = Matches { total, page, _permit: permit };
@@ -129,7 +127,7 @@ impl Search {
                 channel_id: channel.id.clone(),
                 channel_type: channel.kind,
             };
-            requests.push(ApiRequest::FindMessages {
+            requests.push(FindMessages {
                 locator,
                 seqs,
                 ids: Vec::new(),
@@ -138,8 +136,7 @@ impl Search {
             });
         }
         let mut messages = Vec::new();
-        for response in self.call_core_batch(requests).await? {
-            let ApiResponse::Messages(mut page) = response else { return Err(Error::UnexpectedResponse) };
+        for mut page in self.call_core_batch(requests).await? {
             let channel = ChannelKey { id: page.channel_id, kind: page.channel_type };
             // Compare the message ids, because a deleted and recreated channel has different messages at the same seqs.
             page.messages

@@ -12,8 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use wukong_api::api::hooks::{HookReport, HookRequest};
-use wukong_api::api::{ApiRequest, ApiResponse};
+use wukong_api::api::hooks::{ListChannels, ReadHookState, ReplayChannel};
 use wukong_api::ids::{ChannelKey, Receiver, ShardId, SlotId};
 use wukong_client::search::Status;
 use wukong_util::sync::lock;
@@ -69,11 +68,9 @@ impl Search {
         let is_listing_channels =
             self.index.state().and_then(|state| state.rebuild).is_some_and(|progress| progress.slot < self.core.slots);
         let mut backlog = Backlog { more: is_listing_channels && self.cluster_indexes.is_some(), ..Backlog::default() };
-        let state_request = |shard| ApiRequest::Hooks(HookRequest::State { shard: ShardId(shard as u8) });
-        for response in self.call_core_batch((0..self.core.inboxes.len()).map(state_request).collect()).await? {
-            let ApiResponse::Hooks(report) = response else { return Err(Error::UnexpectedResponse) };
-            let HookReport::State { feeds, .. } = *report else { return Err(Error::UnexpectedResponse) };
-            for feed in feeds.iter().filter(|state| state.feed.to == to) {
+        let state_request = |shard| ReadHookState { shard: ShardId(shard as u8) };
+        for state in self.call_core_batch((0..self.core.inboxes.len()).map(state_request).collect()).await? {
+            for feed in state.feeds.iter().filter(|feed| feed.feed.to == to) {
                 // Ignore the error of a shard that has no pending tasks. After its slots move to another node, a shard
                 // keeps reporting its last error until it gets new tasks.
                 let error = if feed.pending > 0 || feed.more { feed.error.to_string() } else { String::new() };
@@ -202,16 +199,14 @@ impl Search {
     async fn replay_next_channels(&self, mut progress: RebuildProgress) -> Result<RebuildProgress, Error> {
         while progress.slot < self.core.slots {
             let after = progress.after.take().map(|(id, kind)| ChannelKey { id: id.into(), kind });
-            let request = ApiRequest::Hooks(HookRequest::Channels { slot: SlotId(progress.slot), after });
-            let ApiResponse::Channels(channels) = self.call_core(request).await? else {
-                return Err(Error::UnexpectedResponse);
-            };
+            let request = ListChannels { slot: SlotId(progress.slot), after };
+            let channels = self.call_core(request).await?;
             if let Some(last) = channels.last() {
                 progress.after = Some((last.id.to_string(), last.kind));
                 // Replay to the indexes of all nodes, not only to the local index. If a node was down while the others
                 // ran with search disabled, that node cannot detect that its own index is incomplete.
                 for (to, _) in self.receivers() {
-                    let replay = |channel| ApiRequest::Hooks(HookRequest::Replay { to, channel });
+                    let replay = |channel| ReplayChannel { to, channel };
                     self.call_core_batch(channels.iter().cloned().map(replay).collect()).await?;
                 }
                 break;

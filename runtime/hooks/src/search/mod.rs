@@ -40,11 +40,9 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
-use std::time::UNIX_EPOCH;
 use tokio::sync::{Notify, Semaphore};
 use workers::WorkerPool;
-use wukong_api::api::{ApiRequest, ApiResponse};
-use wukong_api::error::Refusal;
+use wukong_api::api::RequestSpec;
 use wukong_api::ids::{ChannelKey, Receiver};
 use wukong_net::cluster::Cluster;
 use wukong_net::shards::{ShardApi, Shards};
@@ -156,20 +154,13 @@ impl Search {
 
     /// Sends a request to the shards and returns a future for the response. The request is sent immediately, before the
     /// future is polled, so several requests can be in flight while the caller awaits them one by one.
-    fn call_core(&self, request: ApiRequest) -> impl Future<Output = Result<ApiResponse, Error>> + use<> {
-        let pending = self.core.call(request);
-        async {
-            match tokio::time::timeout(wukong_api::limits::CALL_TIMEOUT, pending.map_err(Error::Core)?).await {
-                Ok(Ok(ApiResponse::Refused(refusal))) => Err(Error::Core(refusal)),
-                Ok(Ok(response)) => Ok(response),
-                Ok(Err(_)) => Err(Error::Core(Refusal::Busy)),
-                Err(_) => Err(Error::Core(Refusal::Timeout)),
-            }
-        }
+    fn call_core<R: RequestSpec>(&self, request: R) -> impl Future<Output = Result<R::Response, Error>> + use<R> {
+        let response = <dyn ShardApi>::request(&*self.core, request, wukong_api::limits::CALL_TIMEOUT);
+        async { response.await.map_err(Error::Core) }
     }
 
     /// Sends requests to the shards with bounded concurrency, and returns the responses in request order.
-    async fn call_core_batch(&self, requests: Vec<ApiRequest>) -> Result<Vec<ApiResponse>, Error> {
+    async fn call_core_batch<R: RequestSpec>(&self, requests: Vec<R>) -> Result<Vec<R::Response>, Error> {
         let mut responses = Vec::new();
         for chunk in requests.chunks(limits::CONCURRENT_CORE_CALLS_MAX) {
             let in_flight: Vec<_> = chunk.iter().map(|request| self.call_core(request.clone())).collect();
@@ -179,8 +170,4 @@ impl Search {
         }
         Ok(responses)
     }
-}
-
-fn now_ms() -> u64 {
-    UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64)
 }

@@ -10,6 +10,7 @@ use rusqlite::{Connection, Rows, params};
 use std::collections::BTreeMap;
 use std::time::Instant;
 use wukong_api::ids::ChannelKey;
+use wukong_util::clock::wall_ms;
 
 /// Selects the entries in a rowid range whose text contains a string, highest seq first.
 const SCAN_SQL: &str = "SELECT * FROM messages WHERE id BETWEEN ?1 AND ?2 AND instr(text, ?3) ORDER BY id DESC";
@@ -44,7 +45,7 @@ pub(super) fn run(
     states: &LogStates,
     deadline: Instant,
 ) -> Result<Vec<Match>, Error> {
-    let Some(filter) = query.filter(super::now_ms()) else { return Ok(Vec::new()) };
+    let Some(filter) = query.filter(wall_ms()) else { return Ok(Vec::new()) };
     let limit = limits::MATCH_COUNT_MAX.max(query.skip + query.limit + 1);
     let mut scan = Scan { filter, states, limit, newest: BTreeMap::new() };
     // One transaction gives all statements the same snapshot.

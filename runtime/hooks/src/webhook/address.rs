@@ -1,11 +1,10 @@
 //! Parses the HTTP and gRPC addresses of backends from the configuration, and masks the secrets in them for display.
 
-use hyper::Uri;
+use super::InvalidSetting;
+use percent_encoding::percent_decode_str;
 use std::fmt;
+use tonic::codegen::http::Uri;
 use wukong_util::access::Host;
-
-/// The path of the only method of upstream's gRPC service (webhooks-and-config 1.4).
-const GRPC_METHOD: &str = "/wkhook.WebhookService/SendWebhook";
 
 /// The protocol used to call a backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,24 +29,23 @@ impl Address {
     /// Parses an HTTP or HTTPS URL, which may contain a user, a password and a query.
     ///
     /// # Errors
-    /// Returns a usage hint if `text` is not such a URL.
-    pub fn http(text: &str) -> Result<Self, &'static str> {
-        let error = "expected a URL like http://backend:8080/webhook or https://user:password@example.com/webhook";
-        Self::parse(text.trim(), Protocol::Http, mask_url(text)).ok_or(error)
+    /// Fails if `text` is not such a URL.
+    pub fn http(text: &str) -> Result<Self, InvalidSetting> {
+        Self::parse(text.trim(), Protocol::Http, mask_url(text)).ok_or(InvalidSetting::HttpAddress)
     }
 
     /// Parses a gRPC address: `host:port`, or `https://host:port` for TLS. An empty host means `localhost`.
     ///
     /// # Errors
-    /// Returns a usage hint if `text` has another form.
-    pub fn grpc(text: &str) -> Result<Self, &'static str> {
+    /// Fails if `text` has another form.
+    pub fn grpc(text: &str) -> Result<Self, InvalidSetting> {
         let (scheme, rest) = text.trim().split_once("://").unwrap_or(("http", text.trim()));
         let host = if rest.starts_with(':') { "localhost" } else { "" };
         let authority = format!("{host}{}", rest.trim_end_matches('/'));
         let is_valid = Host::parse_with_port(&authority).is_some_and(|(_, port)| port.is_some() || scheme == "https");
-        Self::parse(&format!("{scheme}://{authority}{GRPC_METHOD}"), Protocol::Grpc, format!("{text} (gRPC)"))
+        Self::parse(&format!("{scheme}://{authority}/"), Protocol::Grpc, format!("{text} (gRPC)"))
             .filter(|_| is_valid)
-            .ok_or("expected a host and a port like backend:6979, or https://backend:6979 for TLS")
+            .ok_or(InvalidSetting::GrpcAddress)
     }
 
     fn parse(text: &str, protocol: Protocol, display_text: String) -> Option<Self> {
@@ -56,10 +54,11 @@ impl Address {
         let authority = parsed.authority()?.as_str();
         let (user_info, host_port) =
             authority.rsplit_once('@').map_or((None, authority), |(user_info, host_port)| (Some(user_info), host_port));
-        let credentials = user_info.map(|user_info| {
-            percent_decode(&if user_info.contains(':') { user_info.into() } else { format!("{user_info}:") })
-        });
-        let uri = format!("{scheme}://{host_port}{}", parsed.path_and_query()?).parse().ok()?;
+        let credentials = user_info
+            .map(|user_info| percent_decode_str(user_info).chain((!user_info.contains(':')).then_some(b':')).collect());
+        let url = format!("{scheme}://{host_port}{}", parsed.path_and_query()?);
+        // The HTTP client has a stricter parser. If it rejected the URL, every call would fail.
+        let uri = reqwest::Url::parse(&url).ok().and(url.parse::<Uri>().ok())?;
         Some(Self { protocol, uri, credentials, host: Host::parse_with_port(host_port)?.0, display_text })
     }
 
@@ -72,11 +71,11 @@ impl Address {
         !self.has_tls() && !self.host.is_loopback()
     }
 
-    /// Returns the URL for a call. For an HTTP address, `event` becomes the `event` query parameter, and replaces a
+    /// Returns the URL for a call over HTTP. `event` becomes the `event` query parameter, and replaces a
     /// parameter of that name in the configured URL.
     pub(super) fn url_for_event(&self, event: Option<&str>) -> String {
         let url = self.uri.to_string();
-        let Some(event) = event.filter(|_| self.protocol == Protocol::Http) else { return url };
+        let Some(event) = event else { return url };
         let (base, query) = url.split_once('?').unwrap_or((&url, ""));
         let other_params = query.split('&').filter(|pair| !matches!(pair.split('=').next(), Some("" | "event")));
         format!("{base}?{}event={event}", other_params.flat_map(|pair| [pair, "&"]).collect::<String>())
@@ -110,11 +109,6 @@ pub fn mask_url(url: &str) -> String {
     format!("{scheme}{user_info}{base}{query}")
 }
 
-/// Decodes percent-encoding. A `%` that is not followed by two hex digits is kept unchanged.
-pub(super) fn percent_decode(text: &str) -> Vec<u8> {
-    percent_encoding::percent_decode_str(text).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -123,5 +117,11 @@ mod tests {
     fn password_keeps_percent_sign_without_two_hex_digits() {
         let address = Address::http("http://ann:a%+1%2%41%25@backend/").unwrap();
         assert_eq!(address.credentials.unwrap(), b"ann:a%+1%2A%");
+    }
+
+    #[test]
+    fn address_that_client_cannot_call_is_rejected() {
+        assert!(Address::http("http://10.0.0.255/").is_ok() && Address::grpc("10.0.0.255:6979").is_ok());
+        assert!(Address::http("http://10.0.0.256/").is_err() && Address::grpc("10.0.0.256:6979").is_err());
     }
 }

@@ -6,7 +6,7 @@ use super::endpoint::{Call, CallFailure, Endpoint};
 use crate::event_names::{BEFORE_SEND, CHECK_TOKEN};
 use crate::{CallFuture, HookCaller};
 use bytes::Bytes;
-use hyper::StatusCode;
+use reqwest::StatusCode;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::sync::Arc;

@@ -1,20 +1,18 @@
 //! An HTTP client for destinations that are not hook receivers, such as the OpenTelemetry collector. It uses the same
 //! connection and TLS setup as webhooks.
 
-use super::{Address, Role, Settings, connect};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use super::{Address, Role, Settings, SetupError, connect};
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::{Request, Response, header};
 use std::time::Duration;
 use tonic::codegen::StdError;
+use tonic::codegen::http::{Request, Response};
+use wukong_client::http::read_body;
 
 /// Sends HTTP requests to one address. Credentials in the address are sent as Basic authentication.
 #[derive(Debug)]
 pub struct HttpSender {
     address: Address,
-    client: connect::Client,
+    client: reqwest::Client,
     timeout: Duration,
 }
 
@@ -23,12 +21,12 @@ impl HttpSender {
     ///
     /// # Errors
     /// Returns an error if the root certificates cannot be loaded. The message includes the remedy.
-    pub fn new(address: Address, webhooks: &Settings, timeout: Duration) -> Result<Self, String> {
+    pub fn new(address: Address, webhooks: &Settings, timeout: Duration) -> Result<Self, SetupError> {
         // `tls_config` loads the system's root certificates only if a receiver uses TLS, so pass `address` as the only
         // receiver. The role is ignored, so any role works.
         let receivers = vec![(address.clone(), Role::TokenCheck { timeout })];
         let tls = connect::tls_config(&Settings { receivers, ..webhooks.clone() })?;
-        Ok(Self { client: connect::build_client(&address, tls, 1, timeout), address, timeout })
+        Ok(Self { client: connect::build_client(&address, tls, 1, timeout)?, address, timeout })
     }
 
     /// Returns the URL without the user and password.
@@ -42,19 +40,12 @@ impl HttpSender {
     /// # Errors
     /// Returns an error if the connection fails, the request times out, or the response body exceeds
     /// `response_bytes_max` bytes.
-    pub async fn send(
-        &self,
-        mut request: Request<Bytes>,
-        response_bytes_max: usize,
-    ) -> Result<Response<Bytes>, StdError> {
-        if let Some(credentials) = &self.address.credentials {
-            let basic = format!("Basic {}", STANDARD.encode(credentials));
-            request.headers_mut().insert(header::AUTHORIZATION, basic.parse()?);
-        }
+    pub async fn send(&self, request: Request<Bytes>, response_bytes_max: usize) -> Result<Response<Bytes>, StdError> {
         let exchange = async {
-            let response = self.client.request(request.map(Full::new)).await;
-            let (head, body) = response.map_err(|e| connect::describe_error(&e))?.into_parts();
-            Ok(Response::from_parts(head, Limited::new(body, response_bytes_max).collect().await?.to_bytes()))
+            let mut response =
+                self.client.execute(request.try_into()?).await.map_err(|e| connect::describe_error(&e))?;
+            let body = read_body(&mut response, response_bytes_max).await.map_err(|e| connect::describe_error(&e))?;
+            Ok(Response::<reqwest::Body>::from(response).map(|_| body))
         };
         tokio::time::timeout(self.timeout, exchange).await?
     }

@@ -22,12 +22,46 @@ pub use settings::{Role, Secret, Settings};
 use crate::{ConfigSource, Hub};
 use address::Protocol;
 use caller::Backend;
+use connect::CA_SETTING;
 use endpoint::Endpoint;
 use limits::{CONCURRENT_CALLS_MAX, DATASOURCE_TIMEOUT, FILE_DESCRIPTORS_PER_CALL};
+use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 use wukong_api::config::{FeedConfig, HookConfig};
 use wukong_api::ids::Receiver;
+use wukong_client::tls::NoTrustedCertificates;
+
+/// The reason why the value of a setting is rejected. The message does not quote the value, which may be secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidSetting {
+    /// The value is not an HTTP or HTTPS URL.
+    #[error("expected a URL like http://backend:8080/webhook or https://user:password@example.com/webhook")]
+    HttpAddress,
+    /// The value is not a gRPC address.
+    #[error("expected a host and a port like backend:6979, or https://backend:6979 for TLS")]
+    GrpcAddress,
+    /// The value cannot be sent in a header.
+    #[error("expected printable ASCII without leading or trailing spaces; try: openssl rand -hex 32")]
+    Secret,
+}
+
+/// The reason why calls to backends cannot be set up.
+#[derive(Debug, thiserror::Error)]
+pub enum SetupError {
+    /// A backend uses TLS, but the system has no root certificates.
+    #[error("cannot call a backend over TLS: {0}, or set {CA_SETTING}.")]
+    SystemRoots(NoTrustedCertificates),
+    /// This file of root certificates is unreadable or invalid.
+    #[error("cannot use {CA_SETTING} {0}: {1}.")]
+    CaFile(PathBuf, Box<dyn std::error::Error + Send + Sync>),
+    /// The HTTP library rejected the settings of a client.
+    #[error("failed to create an HTTP client: {0:?}.")]
+    Client(reqwest::Error),
+    /// The operating system provides no random numbers.
+    #[error("failed to get random numbers from the operating system: {0}.")]
+    Random(getrandom::Error),
+}
 
 /// Registers a `HookCaller` with `hub` for each configured receiver. If a data source is configured, starts polling it.
 ///
@@ -36,7 +70,7 @@ use wukong_api::ids::Receiver;
 ///
 /// # Errors
 /// Returns an error if the root certificates cannot be loaded or the operating system provides no random numbers.
-pub fn start(hub: &Arc<Hub>, settings: &Settings, file_descriptors: usize, shards: u8) -> Result<(), String> {
+pub fn start(hub: &Arc<Hub>, settings: &Settings, file_descriptors: usize, shards: u8) -> Result<(), SetupError> {
     let tls = connect::tls_config(settings)?;
     let mut config = HookConfig::default();
     for (address, role) in &settings.receivers {
@@ -51,10 +85,10 @@ pub fn start(hub: &Arc<Hub>, settings: &Settings, file_descriptors: usize, shard
                 .max(1),
         };
         let new_backend = |timeout| {
-            let client = connect::build_client(address, tls.clone(), concurrency, timeout);
+            let client = connect::build_client(address, tls.clone(), concurrency, timeout)?;
             let (address, secret, permits) = (address.clone(), settings.secret.clone(), Semaphore::new(concurrency));
             Backend::new(Endpoint { address, secret, client, permits }, settings.body_options)
-                .map_err(|e| format!("failed to get random numbers from the operating system: {e}."))
+                .map_err(SetupError::Random)
         };
         let (receiver, timeout) = match role {
             Role::Webhook(receiver, feeds) => {

@@ -4,6 +4,7 @@
 use super::address::{Address, Protocol};
 use super::bodies::BodyOptions;
 use super::limits::{CONCURRENT_CALLS_MAX, FILE_DESCRIPTORS_PER_CALL};
+use super::{InvalidSetting, SetupError};
 use crate::hub::default_name;
 use std::fmt;
 use std::path::PathBuf;
@@ -19,13 +20,11 @@ impl Secret {
     /// Validates a secret. It must be a valid header value, because gRPC calls send it in a header.
     ///
     /// # Errors
-    /// Returns a usage hint if `text` is empty, is not printable ASCII, or starts or ends with a space.
-    pub fn new(text: &str) -> Result<Self, &'static str> {
+    /// Fails if `text` is empty, is not printable ASCII, or starts or ends with a space.
+    pub fn new(text: &str) -> Result<Self, InvalidSetting> {
         let is_valid =
             !text.is_empty() && text.trim() == text && text.bytes().all(|b| b == b' ' || b.is_ascii_graphic());
-        is_valid
-            .then(|| Self(text.to_owned()))
-            .ok_or("expected printable ASCII without leading or trailing spaces; try: openssl rand -hex 32")
+        is_valid.then(|| Self(text.to_owned())).ok_or(InvalidSetting::Secret)
     }
 }
 
@@ -94,7 +93,7 @@ impl Settings {
     ///
     /// # Errors
     /// Returns an error if they cannot be loaded. The message includes the remedy.
-    pub fn check_root_certs(&self) -> Result<(), String> {
+    pub fn check_root_certs(&self) -> Result<(), SetupError> {
         super::connect::tls_config(self).map(drop)
     }
 

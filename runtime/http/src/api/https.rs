@@ -3,10 +3,9 @@
 //! Clients on the same host, such as CLI commands, health probes and plugins, may use plain HTTP, because their traffic
 //! does not cross a network. Plain HTTP from other hosts is rejected.
 
-use super::response;
+use super::HttpError;
 use axum::Router;
-use axum::http::{HeaderValue, StatusCode, header};
-use serde_json::json;
+use axum::http::header;
 use std::io;
 use std::sync::Arc;
 use tokio::net::TcpStream;
@@ -36,9 +35,6 @@ pub(super) async fn detect_tls(
 /// every request would first send the token in plaintext.
 fn https_required_router() -> Router {
     Router::new().fallback(|| async {
-        let body = json!({"msg": "this port requires TLS; use an https:// URL", "status": 400});
-        let mut response = response::json(StatusCode::BAD_REQUEST, &body);
-        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-        response
+        ([(header::CONNECTION, "close")], HttpError::new("this port requires TLS; use an https:// URL"))
     })
 }

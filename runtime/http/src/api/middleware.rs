@@ -6,10 +6,10 @@
 
 use super::conn_limiter::ConnPermit;
 use super::input::is_dry_run;
-use super::response::{self, HttpError};
+use super::response::{self, HttpError, Json};
+use super::route::Route;
 use super::{Api, routes};
 use crate::auth::{self, AuthError, Token};
-use crate::metrics::Metric;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, Request, State};
@@ -17,21 +17,23 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
-use serde_json::json;
+use serde::Serialize;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
+use tracing::{Instrument as _, Span};
+use utoipa::ToSchema;
 use wukong_util::access::{CrossOriginError, INVALID_HEADER, OriginHeaders};
 
-/// Paths that need no token: the health probes and the API documentation. The documentation reveals nothing private,
-/// because it is the same on every server.
-const PUBLIC_PATHS: [&str; 5] = ["/health", "/healthz", "/readyz", "/docs", "/openapi.json"];
 /// The path at which chat clients look up the address to connect to. A chat client may be a web page, so this path is
 /// exempt from the cross-origin check.
 const ROUTE_PATH: &str = "/route";
 /// The prefix of the routes for load generators, which can have their own token.
-const BENCH_PREFIX: &str = "/bench/v1/";
+pub(super) const BENCH_PREFIX: &str = "/bench/v1/";
 /// The only path that the metrics token allows.
 pub(crate) const METRICS_PATH: &str = "/metrics";
+/// The maximum length of an `X-Request-Id` header that is written to the log, in bytes.
+const REQUEST_ID_MAX: usize = 128;
 
 /// A request extension that marks a request as authorized by the console. Such a request needs no token.
 #[derive(Clone, Copy)]
@@ -48,12 +50,26 @@ const CORS_HEADERS: [(HeaderName, HeaderValue); 4] = [
     (header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("POST, OPTIONS, GET, PUT, DELETE, PATCH")),
 ];
 
+/// The response to a request for a bench route that does not have the bench token.
+#[derive(Serialize, ToSchema)]
+pub(super) struct BenchAuthError {
+    /// A description of the error and how to fix it.
+    error: &'static str,
+}
+
+/// Returns `true` if `path` needs no token. These are the health probes and the API documentation, which contains no
+/// data of the server.
+pub(super) fn is_public(path: &str) -> bool {
+    matches!(path, "/health" | "/healthz" | "/readyz" | "/docs" | "/openapi.json") || path.starts_with("/docs/")
+}
+
 /// Builds the router for the HTTP API, with all routes and middleware.
 pub fn router(api: Arc<Api>) -> Router {
-    let table = routes::route_table(&api);
-    let endpoints: Arc<[(Method, &'static str)]> = table.endpoints().into();
-    table
-        .router
+    let routes = routes::all(&api);
+    let endpoints: Arc<[(Method, String)]> = routes.iter().map(Route::endpoint).collect();
+    routes
+        .into_iter()
+        .fold(Router::new(), |router, route| route.add_to(router))
         .fallback({
             let endpoints = endpoints.clone();
             move |request: Request| async move { redirect_or_not_found(&endpoints, &request) }
@@ -63,12 +79,12 @@ pub fn router(api: Arc<Api>) -> Router {
         // first, so `check_access` runs before the body is read.
         .layer(DefaultBodyLimit::disable())
         .layer(middleware::from_fn_with_state(api.clone(), read_body))
-        .layer(middleware::from_fn_with_state(api.clone(), check_access))
+        .layer(middleware::from_fn_with_state(api.clone(), trace_request))
         .with_state(api)
 }
 
 /// Handles an unknown path. Redirects if the route exists without the trailing slash, and returns 404 otherwise.
-fn redirect_or_not_found(endpoints: &[(Method, &'static str)], request: &Request) -> Response {
+fn redirect_or_not_found(endpoints: &[(Method, String)], request: &Request) -> Response {
     let uri = request.uri();
     let is_served = |path: &&str| endpoints.iter().any(|(m, p)| m == request.method() && p == path);
     let Some(path) = uri.path().strip_suffix('/').filter(is_served) else {
@@ -90,8 +106,8 @@ fn redirect_or_not_found(endpoints: &[(Method, &'static str)], request: &Request
 
 /// Handles a known path with the wrong method. Returns 404 like upstream, with the supported methods in the `Allow`
 /// header.
-fn method_not_allowed(endpoints: &[(Method, &'static str)], request: &Request) -> Response {
-    let methods = endpoints.iter().filter(|(_, path)| *path == request.uri().path()).map(|(method, _)| method.as_str());
+fn method_not_allowed(endpoints: &[(Method, String)], request: &Request) -> Response {
+    let methods = endpoints.iter().filter(|(_, path)| path == request.uri().path()).map(|(method, _)| method.as_str());
     let mut response = response::not_found();
     if let Ok(allow) = HeaderValue::try_from(methods.collect::<Vec<_>>().join(", ")) {
         response.headers_mut().insert(header::ALLOW, allow);
@@ -99,14 +115,36 @@ fn method_not_allowed(endpoints: &[(Method, &'static str)], request: &Request) -
     response
 }
 
+/// Returns the span of a request. The span has the debug level, so by default its fields are not even evaluated. The
+/// request ID is the `X-Request-Id` header, or else `number`.
+fn request_span(request: &Request, number: u64) -> Span {
+    let given_id = || request.headers().get("x-request-id")?.to_str().ok().filter(|id| id.len() <= REQUEST_ID_MAX);
+    tracing::debug_span!(
+        "request",
+        method = %request.method(),
+        route = request.uri().path(),
+        request_id = given_id().map_or_else(|| number.to_string(), str::to_owned),
+        peer = conn_permit(request).map(|permit| tracing::field::display(permit.peer)),
+    )
+}
+
+/// Counts the request and handles it in its span.
+async fn trace_request(State(api): State<Arc<Api>>, request: Request, next: Next) -> Response {
+    let span = request_span(&request, api.counters.requests.fetch_add(1, Ordering::Relaxed) + 1);
+    let started_at = Instant::now();
+    let response = check_access(&api, request, next).instrument(span.clone()).await;
+    let status = response.status().as_u16();
+    tracing::debug!(parent: &span, status, duration_us = started_at.elapsed().as_micros() as u64, "request finished");
+    response
+}
+
 /// Checks the origin and the token, responds to CORS preflight requests, and adds the CORS headers.
-async fn check_access(State(api): State<Arc<Api>>, mut request: Request, next: Next) -> Response {
-    api.counters.requests.fetch_add(1, Ordering::Relaxed);
-    let cross_origin_error = check_origin(&api, &request).err();
+async fn check_access(api: &Api, mut request: Request, next: Next) -> Response {
+    let cross_origin_error = check_origin(api, &request).err();
     let mut response = match &cross_origin_error {
-        Some(error) => with_connection_close(reject_cross_origin(&api, error)),
+        Some(error) => with_connection_close(reject_cross_origin(api, error)),
         None if request.method() == Method::OPTIONS => response::empty(StatusCode::NO_CONTENT),
-        None => match authenticate(&api, &mut request) {
+        None => match authenticate(api, &mut request) {
             Ok(()) => next.run(request).await,
             Err(rejection) => with_connection_close(*rejection),
         },
@@ -114,7 +152,7 @@ async fn check_access(State(api): State<Arc<Api>>, mut request: Request, next: N
     if !response.status().is_success() {
         api.counters.refused.fetch_add(1, Ordering::Relaxed);
     }
-    routes::add_restore_epoch(&api, &mut response);
+    routes::add_restore_epoch(api, &mut response);
     // A rejected origin gets no CORS headers, so that the browser does not let the page read the response.
     if cross_origin_error.is_none() {
         response.headers_mut().extend(CORS_HEADERS);
@@ -134,10 +172,7 @@ fn with_connection_close(mut response: Response) -> Response {
 fn check_origin(api: &Api, request: &Request) -> Result<(), CrossOriginError> {
     let (uri, headers) = (request.uri(), request.headers());
     let path = uri.path();
-    if api.auth.has(Token::Manager)
-        || PUBLIC_PATHS.contains(&path)
-        || path.strip_suffix('/').unwrap_or(path) == ROUTE_PATH
-    {
+    if api.auth.has(Token::Manager) || is_public(path) || path.strip_suffix('/').unwrap_or(path) == ROUTE_PATH {
         return Ok(());
     }
     let header_values = |name| headers.get_all(name).iter().map(|value| value.to_str().unwrap_or(INVALID_HEADER));
@@ -155,17 +190,14 @@ fn reject_cross_origin(api: &Api, error: &CrossOriginError) -> Response {
     HttpError::with_code(StatusCode::FORBIDDEN, error.to_string()).into_response()
 }
 
-/// Checks the manager token, if one is configured. `PUBLIC_PATHS` do not require it, and `/metrics` also accepts the
+/// Checks the manager token, if one is configured. Public paths do not require it, and `/metrics` also accepts the
 /// metrics token. If a bench token is configured, the bench routes require that token instead.
 fn authenticate(api: &Api, request: &mut Request) -> Result<(), Box<Response>> {
     let path = request.uri().path();
     if path.starts_with(BENCH_PREFIX) && api.auth.has(Token::Bench) {
         return authenticate_bench(api, request);
     }
-    if !api.auth.has(Token::Manager)
-        || PUBLIC_PATHS.contains(&path)
-        || request.extensions().get::<Authorized>().is_some()
-    {
+    if !api.auth.has(Token::Manager) || is_public(path) || request.extensions().get::<Authorized>().is_some() {
         return Ok(());
     }
     let reject = |error: HttpError| Box::new(error.into_response());
@@ -192,8 +224,8 @@ fn authenticate_bench(api: &Api, request: &Request) -> Result<(), Box<Response>>
     match token.and_then(|token| api.auth.verify_token(&caller, token, &[Token::Bench])) {
         Ok(_) => Ok(()),
         Err(AuthError::Wrong) => {
-            let body = json!({"error": "the Authorization header must be `Bearer <value of bench.apiToken>`"});
-            Err(Box::new(response::json(StatusCode::UNAUTHORIZED, &body)))
+            let error = "the Authorization header must be `Bearer <value of bench.apiToken>`";
+            Err(Box::new(Json::<_, 401>::new(&BenchAuthError { error }).into_response()))
         }
         Err(error) => Err(Box::new(HttpError::from(error).into_response())),
     }
@@ -224,24 +256,4 @@ async fn read_body(State(api): State<Arc<Api>>, request: Request, next: Next) ->
         }
         Err(error) => error.into_response(),
     }
-}
-
-/// Returns the request counters of the HTTP API.
-pub(super) fn metrics(api: &Api) -> [Metric; 3] {
-    let counter = |name, help, value: &std::sync::atomic::AtomicU64| {
-        Metric::counter(name, help).with_value("", value.load(Ordering::Relaxed) as f64)
-    };
-    [
-        counter("wukongim_http_requests", "Requests received by the HTTP API.", &api.counters.requests),
-        counter(
-            "wukongim_http_requests_refused",
-            "HTTP API requests whose response status was not 2xx.",
-            &api.counters.refused,
-        ),
-        counter(
-            "wukongim_http_cross_origin_refused",
-            "HTTP API requests rejected as cross-origin. The check applies only if no manager token is set.",
-            &api.counters.cross_origin_refused,
-        ),
-    ]
 }

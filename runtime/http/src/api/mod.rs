@@ -8,10 +8,11 @@ mod body_budget;
 mod conn_limiter;
 mod https;
 mod input;
-mod json;
-mod message_id;
+mod metrics;
 mod middleware;
+mod openapi;
 mod response;
+mod route;
 mod routes;
 mod serve;
 mod startup;
@@ -21,10 +22,12 @@ mod tests;
 
 pub use conn_limiter::CONNECTIONS_MAX;
 pub(crate) use conn_limiter::ConnPermit;
+pub use metrics::run_monitor;
 pub use middleware::router;
 pub(crate) use middleware::{Authorized, METRICS_PATH};
-pub(crate) use response::HttpError;
-pub use routes::{HookContext, run_monitor, serve_node_rpc};
+pub(crate) use response::{HttpError, Status};
+pub(crate) use route::ConsoleRoutes;
+pub use routes::{HookContext, openapi_document, serve_node_rpc};
 pub use serve::{HEAD_TIMEOUT, serve};
 pub use startup::serve_during_startup;
 
@@ -35,10 +38,11 @@ use crate::monitor::Monitor;
 use crate::retention::Retention;
 use axum::http::{Extensions, HeaderMap};
 use body_budget::BodyBudget;
+use bytes::Bytes;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use streaming::ResponseBudget;
 use wukong_api::ids::channel::MANAGER_UID;
@@ -91,6 +95,8 @@ pub struct Api {
     manager_addr: Option<SocketAddr>,
     body_budget: BodyBudget,
     response_budget: ResponseBudget,
+    /// The OpenAPI document as JSON text. It is built on the first request for it.
+    openapi: OnceLock<Bytes>,
 }
 
 /// A callback that returns the current health warnings as `(name, message)` pairs. Each pair becomes a field of the
@@ -119,6 +125,8 @@ pub struct Settings {
     pub data_id: String,
     /// The restore epoch and the skipped seqs, which `GET /restore` reports.
     pub restore_history: RestoreHistory,
+    /// The git commit from which the server was built, which `/varz` reports.
+    pub commit: &'static str,
 }
 
 /// The default value of [`Settings::send_wait_timeout`] (http-api 4.1).
@@ -135,6 +143,7 @@ impl Default for Settings {
             send_wait_timeout: SEND_WAIT_TIMEOUT,
             data_id: String::new(),
             restore_history: RestoreHistory::default(),
+            commit: "unknown",
         }
     }
 }
@@ -215,6 +224,7 @@ impl Api {
             manager_addr: None,
             body_budget,
             response_budget: ResponseBudget::default(),
+            openapi: OnceLock::new(),
         }
     }
 

@@ -1,27 +1,36 @@
 //! Builds HTTP responses, including the JSON envelopes (standard response shapes) that http-api 2.1 defines and names.
 
+use super::openapi::{self, Describe, Operation, SchemaRef, Schemas};
 use crate::auth::AuthError;
 use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, header};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use serde::Serialize;
-use serde_json::value::{RawValue, to_raw_value};
+use std::any::type_name;
+use std::borrow::Cow;
+use std::marker::PhantomData;
+use utoipa::openapi::{ArrayBuilder, ObjectBuilder};
+use utoipa::{PartialSchema, ToSchema};
 use wukong_api::error::Refusal;
 use wukong_net::rpc::RpcError;
 use wukong_net::shards::refusal_text;
-use wukong_proto::ReasonCode;
 
 const CONTENT_TYPE_JSON: HeaderValue = HeaderValue::from_static("application/json; charset=utf-8");
 const CONTENT_TYPE_TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 
-#[derive(Serialize)]
-struct StatusBody {
-    status: u16,
+/// A response that has only a status.
+#[derive(Serialize, ToSchema)]
+pub struct Status {
+    /// 200, unless the description of the route names another value.
+    pub status: u16,
 }
 
-#[derive(Serialize)]
-struct ErrorBody<'a> {
+/// The reason why a request failed.
+#[derive(Serialize, ToSchema)]
+pub struct ErrorBody<'a> {
+    /// A description of the error and how to fix it.
     msg: &'a str,
+    /// The HTTP status code. With HTTP 400, a few routes report another value, as upstream WuKongIM does.
     status: u16,
 }
 
@@ -39,19 +48,19 @@ pub struct HttpError {
 
 impl HttpError {
     /// Creates an HTTP 400 error.
-    pub fn new(msg: impl Into<String>) -> Self {
+    pub fn new(msg: impl ToString) -> Self {
         Self::with_code(StatusCode::BAD_REQUEST, msg)
     }
 
     /// Creates an HTTP 400 error whose body contains `status` instead of 400.
-    pub fn with_status(status: u16, msg: impl Into<String>) -> Self {
+    pub fn with_status(status: u16, msg: impl ToString) -> Self {
         Self { status, ..Self::new(msg) }
     }
 
     /// Creates an error with the given HTTP status code. Use it for failures that have no upstream equivalent, such as
     /// size limits and request timeouts.
-    pub fn with_code(code: StatusCode, msg: impl Into<String>) -> Self {
-        Self { code, status: code.as_u16(), msg: msg.into() }
+    pub fn with_code(code: StatusCode, msg: impl ToString) -> Self {
+        Self { code, status: code.as_u16(), msg: msg.to_string() }
     }
 
     /// Creates the error for a missing or wrong manager token. `problem` continues a sentence about "the token".
@@ -93,13 +102,118 @@ impl From<RpcError> for HttpError {
     }
 }
 
-impl axum::response::IntoResponse for HttpError {
+impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
         json(self.code, &ErrorBody { msg: &self.msg, status: self.status })
     }
 }
 
-pub fn json<T: Serialize>(code: StatusCode, value: &T) -> Response {
+/// The document lists the common error response for every route, so handlers do not describe it.
+impl Describe for HttpError {}
+
+/// A response with the HTTP status `CODE` whose body is the JSON of a `T`.
+pub struct Json<T, const CODE: u16 = 200>(Response, PhantomData<fn() -> T>);
+
+impl<T: Serialize, const CODE: u16> Json<T, CODE> {
+    /// Serializes `value`.
+    pub fn new(value: &T) -> Self {
+        Self::borrowed(value)
+    }
+
+    /// Serializes a `value` that borrows local data. Its type must differ from `T` only in its lifetimes.
+    pub fn borrowed<U: Serialize>(value: &U) -> Self {
+        debug_assert_eq!(type_name::<T>(), type_name::<U>(), "the response does not have the declared type");
+        Self(json(StatusCode::from_u16(CODE).unwrap_or_default(), value), PhantomData)
+    }
+
+    /// Wraps a response whose body is the JSON of a `T`.
+    pub(super) fn from_response(response: Response) -> Self {
+        Self(response, PhantomData)
+    }
+}
+
+impl<T, const CODE: u16> IntoResponse for Json<T, CODE> {
+    fn into_response(self) -> Response {
+        self.0
+    }
+}
+
+impl<T: ToSchema, const CODE: u16> Describe for Json<T, CODE> {
+    fn describe(operation: &mut Operation) {
+        operation.add_response::<T>(CODE);
+    }
+}
+
+/// The response of a route that has two shapes.
+pub enum Either<A, B> {
+    /// The usual shape.
+    Left(Json<A>),
+    /// The other shape.
+    Right(Json<B>),
+}
+
+impl<A, B> IntoResponse for Either<A, B> {
+    fn into_response(self) -> Response {
+        let (Self::Left(Json(response, _)) | Self::Right(Json(response, _))) = self;
+        response
+    }
+}
+
+impl<A: ToSchema, B: ToSchema> Describe for Either<A, B> {
+    fn describe(operation: &mut Operation) {
+        Result::<Json<A>, Json<B>>::describe(operation);
+    }
+}
+
+/// A JSON array. Unlike that of `Vec<T>`, its schema refers to the schema of `T` by name.
+#[derive(Serialize)]
+pub struct Array<T>(pub Vec<T>);
+
+impl<T: ToSchema> PartialSchema for Array<T> {
+    fn schema() -> SchemaRef {
+        ArrayBuilder::new().items(openapi::reference::<T>()).into()
+    }
+}
+
+impl<T: ToSchema> ToSchema for Array<T> {
+    fn name() -> Cow<'static, str> {
+        format!("{}Array", T::name()).into()
+    }
+
+    fn schemas(schemas: &mut Schemas) {
+        openapi::collect::<T>(schemas);
+    }
+}
+
+/// One page of a list.
+#[derive(Serialize)]
+pub struct Paged<T> {
+    /// The cursor of the next page. Empty on the last page.
+    pub next: String,
+    /// The items of this page.
+    pub items: Vec<T>,
+}
+
+impl<T: ToSchema> PartialSchema for Paged<T> {
+    fn schema() -> SchemaRef {
+        let description = "One page of a list. Pass `next` as `after` to get the next page. `next` is empty on the \
+                           last page. Earlier pages can have fewer than `limit` items.";
+        let page = ObjectBuilder::new().property("next", String::schema()).property("items", Array::<T>::schema());
+        page.required("next").required("items").description(Some(description)).into()
+    }
+}
+
+impl<T: ToSchema> ToSchema for Paged<T> {
+    fn name() -> Cow<'static, str> {
+        format!("{}Page", T::name()).into()
+    }
+
+    fn schemas(schemas: &mut Schemas) {
+        openapi::collect::<T>(schemas);
+    }
+}
+
+fn json<T: Serialize>(code: StatusCode, value: &T) -> Response {
     match serde_json::to_vec(value) {
         Ok(bytes) => build(code, CONTENT_TYPE_JSON, bytes),
         Err(e) => serialization_error(&e),
@@ -125,43 +239,8 @@ fn build(code: StatusCode, content_type: HeaderValue, body: impl Into<Body>) -> 
 }
 
 /// Returns the `OK` envelope: `{"status":200}`.
-pub fn ok() -> Response {
-    json(StatusCode::OK, &StatusBody { status: 200 })
-}
-
-/// Returns the `STATUS(n)` envelope: HTTP 200 with a reason code in `status`. Upstream reports some rejections this
-/// way.
-pub fn status(reason: ReasonCode) -> Response {
-    json(StatusCode::OK, &StatusBody { status: u16::from(reason.0) })
-}
-
-/// Returns the `STATUS(404)` envelope: HTTP 200 with `{"status":404}`.
-pub fn message_not_found() -> Response {
-    json(StatusCode::OK, &StatusBody { status: 404 })
-}
-
-/// Returns the `DATA(x)` envelope: `{"status":200,"data":x}`.
-pub fn data<T: Serialize>(value: &T) -> Response {
-    #[derive(Serialize)]
-    struct DataBody<'a, T> {
-        status: u16,
-        data: &'a T,
-    }
-    json(StatusCode::OK, &DataBody { status: 200, data: value })
-}
-
-/// Returns HTTP 200 with `value` as the JSON body, without an envelope.
-pub fn raw<T: Serialize>(value: &T) -> Response {
-    json(StatusCode::OK, value)
-}
-
-/// Serializes one element of a large response in advance, to save memory. The JSON text needs about a tenth of the
-/// memory that the same element needs as a `serde_json::Value`.
-///
-/// # Errors
-/// Returns HTTP 500 if serialization fails, which is not expected for the server's own types.
-pub fn to_raw_json<T: Serialize>(value: &T) -> Result<Box<RawValue>, HttpError> {
-    to_raw_value(value).map_err(|e| HttpError::with_code(StatusCode::INTERNAL_SERVER_ERROR, e.to_string()))
+pub fn ok() -> Json<Status> {
+    Json::new(&Status { status: 200 })
 }
 
 pub fn text(code: StatusCode, body: impl Into<Body>) -> Response {

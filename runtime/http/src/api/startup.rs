@@ -1,9 +1,10 @@
 //! The HTTP API of a node that is still bootstrapping or joining its cluster.
 
-use super::{response, routes};
+use super::HttpError;
+use super::routes::probes;
 use axum::Router;
 use axum::http::{HeaderValue, StatusCode, Uri, header};
-use serde_json::json;
+use axum::response::IntoResponse;
 use std::io;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -24,10 +25,10 @@ pub async fn serve_during_startup(
     let handler = move |uri: Uri| {
         let reason = reason.borrow().lines().next().unwrap_or_default().to_owned();
         let mut response = match uri.path() {
-            "/healthz" => response::raw(&json!({"status": "ok"})),
-            "/health" => routes::unhealthy_response(&reason),
-            "/readyz" => routes::not_ready_response(&reason),
-            _ => response::json(StatusCode::SERVICE_UNAVAILABLE, &json!({"msg": reason, "status": 503})),
+            "/healthz" => probes::healthy().into_response(),
+            "/health" => probes::unhealthy(reason).into_response(),
+            "/readyz" => probes::not_ready(reason).into_response(),
+            _ => HttpError::with_code(StatusCode::SERVICE_UNAVAILABLE, reason).into_response(),
         };
         // Close the connection, so that the client's next request can reach the full API once it is running.
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));

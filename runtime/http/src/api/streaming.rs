@@ -10,11 +10,10 @@
 
 use super::Api;
 use super::conn_limiter::ConnPermit;
-use super::response::{self, HttpError};
+use super::response::{self, HttpError, Json};
 use super::routes::call_shard;
 use axum::body::Body;
 use axum::http::StatusCode;
-use axum::response::Response;
 use bytes::Bytes;
 use hyper::body::Frame;
 use serde::Serialize;
@@ -25,7 +24,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
-use wukong_api::api::{ApiRequest, ApiResponse};
+use wukong_api::api::{RequestSpec, ResponseData};
 use wukong_api::limits;
 
 const MIB: usize = 1024 * 1024;
@@ -177,45 +176,48 @@ impl Drop for ResponseReservation {
 
 /// Reserves memory for the largest possible result of `request`, calls the shard, and shrinks the reservation to the
 /// actual size of the result.
-pub async fn call_with_reservation(
+pub async fn call_with_reservation<R: RequestSpec>(
     api: &Api,
-    request: ApiRequest,
-) -> Result<(ApiResponse, ResponseReservation), HttpError> {
-    let mut reservation = api.response_budget.reserve(request.bytes_max()).await?;
+    request: R,
+) -> Result<(R::Response, ResponseReservation), HttpError> {
+    let mut reservation = api.response_budget.reserve(request.properties().bytes_max).await?;
     let response = call_shard(api, request).await?;
     reservation.shrink_to(response.bytes());
     Ok((response, reservation))
 }
 
-type EncodeResult = Result<Vec<u8>, serde_json::Error>;
+/// The JSON text of one list element.
+pub type EncodeResult = Result<Vec<u8>, serde_json::Error>;
 
 /// Serializes one list element to JSON.
 pub fn encode<T: Serialize>(value: &T) -> EncodeResult {
     serde_json::to_vec(value)
 }
 
-/// Builds a JSON response from `prefix`, the comma-separated `elements` and `suffix`.
+/// Builds a response from `empty` and the `elements` of its list. `empty` must be an empty array, or an object whose
+/// last field is an empty array.
 ///
 /// A short response is serialized at once. A long one is streamed, and holds `reservation` until its body is dropped.
-pub fn json_list(
-    prefix: impl Into<Vec<u8>>,
+pub fn json_list<T: Serialize>(
+    empty: &T,
     elements: impl Iterator<Item = EncodeResult> + Send + 'static,
-    suffix: &'static str,
     reservation: ResponseReservation,
-) -> Response {
-    let mut body =
-        ListBody { buffer: prefix.into(), is_first: true, elements: Some(Box::new(elements)), suffix, reservation };
-    match body.next_chunk() {
-        Ok(chunk) if body.elements.is_none() && chunk.len() < 2 * CHUNK_BYTES => response::json_text(chunk),
-        Ok(chunk) => {
-            body.buffer = chunk;
-            let owner = body.reservation.start_stream();
-            let mut response = response::json_text(Body::new(body));
-            response.extensions_mut().insert(owner);
-            response
+) -> Json<T> {
+    let response = encode(empty).and_then(|mut buffer| {
+        let suffix = if buffer.ends_with(b"}") { "]}" } else { "]" };
+        buffer.truncate(buffer.len() - suffix.len());
+        debug_assert!(buffer.ends_with(b"["), "the response must end with an empty array");
+        let mut body = ListBody { buffer, is_first: true, elements: Some(Box::new(elements)), suffix, reservation };
+        body.buffer = body.next_chunk()?;
+        if body.elements.is_none() && body.buffer.len() < 2 * CHUNK_BYTES {
+            return Ok(response::json_text(body.buffer));
         }
-        Err(e) => response::serialization_error(&e),
-    }
+        let owner = body.reservation.start_stream();
+        let mut response = response::json_text(Body::new(body));
+        response.extensions_mut().insert(owner);
+        Ok(response)
+    });
+    Json::from_response(response.unwrap_or_else(|error| response::serialization_error(&error)))
 }
 
 /// A response body that serializes list elements on demand.
@@ -269,6 +271,7 @@ mod tests {
     use super::*;
     use axum::body::to_bytes;
     use axum::http::header;
+    use axum::response::IntoResponse;
 
     fn block_on<T>(future: impl Future<Output = T>) -> T {
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
@@ -279,7 +282,8 @@ mod tests {
         for (count, is_chunked) in [(0, false), (1, false), (3, false), (30_000, true)] {
             block_on(async {
                 let reservation = ResponseBudget::new(4 * MIB, Duration::ZERO).reserve(MIB).await.unwrap();
-                let response = json_list("{\"all\":[", (0..count).map(|n| encode(&n)), "]}", reservation);
+                let response = json_list(&serde_json::json!({"all": []}), (0..count).map(|n| encode(&n)), reservation)
+                    .into_response();
                 assert_eq!(response.headers()[header::CONTENT_TYPE], "application/json; charset=utf-8");
                 assert_eq!(hyper::body::Body::size_hint(response.body()).exact().is_none(), is_chunked, "{count}");
                 let text = to_bytes(response.into_body(), usize::MAX).await.unwrap();
@@ -296,7 +300,7 @@ mod tests {
             let conn_permit = Arc::new(ConnLimiter::new(1).acquire(std::net::Ipv4Addr::LOCALHOST.into()).await);
             let text = "x".repeat(CHUNK_BYTES);
             let reservation = budget.reserve(4 * MIB).await.unwrap();
-            let slow_response = json_list("[", (0..9).map(move |_| encode(&text)), "]", reservation);
+            let slow_response = json_list(&[0; 0], (0..9).map(move |_| encode(&text)), reservation).into_response();
             slow_response.extensions().get::<ResponseOwner>().expect("should be streamed").set(&conn_permit);
             let slow_client = async {
                 conn_permit.wait_for_eviction().await;
@@ -322,7 +326,7 @@ mod tests {
             // The unread response keeps its reservation of 1 MiB. A reservation of the whole pool therefore fails until
             // the response has been read.
             let text = "x".repeat(CHUNK_BYTES);
-            let response = json_list("[", (0..9).map(move |_| encode(&text)), "]", first);
+            let response = json_list(&[0; 0], (0..9).map(move |_| encode(&text)), first).into_response();
             drop(second);
             assert!(budget.reserve(4 * MIB).await.is_err());
             drop(to_bytes(response.into_body(), usize::MAX).await.unwrap());

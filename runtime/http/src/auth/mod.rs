@@ -4,10 +4,12 @@
 //! counts wrong guesses, and the limit is shared by the HTTP API and the console.
 
 pub mod limits;
+mod permissions;
 mod revocations;
 mod throttle;
 
-pub use revocations::{Revocations, SessionId, SessionRpc, SessionState};
+pub(crate) use permissions::{Permission, Resource, parse_grant};
+pub use revocations::{Revocations, SessionError, SessionId, SessionRpc, SessionState};
 pub use throttle::{Secret, Source};
 
 use crate::metrics::Metric;
@@ -224,9 +226,8 @@ impl Authenticator {
     /// Returns the counters of wrong and throttled guesses.
     #[must_use]
     pub fn metrics(&self) -> [Metric; 2] {
-        let counter = |name, help, value: &AtomicU64| {
-            Metric::counter(name, help).with_value("", value.load(Ordering::Relaxed) as f64)
-        };
+        let counter =
+            |name, help, value: &AtomicU64| Metric::counter(name, help).with_value(value.load(Ordering::Relaxed));
         [
             counter(
                 "wukongim_http_auth_failures",

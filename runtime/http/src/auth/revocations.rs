@@ -12,15 +12,46 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 use wukong_net::cluster::Cluster;
 use wukong_net::rpc::Rpc;
-use wukong_storage::file;
+use wukong_storage::{OpenError, file};
 use wukong_util::clock::wall_ms;
 use wukong_util::sync::lock;
 
 /// The name of the state file in the data directory.
 const FILE: &str = "CONSOLE";
+
+/// The reason why a console session could not be started or signed out.
+#[derive(Debug, thiserror::Error)]
+pub enum SessionError {
+    /// The operating system's random number generator failed.
+    #[error("failed to get random bytes from the operating system: {0}")]
+    Entropy(getrandom::Error),
+    /// The session token could not be signed.
+    #[error("failed to sign the session token: {0}")]
+    Signing(#[from] jsonwebtoken::errors::Error),
+    /// The list of sign-outs could not be read or written.
+    #[error(transparent)]
+    File(#[from] OpenError),
+    /// The list of sign-outs is not valid JSON.
+    #[error(transparent)]
+    Malformed(#[from] serde_json::Error),
+    /// The task that writes the list was canceled.
+    #[error(transparent)]
+    Canceled(#[from] JoinError),
+    /// Too few nodes stored a sign-out.
+    #[error(
+        "the sign-out is stored on {stored} of the required {majority} nodes, so other nodes may still accept the \
+         session; sign out again when they are reachable, or change the password"
+    )]
+    NoMajority {
+        /// The number of nodes that stored the sign-out.
+        stored: usize,
+        /// The number of nodes that must store it.
+        majority: usize,
+    },
+}
 
 /// The claims of a session token (RFC 7519) that identify the session.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -41,7 +72,7 @@ impl SessionId {
     ///
     /// # Errors
     /// Fails if the operating system provides no random numbers.
-    pub fn new(username: &str) -> Result<Self, String> {
+    pub fn new(username: &str) -> Result<Self, SessionError> {
         let iat_ms = wall_ms();
         Ok(Self { username: username.to_owned(), iat: iat_ms / 1_000, iat_ms, jti: random_token()? })
     }
@@ -90,20 +121,20 @@ pub struct Revocations {
     write_lock: Mutex<()>,
 }
 
-fn random_token() -> Result<String, String> {
+fn random_token() -> Result<String, SessionError> {
     let mut bytes = [0; 32];
-    getrandom::fill(&mut bytes).map_err(|e| format!("failed to get random bytes from the operating system: {e}"))?;
+    getrandom::fill(&mut bytes).map_err(SessionError::Entropy)?;
     Ok(BASE64.encode(bytes))
 }
 
-fn read_state(dir: &Path) -> Result<Option<StoredState>, String> {
-    let text = file::read_checksummed(&dir.join(FILE)).map_err(|e| e.to_string())?;
-    text.map(|text| serde_json::from_str(&text).map_err(|e| e.to_string())).transpose()
+fn read_state(dir: &Path) -> Result<Option<StoredState>, SessionError> {
+    let text = file::read_checksummed(&dir.join(FILE))?;
+    Ok(text.map(|text| serde_json::from_str(&text)).transpose()?)
 }
 
-fn write_state(dir: &Path, stored: &StoredState) -> Result<(), String> {
+fn write_state(dir: &Path, stored: &StoredState) -> Result<(), SessionError> {
     let text = file::append_checksum(&format!("{}\n", serde_json::json!(stored)));
-    file::write_atomic(dir, FILE, text.as_bytes()).map_err(|e| e.to_string())
+    Ok(file::write_atomic(dir, FILE, text.as_bytes())?)
 }
 
 impl Revocations {
@@ -111,7 +142,7 @@ impl Revocations {
     ///
     /// # Errors
     /// Fails if the new list cannot be stored.
-    pub fn open(dir: &Path) -> Result<Arc<Self>, String> {
+    pub fn open(dir: &Path) -> Result<Arc<Self>, SessionError> {
         let loaded = read_state(dir).unwrap_or_else(|error| {
             tracing::warn!(%error, "replacing the unreadable list of console sign-outs; sessions may end");
             None
@@ -151,7 +182,7 @@ impl Revocations {
     }
 
     /// Adds a session to the list and writes the file. Blocks on disk I/O.
-    fn store(&self, session: SessionId) -> Result<SessionState, String> {
+    fn store(&self, session: SessionId) -> Result<SessionState, SessionError> {
         let _write_guard = lock(&self.write_lock);
         let mut stored = lock(&self.stored);
         let revoked = stored.ended.entry(session.username).or_default();
@@ -168,12 +199,10 @@ impl Revocations {
     ///
     /// # Errors
     /// Fails if a revocation cannot be stored.
-    pub async fn handle(self: Arc<Self>, request: SessionRpc) -> Result<SessionState, String> {
+    pub async fn handle(self: Arc<Self>, request: SessionRpc) -> Result<SessionState, SessionError> {
         match request {
             SessionRpc::CheckSession(session) => Ok(self.local_state(&session)),
-            SessionRpc::RevokeSession(session) => {
-                tokio::task::spawn_blocking(move || self.store(session)).await.map_err(|e| e.to_string())?
-            }
+            SessionRpc::RevokeSession(session) => tokio::task::spawn_blocking(move || self.store(session)).await?,
         }
     }
 
@@ -211,7 +240,11 @@ impl Revocations {
     ///
     /// # Errors
     /// Fails unless a majority of the nodes has stored the revocation.
-    pub async fn revoke(self: Arc<Self>, cluster: Option<&Arc<Cluster>>, session: SessionId) -> Result<(), String> {
+    pub async fn revoke(
+        self: Arc<Self>,
+        cluster: Option<&Arc<Cluster>>,
+        session: SessionId,
+    ) -> Result<(), SessionError> {
         let request = SessionRpc::RevokeSession(session);
         let (calls, majority) = Self::call_others(cluster, &request);
         let local = self.handle(request).await;
@@ -219,11 +252,6 @@ impl Revocations {
         if stored >= majority {
             return Ok(());
         }
-        Err(local.err().unwrap_or_else(|| {
-            format!(
-                "the sign-out is stored on {stored} of the required {majority} nodes, so other nodes may still accept \
-                 the session; sign out again when they are reachable, or change the password"
-            )
-        }))
+        Err(local.err().unwrap_or(SessionError::NoMajority { stored, majority }))
     }
 }

@@ -1,7 +1,6 @@
 //! Console accounts (http-api 15.2).
 
-use super::permissions::{Permission, parse_grant};
-use crate::auth::SecretHash;
+use crate::auth::{Permission, SecretHash, parse_grant};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
@@ -57,22 +56,24 @@ impl Account {
     }
 }
 
+/// An entry of `auth.users` is malformed. The message never includes the entry, which contains a password.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("expected name:password:* for full access, or name:password:[*:r] for read-only access")]
+pub struct InvalidAccount;
+
 impl FromStr for Account {
-    /// A static message, so that an error never includes the input, which contains a password.
-    type Err = &'static str;
+    type Err = InvalidAccount;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const FORMAT_HINT: &str =
-            "expected name:password:* for full access, or name:password:[*:r] for read-only access";
         let (login, permissions) = match text.strip_suffix(":*") {
             Some(login) => (login, ALL_PERMISSIONS),
-            None => text.strip_suffix(']').and_then(|rest| rest.rsplit_once(":[")).ok_or(FORMAT_HINT)?,
+            None => text.strip_suffix(']').and_then(|rest| rest.rsplit_once(":[")).ok_or(InvalidAccount)?,
         };
-        let (name, password) = login.split_once(':').ok_or(FORMAT_HINT)?;
+        let (name, password) = login.split_once(':').ok_or(InvalidAccount)?;
         let is_valid_grant =
             |grant: &str| grant.split_once(':').is_some_and(|(_, actions)| actions.chars().all(|c| "rw*".contains(c)));
         if name.trim().is_empty() || password.trim().is_empty() || !permissions.split(',').all(is_valid_grant) {
-            return Err(FORMAT_HINT);
+            return Err(InvalidAccount);
         }
         Ok(Self { permissions: permissions.replace(' ', ""), ..Self::admin(name, password) })
     }

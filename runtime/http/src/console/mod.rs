@@ -6,14 +6,15 @@
 
 mod access;
 mod accounts;
+mod hs256;
 pub mod limits;
-mod permissions;
+mod redact;
 mod sessions;
 
-pub use accounts::Account;
+pub use accounts::{Account, InvalidAccount};
 
-use crate::api::{Api, Authorized, ConnPermit, HttpError, METRICS_PATH};
-use crate::auth::{self, AuthError, Revocations, Secret, SessionState, Token};
+use crate::api::{Api, Authorized, ConnPermit, ConsoleRoutes, HttpError, METRICS_PATH, Status};
+use crate::auth::{self, AuthError, Permission, Resource, Revocations, Secret, SessionState, Token};
 use crate::web::Page;
 use axum::body::to_bytes;
 use axum::extract::{Request, State};
@@ -25,9 +26,8 @@ use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
-use permissions::{Permission, Resource};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use sessions::{SessionToken, Sessions};
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -84,12 +84,13 @@ struct Port {
     console: Console,
     api: Arc<Api>,
     api_router: Router,
+    api_routes: ConsoleRoutes,
 }
 
 type HandlerResult = Result<Response, HttpError>;
 type PermitExtension = Extension<Arc<ConnPermit>>;
 
-fn forbidden(message: impl Into<String>) -> HttpError {
+fn forbidden(message: impl ToString) -> HttpError {
     HttpError::with_code(StatusCode::FORBIDDEN, message)
 }
 
@@ -101,7 +102,7 @@ fn internal_error(message: impl fmt::Display) -> HttpError {
     HttpError::with_code(StatusCode::INTERNAL_SERVER_ERROR, message.to_string())
 }
 
-fn unavailable(message: impl Into<String>) -> HttpError {
+fn unavailable(message: impl ToString) -> HttpError {
     HttpError::with_code(StatusCode::SERVICE_UNAVAILABLE, message)
 }
 
@@ -141,7 +142,7 @@ impl Console {
     /// Returns the router for the console's port, to pass to [`crate::api::serve`]. Requests for API routes are
     /// forwarded to `api_router`.
     pub fn router(self, api: Arc<Api>, api_router: Router) -> Router {
-        let port = Arc::new(Port { console: self, api, api_router });
+        let port = Arc::new(Port { console: self, api_routes: ConsoleRoutes::new(&api), api, api_router });
         Router::new()
             .route("/manager/login", post(login))
             .route("/manager/logout", post(logout))
@@ -248,6 +249,22 @@ struct LoginRequest {
     password: String,
 }
 
+#[derive(Serialize)]
+struct LoginResponse<'a> {
+    username: String,
+    token: String,
+    /// The time at which the token expires, in Unix seconds.
+    exp: u64,
+    permissions: &'a str,
+}
+
+#[derive(Serialize)]
+struct SessionResponse {
+    username: String,
+    permissions: String,
+    granted: Vec<String>,
+}
+
 /// `POST /manager/login`: checks a username and password and returns a session token.
 async fn login(State(port): State<Arc<Port>>, request: Request) -> HandlerResult {
     let (head, body) = request.into_parts();
@@ -262,8 +279,7 @@ async fn login(State(port): State<Arc<Port>>, request: Request) -> HandlerResult
         AuthError::Throttled => HttpError::from(error),
     })?;
     let (token, exp) = port.console.sessions.issue_token(port.api.cluster.as_ref(), account).map_err(internal_error)?;
-    Ok(Json(json!({"username": username, "token": token, "exp": exp, "permissions": account.permissions}))
-        .into_response())
+    Ok(Json(LoginResponse { username, token, exp, permissions: &account.permissions }).into_response())
 }
 
 /// `POST /manager/logout`: revokes the caller's session on all nodes. A caller can repeat a sign-out that failed.
@@ -272,7 +288,7 @@ async fn logout(State(port): State<Arc<Port>>, headers: HeaderMap) -> HandlerRes
     let token = session_token(&headers).filter(|token| sessions.verify(token, accounts).is_some());
     let token = token.ok_or_else(invalid_session)?;
     sessions.revoke(port.api.cluster.as_ref(), &token).await.map_err(unavailable)?;
-    Ok(Json(json!({"status": 200})).into_response())
+    Ok(Json(Status { status: 200 }).into_response())
 }
 
 /// `GET /manager/session`: returns the caller's username, the permissions as configured, and the permissions that they
@@ -280,7 +296,7 @@ async fn logout(State(port): State<Arc<Port>>, headers: HeaderMap) -> HandlerRes
 async fn session(State(port): State<Arc<Port>>, Extension(permit): PermitExtension, head: Parts) -> HandlerResult {
     let account = port.authenticate(&permit, &head).await?;
     let granted: Vec<String> = account.granted().iter().map(Permission::to_string).collect();
-    Ok(Json(json!({"username": account.name, "permissions": account.permissions, "granted": granted})).into_response())
+    Ok(Json(SessionResponse { username: account.name, permissions: account.permissions, granted }).into_response())
 }
 
 /// Checks the caller's permissions and forwards the request to the API, without the browser's headers.
@@ -292,7 +308,7 @@ async fn forward_to_api(
     let (head, body) = request.into_parts();
     let account = port.authenticate(&permit, &head).await?;
     let (granted, path) = (account.granted(), head.uri.path());
-    let required = permissions::required_for(&head.method, path).ok_or_else(|| {
+    let required = port.api_routes.required_for(&head.method, path).ok_or_else(|| {
         HttpError::with_code(StatusCode::NOT_FOUND, "the console does not serve this route; use the HTTP API port")
     })?;
     if let Some(missing) = required.iter().find(|permission| !granted.contains(*permission)) {
@@ -316,6 +332,6 @@ async fn forward_to_api(
 async fn redact(response: Response) -> HandlerResult {
     let body = to_bytes(response.into_body(), limits::REDACTED_BYTES_MAX).await.map_err(internal_error)?;
     let mut json: Value = serde_json::from_slice(&body).map_err(internal_error)?;
-    permissions::redact_receiver_text(&mut json);
+    redact::redact_receiver_text(&mut json);
     Ok(Json(json).into_response())
 }

@@ -6,8 +6,8 @@
 use super::limits::SCANNED_KEYS_MAX;
 use super::{ReadResult, get_row, scan_rows, user};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use utoipa::ToSchema;
 use wukong_api::error::StoreFault;
 use wukong_api::ids::{ChannelKey, SlotId, channel_type};
 use wukong_api::store::keys::{self, table};
@@ -50,17 +50,38 @@ pub struct ListQuery {
     pub limit: usize,
 }
 
+/// A channel in the list of all channels. The flags are 0 or 1.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct ChannelSummary {
+    /// The channel ID in stored form. For a person channel, both uids joined by `@`.
+    channel_id: String,
+    channel_type: u8,
+    slot: u16,
+    last_seq: u64,
+    subscriber_count: u64,
+    ban: u8,
+    disband: u8,
+    send_ban: u8,
+}
+
+/// A user in the list of all users.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct UserSummary {
+    uid: String,
+    devices: Vec<user::Device>,
+}
+
 /// One page of channels or users.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub struct ListPage {
-    /// The key and API JSON of each entry, in key order.
-    pub entries: Vec<(EntityKey, Value)>,
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ListPage<T> {
+    /// The entries with their keys, in key order.
+    pub entries: Vec<(EntityKey, T)>,
     /// The last key that was scanned, to pass as [`ListQuery::after`] for the next page. `None` if this is the last
     /// page.
     pub next: Option<EntityKey>,
 }
 
-impl ListPage {
+impl<T> ListPage<T> {
     /// Merges the pages of several nodes into one page of at most `limit` entries.
     ///
     /// The result ends no later than the smallest `next` key of the input pages. The node that returned that key has
@@ -80,34 +101,38 @@ impl ListPage {
 }
 
 /// Lists the channels that have a `ChannelRecord` (flags and list sizes) or a message log.
-pub fn list_channels(store: &dyn Snapshot, slots: &[SlotId], query: &ListQuery) -> ReadResult<ListPage> {
+pub fn list_channels(
+    store: &dyn Snapshot,
+    slots: &[SlotId],
+    query: &ListQuery,
+) -> ReadResult<ListPage<ChannelSummary>> {
     scan_page(store, slots, [table::ASSIGNMENT, table::RECORD], query, |slot, entity| {
         describe_channel(store, slot, &entity.channel_key())
     })
 }
 
 /// Lists the users who have a registered device or a channel membership.
-pub fn list_users(store: &dyn Snapshot, slots: &[SlotId], query: &ListQuery) -> ReadResult<ListPage> {
+pub fn list_users(store: &dyn Snapshot, slots: &[SlotId], query: &ListQuery) -> ReadResult<ListPage<UserSummary>> {
     scan_page(store, slots, [table::DEVICE, table::MEMBERSHIP], query, |slot, entity| {
-        Ok(Some(json!({"uid": entity.id, "devices": user::read_devices(store, slot, &entity.id)?})))
+        Ok(Some(UserSummary { uid: entity.id.clone(), devices: user::read_devices(store, slot, &entity.id)? }))
     })
 }
 
-/// Builds a page by merging the keys of `tables` across all `slots`. `load_entry` returns the JSON for a key, or `None`
-/// to skip the key.
-fn scan_page(
+/// Builds a page by merging the keys of `tables` across all `slots`. `load_entry` returns the entry for a key, or
+/// `None` to skip the key.
+fn scan_page<T>(
     store: &dyn Snapshot,
     slots: &[SlotId],
     tables: [u8; 2],
     query: &ListQuery,
-    load_entry: impl Fn(SlotId, &EntityKey) -> ReadResult<Option<Value>>,
-) -> ReadResult<ListPage> {
+    load_entry: impl Fn(SlotId, &EntityKey) -> ReadResult<Option<T>>,
+) -> ReadResult<ListPage<T>> {
     let next_in_slot = |slot, after: Option<&EntityKey>| -> ReadResult<_> {
         let [a, b] = tables.map(|table| first_key_after(store, slot, table, &query.prefix, after));
         Ok(a?.into_iter().chain(b?).min().map(|entity| (entity, slot)))
     };
     // `frontier` holds the next key of each slot, in sorted order.
-    let (mut frontier, mut page) = (BTreeSet::new(), ListPage::default());
+    let (mut frontier, mut page) = (BTreeSet::new(), ListPage { entries: Vec::new(), next: None });
     for &slot in slots {
         frontier.extend(next_in_slot(slot, query.after.as_ref())?);
     }
@@ -161,8 +186,8 @@ fn parse_key(key: &[u8]) -> Option<(&str, u8)> {
     Some((std::str::from_utf8(id).ok()?, *rest.first()?))
 }
 
-/// Returns the API JSON of a channel, or `None` if the key does not belong to an existing channel.
-fn describe_channel(store: &dyn Snapshot, slot: SlotId, key: &ChannelKey) -> ReadResult<Option<Value>> {
+/// Returns the summary of a channel, or `None` if the key does not belong to an existing channel.
+fn describe_channel(store: &dyn Snapshot, slot: SlotId, key: &ChannelKey) -> ReadResult<Option<ChannelSummary>> {
     // A channel has a message log if it has an `Assignment`, the row that names the leader and members of its Raft
     // group.
     let has_log = get_row::<Assignment>(store, Family::Meta, &keys::assignment(slot, key))?.is_some_and(|a| !a.deleted);
@@ -183,11 +208,14 @@ fn describe_channel(store: &dyn Snapshot, slot: SlotId, key: &ChannelKey) -> Rea
         })?;
     }
     let record = record.unwrap_or_default();
-    Ok(Some(json!({
-        "channel_id": key.id.as_str(), "channel_type": key.kind, "slot": slot.0, "last_seq": last_seq,
-        "subscriber_count": record.list(ListKind::Members).count,
-        "ban": u8::from(record.flags.ban),
-        "disband": u8::from(record.flags.disband),
-        "send_ban": u8::from(record.flags.send_ban),
-    })))
+    Ok(Some(ChannelSummary {
+        channel_id: key.id.to_string(),
+        channel_type: key.kind,
+        slot: slot.0,
+        last_seq,
+        subscriber_count: record.list(ListKind::Members).count,
+        ban: record.flags.ban.into(),
+        disband: record.flags.disband.into(),
+        send_ban: record.flags.send_ban.into(),
+    }))
 }

@@ -3,7 +3,7 @@
 use super::limits::{MATCHES_MAX, SEARCHED_CHANNELS_MAX};
 use super::{ReadResult, decode, get_row, scan_rows};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use utoipa::ToSchema;
 use wukong_api::error::StoreFault;
 use wukong_api::ids::{ChannelNo, SlotId};
 use wukong_api::store::keys::{self, table};
@@ -20,11 +20,21 @@ pub enum MessageQuery {
     ClientMsgNo(String),
 }
 
-/// The result of a message search on one node.
-#[derive(Debug, Serialize, Deserialize)]
+/// The location of a message.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct LocatedMessage {
+    /// The channel ID in stored form. For a person channel, both uids joined by `@`.
+    channel_id: String,
+    channel_type: u8,
+    message_seq: u64,
+    message_idstr: String,
+}
+
+/// The result of a search for a message.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct LocateResult {
-    /// The channel, seq and ID of each matching message, as API JSON.
-    pub items: Vec<Value>,
+    /// The matching messages.
+    pub items: Vec<LocatedMessage>,
     /// `false` if the search stopped at a limit, so that matches may be missing.
     pub complete: bool,
 }
@@ -99,10 +109,8 @@ impl MessageSearch<'_> {
                     break;
                 }
                 let channel = keys::parse_channel(&key).ok_or(StoreFault::Corrupt)?;
-                self.result.items.push(json!({
-                    "channel_id": channel.id.as_str(), "channel_type": channel.kind,
-                    "message_seq": seq, "message_idstr": id.to_string(),
-                }));
+                let (channel_id, channel_type, message_idstr) = (channel.id.to_string(), channel.kind, id.to_string());
+                self.result.items.push(LocatedMessage { channel_id, channel_type, message_seq: seq, message_idstr });
             }
         }
         Ok(())

@@ -10,14 +10,15 @@ mod lists;
 mod locate;
 mod user;
 
-pub use lists::{EntityKey, ListPage, ListQuery};
+pub use lists::{ChannelSummary, EntityKey, ListPage, ListQuery, UserSummary};
 pub use locate::{LocateResult, MessageQuery};
+pub use user::{Device, ListMembership, ReadPosition};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::sync::Arc;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use wukong_api::error::{Refusal, StoreFault};
 use wukong_api::ids::SlotId;
@@ -92,10 +93,8 @@ impl Inspector {
     pub async fn slot_reports(&self) -> Result<Vec<SlotReport>, Refusal> {
         let mut all_reports = Vec::new();
         for inbox in &self.inboxes {
-            let (reply_to, response) = oneshot::channel();
-            inbox.push_control(Control::SlotReports(reply_to));
-            all_reports
-                .extend(timeout(limits::WAIT_TIMEOUT, response).await.ok().and_then(Result::ok).ok_or(Refusal::Busy)?);
+            let response = timeout(limits::WAIT_TIMEOUT, inbox.query(Control::SlotReports)).await;
+            all_reports.extend(response.ok().and_then(Result::ok).ok_or(Refusal::Busy)?);
         }
         Ok(all_reports)
     }
@@ -111,9 +110,13 @@ fn execute(store: &dyn Snapshot, slots: &[SlotId], request: &InspectRequest) -> 
         InspectRequest::Channels(query) => json!(lists::list_channels(store, slots, query)?),
         InspectRequest::Users(query) => json!(lists::list_users(store, slots, query)?),
         InspectRequest::Message(query) => json!(locate::locate(store, slots, query)?),
-        InspectRequest::Devices(uid) => user::read_devices(store, slot, uid)?,
-        InspectRequest::Position { uid, channel } => user::read_position(store, slot, uid, &channel.channel_key())?,
-        InspectRequest::Lists { uid, channel } => user::read_list_entries(store, slot, uid, &channel.channel_key())?,
+        InspectRequest::Devices(uid) => json!(user::read_devices(store, slot, uid)?),
+        InspectRequest::Position { uid, channel } => {
+            json!(user::read_position(store, slot, uid, &channel.channel_key())?)
+        }
+        InspectRequest::Lists { uid, channel } => {
+            json!(user::read_list_entries(store, slot, uid, &channel.channel_key())?)
+        }
     })
 }
 

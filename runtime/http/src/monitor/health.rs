@@ -5,8 +5,10 @@
 
 use super::limits::SLOW_P99_MS;
 use super::sample::{Sample, quantile};
-use crate::metrics::{MetricName, NodeMetrics};
+use super::{Monitor, NodeMetrics};
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use wukong_api::clock::ClockState;
 use wukong_api::limits::CLOCK_OFFSET_MAX_MS;
 use wukong_proto::ReasonCode;
 use wukong_util::clock;
@@ -14,7 +16,7 @@ use wukong_util::clock;
 /// The kind of a health problem. Variants are ordered from most to least severe.
 ///
 /// Some kinds come with a number, called "the count" below.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum HealthCode {
     /// The node is starting, is shutting down, or cannot reach a majority of the cluster.
@@ -96,12 +98,14 @@ impl HealthCode {
 }
 
 /// A health problem on one node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HealthProblem {
     code: HealthCode,
+    /// The node that has the problem.
     node_id: u64,
-    /// The number in the message, or 0 if the message has none. [`HealthCode`] documents its meaning.
+    /// The number in the message, or 0 if the message has none. Its meaning depends on `code`.
     count: u64,
+    /// The problem and its remedy, in English.
     message: String,
 }
 
@@ -118,67 +122,70 @@ impl HealthProblem {
     }
 }
 
-/// Returns the problems that a node detects in its own metrics.
-///
-/// `recent` is the node's recent activity, or `None` if a shard did not respond. `not_ready_reason` is `None` if the
-/// node is ready to serve requests.
-pub(super) fn detect_problems(
-    node: u64,
-    node_metrics: &NodeMetrics,
-    recent: Option<&Sample>,
-    not_ready_reason: Option<&str>,
-) -> Vec<HealthProblem> {
-    let metric = |name: MetricName| node_metrics.sum_u64(name);
-    let nonzero = |name| metric(name).filter(|count| *count > 0);
-    // For problems without a count: returns `Some(0)` if the metric is not zero.
-    let flag = |name| nonzero(name).map(|_| 0);
-    let disk_full = flag(MetricName::StorageSpaceLow);
-    let reserve = metric(MetricName::StorageReserveBytes).unwrap_or(0);
-    let p99 = recent.and_then(|sample| quantile(&sample.sendack, 0.99));
-    let clock_offset = node_metrics.sum(MetricName::ClockOffsetSeconds).map(f64::abs);
-    let clock_offset = clock_offset.filter(|seconds| seconds * 1e3 > CLOCK_OFFSET_MAX_MS as f64);
-    // Each check yields `Some(count)` if the problem is present.
-    let checks = [
-        (HealthCode::DiskFull, disk_full),
-        (HealthCode::SlotsLeaderless, nonzero(MetricName::ClusterSlotsLeaderless)),
-        // The histograms are missing if a shard did not report its metrics.
-        (HealthCode::ShardStuck, node_metrics.histograms.is_none().then_some(0)),
-        (HealthCode::DataCorrupt, flag(MetricName::StorageCorruptionErrors)),
-        (HealthCode::WritesStalled, flag(MetricName::StorageWritesStopped)),
-        (
-            HealthCode::SendsFailing,
-            recent.and_then(|sample| sample.refusal_reasons.get(&ReasonCode::SYSTEM_ERROR.0).copied()),
-        ),
-        (HealthCode::ClockSkew, clock_offset.map(|seconds| seconds.round() as u64)),
-        (HealthCode::ClockJumped, nonzero(MetricName::ClockJumpSeconds)),
-        (HealthCode::InterceptorFailing, nonzero(MetricName::InterceptorBreakerOpen)),
-        // Report a failing hook receiver only while events are pending. Without events, the receiver may never be
-        // called again, so the failure might never be cleared. Both metrics are summed over all receivers, so the
-        // pending events may belong to another receiver.
-        (HealthCode::HookFailing, nonzero(MetricName::FeedFailing).and(nonzero(MetricName::FeedWaiting))),
-        (
-            HealthCode::DiskLow,
-            nonzero(MetricName::StorageFreeBytes)
-                .filter(|free| disk_full.is_none() && free / 2 < reserve)
-                .map(|free| free >> 20),
-        ),
-        (HealthCode::Slow, p99.filter(|ms| *ms > SLOW_P99_MS).map(|ms| ms as u64)),
-    ];
-    let problems = checks.into_iter().filter_map(|(code, count)| Some(HealthProblem::new(code, node, count?)));
-    not_ready_reason
-        .map(|reason| HealthProblem::new(HealthCode::NotServing, node, 0).with_reason(reason))
-        .into_iter()
-        .chain(problems)
-        .collect()
+impl Monitor {
+    /// Returns the problems that this node detects in its own metrics.
+    ///
+    /// `recent` is the node's recent activity, or `None` if a shard did not respond. `not_ready_reason` is `None` if
+    /// the node is ready to serve requests.
+    pub(super) fn detect_problems(
+        &self,
+        metrics: &NodeMetrics,
+        recent: Option<&Sample>,
+        not_ready_reason: Option<&str>,
+    ) -> Vec<HealthProblem> {
+        let nonzero = |count: u64| (count > 0).then_some(count);
+        let storage = self.storage.upgrade();
+        let (disk_full, free) = storage.as_ref().map_or((false, 0), |storage| storage.space_status());
+        let is_disk_low = !disk_full && free > 0 && free / 2 < self.reserve_bytes;
+        let p99 = recent.and_then(|sample| quantile(&sample.sendack, 0.99));
+        let system_errors = recent.and_then(|sample| sample.refusal_reasons.get(&ReasonCode::SYSTEM_ERROR.0).copied());
+        let clock = Some(metrics.shards.clock).filter(|clock| clock.state != ClockState::Starting).unwrap_or_default();
+        let offset_ms = clock.offset_ms.unsigned_abs();
+        // Each check yields `Some(count)` if the problem is present. The count is 0 for a problem that has none.
+        let checks = [
+            (HealthCode::DiskFull, disk_full.then_some(0)),
+            (HealthCode::SlotsLeaderless, nonzero(metrics.slots_leaderless)),
+            (HealthCode::ShardStuck, (!metrics.shards.is_complete).then_some(0)),
+            (HealthCode::DataCorrupt, storage.as_ref().filter(|storage| storage.corruption_errors() > 0).map(|_| 0)),
+            (HealthCode::WritesStalled, storage.filter(|storage| storage.gauges().writes_stopped > 0).map(|_| 0)),
+            (HealthCode::SendsFailing, system_errors),
+            (HealthCode::ClockSkew, (offset_ms > CLOCK_OFFSET_MAX_MS).then_some((offset_ms + 500) / 1_000)),
+            (HealthCode::ClockJumped, nonzero(clock.jump_ms / 1_000)),
+            (HealthCode::InterceptorFailing, nonzero(metrics.open_breakers)),
+            // Report a failing hook receiver only while events are pending. Without events, the receiver may never be
+            // called again, so the failure might never be cleared. The pending events may belong to another receiver.
+            (HealthCode::HookFailing, metrics.hooks_waiting.and_then(nonzero).filter(|_| metrics.is_hook_failing)),
+            (HealthCode::DiskLow, is_disk_low.then_some(free >> 20)),
+            (HealthCode::Slow, p99.filter(|ms| *ms > SLOW_P99_MS).map(|ms| ms as u64)),
+        ];
+        let node = self.node_id;
+        let problems = checks.into_iter().filter_map(|(code, count)| Some(HealthProblem::new(code, node, count?)));
+        not_ready_reason
+            .map(|reason| HealthProblem::new(HealthCode::NotServing, node, 0).with_reason(reason))
+            .into_iter()
+            .chain(problems)
+            .collect()
+    }
+}
+
+/// Whether a node or cluster accepts messages: `ok` without problems, `degraded` if a majority of the nodes accepts
+/// messages, and `down` otherwise.
+#[derive(Clone, Copy, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum HealthState {
+    Ok,
+    Degraded,
+    Down,
 }
 
 /// The overall health of a node or cluster. Its code and message are those of the most severe problem.
-#[derive(Clone, Debug, Serialize)]
-pub struct Health {
-    /// `"ok"`, `"degraded"` or `"down"`.
-    state: &'static str,
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(super) struct Health {
+    state: HealthState,
     code: HealthCode,
+    /// The most severe problem and its remedy, in English.
     message: String,
+    /// All problems, the most severe first.
     problems: Vec<HealthProblem>,
 }
 
@@ -193,9 +200,9 @@ impl Health {
         let HealthProblem { code, message, .. } =
             problems.first().cloned().unwrap_or_else(|| HealthProblem::new(HealthCode::Ok, 0, 0));
         let state = match code {
-            HealthCode::Ok => "ok",
-            _ if 2 * nodes_down < node_count => "degraded",
-            _ => "down",
+            HealthCode::Ok => HealthState::Ok,
+            _ if 2 * nodes_down < node_count => HealthState::Degraded,
+            _ => HealthState::Down,
         };
         Self { state, code, message, problems }
     }

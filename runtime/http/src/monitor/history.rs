@@ -119,7 +119,8 @@ mod tests {
 
     #[test]
     fn stale_torn_or_other_interval_samples_read_as_gaps() {
-        let path = std::env::temp_dir().join(format!("wukongim-history-{}", std::process::id()));
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("history");
         let with_interval = |seconds| HistoryFile { path: path.clone(), interval: NonZeroU64::new(seconds).unwrap() };
         let history = with_interval(10);
         let read = |now, steps| history.read(history.range(now, 40, steps)).unwrap();
@@ -141,6 +142,5 @@ mod tests {
         assert_eq!(read(NOW + DAY, 4)[0].as_ref().map(|sample| sample.refusal_reasons.len()), Some(SAMPLE_REASONS_MAX));
         assert_eq!(file.metadata().unwrap().len(), FILE_BYTES);
         assert_eq!(history.range(NOW, u64::MAX, u64::MAX).step, 60);
-        std::fs::remove_file(&path).unwrap();
     }
 }

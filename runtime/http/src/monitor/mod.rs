@@ -12,32 +12,61 @@ mod health;
 mod history;
 pub mod limits;
 mod otlp;
+mod responses;
 mod sample;
 mod timeline;
 mod traces;
 
-pub use health::{Health, HealthCode, HealthProblem};
+pub use health::{HealthCode, HealthProblem};
 pub use history::TimeRange;
-pub use sample::{Sample, summarize, summarize_refusals};
-pub use timeline::{TimelineQuery, TimelineReader, TimelineResult, TimelineRow};
+pub use responses::{HistoryResponse, StatsResponse, TimelineResponse, TraceResponse};
+pub use sample::Sample;
+pub use timeline::{StepDetails, TimelineQuery, TimelineReader, TimelineResult, TimelineRow};
 pub use traces::{TraceFilter, Tracer, trace_id};
 
-use crate::metrics::{Metric, NodeMetrics};
+use crate::metrics::{Metric, ShardTotals};
 use history::HistoryFile;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::num::NonZeroU64;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, SystemTime};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use wukong_hooks::Hub;
 use wukong_hooks::webhook::{self, Address};
 use wukong_net::inbox::Inbox;
+use wukong_storage::Storage;
 use wukong_util::clock::Clock;
 use wukong_util::sync::lock;
+
+/// An error of a monitoring query or of the span exporter.
+#[derive(Debug, thiserror::Error)]
+pub enum MonitorError {
+    /// The span exporter could not be created.
+    #[error("failed to create the span exporter: {0}. Check trace.endpoint and the OTEL_* environment variables.")]
+    Exporter(Box<dyn std::error::Error + Send + Sync>),
+    /// The collector at the given address did not accept the spans.
+    #[error("failed to export spans to trace.endpoint {0}: {1}")]
+    Export(String, opentelemetry_sdk::error::OTelSdkError),
+    /// The history file could not be read.
+    #[error("failed to read the file `history` in the data directory: {0}")]
+    History(std::io::Error),
+    /// The shards record no timelines.
+    #[error("the timeline is disabled because timeline.size is 0")]
+    TimelineDisabled,
+    /// A shard did not return its timeline within [`limits::QUERY_TIMEOUT`].
+    #[error("a shard did not respond in time")]
+    ShardTimeout,
+    /// Earlier queries did not finish within [`limits::QUERY_TIMEOUT`].
+    #[error("too many concurrent monitoring queries; try again")]
+    Busy,
+    /// The runtime cancelled the query.
+    #[error("the node is shutting down")]
+    ShuttingDown,
+}
 
 /// The operator's settings for monitoring.
 #[derive(Clone, Debug)]
@@ -60,12 +89,28 @@ pub struct MonitorConfig<'a> {
     pub node_id: u64,
     /// The data directory. The monitor stores the history file there and measures the directory's disk usage.
     pub data_dir: &'a Path,
+    /// The storage engine. The monitor does not keep it open.
+    pub storage: Weak<Storage>,
     /// The free disk space, in bytes, below which messages are rejected.
     pub reserve_bytes: u64,
     /// The operator's settings.
     pub settings: &'a MonitorSettings,
     /// The webhook settings. The span exporter trusts the same certificates as webhooks.
     pub webhooks: &'a webhook::Settings,
+}
+
+/// The metrics of the shards, the cluster and the hooks that the health checks and the history use.
+pub(crate) struct NodeMetrics {
+    /// The metrics of the shards.
+    pub shards: ShardTotals,
+    /// The number of slots that have no leader reachable from this node.
+    pub slots_leaderless: u64,
+    /// The number of events that are pending for hook receivers. `None` if a shard did not respond.
+    pub hooks_waiting: Option<u64>,
+    /// `true` if the last call to any hook receiver failed.
+    pub is_hook_failing: bool,
+    /// The number of interceptors whose circuit breaker is open.
+    pub open_breakers: u64,
 }
 
 /// The current statistics and health problems of one node.
@@ -89,6 +134,7 @@ pub struct Monitor {
     clock: Clock,
     node_id: u64,
     data_dir: PathBuf,
+    storage: Weak<Storage>,
     reserve_bytes: u64,
     /// The last measured disk usage of the data directory, in bytes.
     data_bytes: Mutex<Option<u64>>,
@@ -110,7 +156,7 @@ impl Monitor {
         inboxes: Vec<Arc<Inbox>>,
         clock: Clock,
         hub: Arc<Hub>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, MonitorError> {
         let node_id = config.node_id;
         Ok(Self {
             timelines: TimelineReader { node_id, inboxes, clock, hub },
@@ -119,6 +165,7 @@ impl Monitor {
             clock,
             node_id,
             data_dir: config.data_dir.to_path_buf(),
+            storage: config.storage.clone(),
             reserve_bytes: config.reserve_bytes,
             data_bytes: Mutex::default(),
             totals: Mutex::new([Sample::at_start()].into()),
@@ -132,25 +179,26 @@ impl Monitor {
         let reserve =
             Metric::gauge("wukongim_storage_reserve_bytes", "Free disk space below which messages are rejected.");
         let data = Metric::gauge("wukongim_data_bytes", "Disk space used by the data directory.");
-        let mut metrics = vec![reserve.with_value("", self.reserve_bytes as f64)];
-        metrics.extend(lock(&self.data_bytes).map(|bytes| data.with_value("", bytes as f64)));
+        let mut metrics = vec![reserve.with_value(self.reserve_bytes)];
+        metrics.extend(lock(&self.data_bytes).map(|bytes| data.with_value(bytes)));
         metrics.extend(self.tracer.metrics());
         metrics
     }
 
     /// Returns the current totals, or `None` if a shard did not respond.
     fn sample_totals(&self, node_metrics: &NodeMetrics) -> Option<Sample> {
-        Sample::from_metrics(node_metrics, self.clock.now().mono.0 / 1_000_000)
+        let disk_free = self.storage.upgrade().map(|storage| storage.space_status().1);
+        Sample::from_metrics(node_metrics, self.clock.now().mono.0 / 1_000_000, *lock(&self.data_bytes), disk_free)
     }
 
     /// Returns the current statistics and health problems of this node. `not_ready_reason` is `None` if the node is
     /// ready to serve requests.
     #[must_use]
-    pub fn report(&self, node_metrics: &NodeMetrics, not_ready_reason: Option<&str>) -> StatsReport {
+    pub(crate) fn report(&self, node_metrics: &NodeMetrics, not_ready_reason: Option<&str>) -> StatsReport {
         let since_start = self.sample_totals(node_metrics);
         let recent =
             since_start.as_ref().zip(lock(&self.totals).front()).map(|(current, oldest)| current.since(oldest));
-        let problems = health::detect_problems(self.node_id, node_metrics, recent.as_ref(), not_ready_reason);
+        let problems = self.detect_problems(node_metrics, recent.as_ref(), not_ready_reason);
         StatsReport { recent, since_start, problems }
     }
 
@@ -173,7 +221,7 @@ impl Monitor {
     /// metrics.
     ///
     /// Intervals are aligned to wall-clock time, so that they match on all nodes.
-    pub async fn record_history<F: Future<Output = NodeMetrics>>(self: Arc<Self>, measure: impl Fn() -> F) {
+    pub(crate) async fn record_history<F: Future<Output = NodeMetrics>>(self: Arc<Self>, measure: impl Fn() -> F) {
         let (interval, mut last_write_failed) = (self.history.interval(), false);
         loop {
             let dir = self.data_dir.clone();
@@ -211,16 +259,16 @@ impl Monitor {
     }
 
     /// Returns one sample for each part of `range`, or `None` for a part without measurements.
-    pub async fn read_history(self: &Arc<Self>, range: TimeRange) -> Result<Vec<Option<Sample>>, String> {
+    pub async fn read_history(self: &Arc<Self>, range: TimeRange) -> Result<Vec<Option<Sample>>, MonitorError> {
         let samples = self.run_query(move |monitor| monitor.history.read(range)).await?;
-        samples.map_err(|e| format!("failed to read the file `history` in the data directory: {e}"))
+        samples.map_err(MonitorError::History)
     }
 
     /// Returns the timeline steps on this node that match `query`.
     ///
     /// # Errors
     /// Fails if the timeline is disabled, a shard does not respond, or too many queries are waiting.
-    pub async fn query_timeline(self: &Arc<Self>, query: TimelineQuery) -> Result<TimelineResult, String> {
+    pub async fn query_timeline(self: &Arc<Self>, query: TimelineQuery) -> Result<TimelineResult, MonitorError> {
         let mut snapshots = Vec::new();
         for shard in 0..self.timelines.inboxes.len() {
             snapshots.push(self.timelines.request_snapshot(shard, 0).await?);
@@ -232,16 +280,15 @@ impl Monitor {
     async fn run_query<T: Send + 'static>(
         self: &Arc<Self>,
         query: impl FnOnce(&Self) -> T + Send + 'static,
-    ) -> Result<T, String> {
+    ) -> Result<T, MonitorError> {
         let permit = tokio::time::timeout(limits::QUERY_TIMEOUT, self.query_permit.clone().acquire_owned()).await;
-        let (permit, monitor) =
-            (permit.map_err(|_| "too many concurrent monitoring queries; try again")?, self.clone());
+        let (permit, monitor) = (permit.map_err(|_| MonitorError::Busy)?, self.clone());
         let task = spawn_blocking(move || {
             // The task holds the permit, because the query continues even if the caller is cancelled.
             let _permit = permit;
             query(&monitor)
         });
-        task.await.map_err(|_| "the node is shutting down".to_owned())
+        task.await.map_err(|_| MonitorError::ShuttingDown)
     }
 }
 

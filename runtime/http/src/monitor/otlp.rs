@@ -5,7 +5,7 @@
 //! these spans describe past events.
 
 use super::limits::{EXPORT_RESPONSE_BYTES_MAX, EXPORT_TIMEOUT};
-use super::{TimelineRow, trace_id};
+use super::{MonitorError, TimelineRow, trace_id};
 use bytes::Bytes;
 use hyper::{Request, Response};
 use opentelemetry::trace::{SpanContext, SpanKind, Status, TraceState};
@@ -36,8 +36,9 @@ pub(super) struct Collector {
 }
 
 impl Collector {
-    pub fn new(address: Address, service_name: &str, webhooks: &webhook::Settings) -> Result<Self, String> {
-        let sender = HttpSender::new(address.clone(), webhooks, EXPORT_TIMEOUT)?;
+    pub fn new(address: Address, service_name: &str, webhooks: &webhook::Settings) -> Result<Self, MonitorError> {
+        let sender =
+            HttpSender::new(address.clone(), webhooks, EXPORT_TIMEOUT).map_err(|e| MonitorError::Exporter(e.into()))?;
         let mut exporter = SpanExporter::builder()
             .with_http()
             .with_endpoint(sender.url())
@@ -46,19 +47,14 @@ impl Collector {
             // attempts.
             .with_retry_policy(RetryPolicy::disabled())
             .build()
-            .map_err(|e| {
-                format!(
-                    "failed to create the span exporter: {e}. Check trace.endpoint and the OTEL_* \
-                environment variables."
-                )
-            })?;
+            .map_err(|e| MonitorError::Exporter(e.into()))?;
         exporter.set_resource(&Resource::builder().with_service_name(service_name.to_owned()).build());
         Ok(Self { exporter, address })
     }
 
-    pub async fn export(&self, rows: &[TimelineRow]) -> Result<(), String> {
+    pub async fn export(&self, rows: &[TimelineRow]) -> Result<(), MonitorError> {
         let result = self.exporter.export(rows.iter().map(to_span).collect()).await;
-        result.map_err(|e| format!("failed to export spans to trace.endpoint {}: {e}", self.address))
+        result.map_err(|e| MonitorError::Export(self.address.to_string(), e))
     }
 }
 
@@ -75,7 +71,7 @@ fn to_span(row: &TimelineRow) -> SpanData {
     let (id, parent) =
         if is_root { (root, SpanId::INVALID) } else { (RandomIdGenerator::default().new_span_id(), root) };
     let time = |us| SystemTime::UNIX_EPOCH + Duration::from_micros(us);
-    let error = row.details.get(if row.step == "refused" { "reason" } else { "error" }).and_then(Value::as_str);
+    let error = if row.step == "refused" { row.details.reason.as_deref() } else { row.details.error.as_deref() };
     SpanData {
         span_context: SpanContext::new(trace_id(&row.client_msg_no), id, TraceFlags::SAMPLED, false, TraceState::NONE),
         parent_span_id: parent,

@@ -4,11 +4,12 @@
 //! Rates and percentiles are calculated only after samples are merged, because an average of percentiles across
 //! intervals or nodes is meaningless.
 
-use crate::metrics::{MetricName, NodeMetrics, ProcessStats, reason_name};
+use super::NodeMetrics;
+use crate::metrics::{ProcessStats, reason_name};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use utoipa::ToSchema;
 use wukong_api::histograms::{BOUNDS_US, Histogram};
 
 /// The counters and histograms of one node during a time interval, and its gauges at the end of the interval.
@@ -53,27 +54,32 @@ impl Sample {
         Self { cpu_ms: ProcessStats::read().cpu_time.map(|cpu_time| cpu_time.as_millis() as u64), ..Self::default() }
     }
 
-    /// Returns the totals of a node that started `uptime_ms` milliseconds ago. Returns `None` if a shard did not
-    /// respond.
-    pub(super) fn from_metrics(node_metrics: &NodeMetrics, uptime_ms: u64) -> Option<Self> {
-        let histograms = node_metrics.histograms.clone()?;
-        Some(Self {
+    /// Returns the totals of a node that started `uptime_ms` milliseconds ago. `disk_used` and `disk_free` are in
+    /// bytes. Returns `None` if a shard did not respond.
+    pub(super) fn from_metrics(
+        NodeMetrics { shards, hooks_waiting, .. }: &NodeMetrics,
+        uptime_ms: u64,
+        disk_used: Option<u64>,
+        disk_free: Option<u64>,
+    ) -> Option<Self> {
+        let (histograms, process) = (shards.histograms.clone(), ProcessStats::read());
+        shards.is_complete.then(|| Self {
             duration_ms: uptime_ms,
-            sends: node_metrics.sum_u64(MetricName::Sends)?,
-            stored: node_metrics.sum_u64(MetricName::AppendedEntries)?,
-            recvs: node_metrics.sum_u64(MetricName::Recvs)?,
+            sends: shards.core.sends,
+            stored: shards.core.appended_entries,
+            recvs: shards.core.recvs,
             refused: histograms.sends_refused.values().sum(),
-            cpu_ms: node_metrics.sum(MetricName::ProcessCpuSeconds).map(|seconds| (seconds * 1e3).round() as u64),
+            cpu_ms: process.cpu_time.map(|cpu_time| cpu_time.as_millis() as u64),
             refusal_reasons: histograms.sends_refused,
             sendack: histograms.sendack,
             recv: histograms.recv,
             gauges: Gauges {
-                connections: node_metrics.sum_u64(MetricName::Connections),
-                users_online: node_metrics.sum_u64(MetricName::UsersOnline),
-                hooks_waiting: node_metrics.sum_u64(MetricName::FeedWaiting),
-                disk_used: node_metrics.sum_u64(MetricName::DataBytes),
-                disk_free: node_metrics.sum_u64(MetricName::StorageFreeBytes),
-                memory: node_metrics.sum_u64(MetricName::ProcessResidentMemoryBytes),
+                connections: Some(shards.core.connections),
+                users_online: Some(shards.core.users_online),
+                hooks_waiting: *hooks_waiting,
+                disk_used,
+                disk_free,
+                memory: process.resident_bytes,
             },
         })
     }
@@ -129,12 +135,65 @@ pub(super) fn quantile(histogram: &Histogram, fraction: f64) -> Option<f64> {
     None
 }
 
-/// Combines one sample per node into the rates, percentiles and gauges that `/stats` reports. Rates and gauges are
-/// summed over the nodes, except for the free disk space, which is the minimum. A sum is `null` if any node did not
-/// measure the value. All values are `null` if `node_samples` is empty.
-#[must_use]
-pub fn summarize(node_samples: &[&Sample]) -> BTreeMap<&'static str, Value> {
-    let rounded = |value: Option<f64>| json!(value.map(|value| (value * 1e3).round() / 1e3));
+/// Declares [`StatsSummary`], and [`StatsSeries`] with one list for each of its fields.
+macro_rules! summary_fields {
+    ($(#[doc = $doc:tt] $name:ident: $type:ident,)*) => {
+        /// Rates, percentiles and gauges, summed over the nodes. A value is `null` if a node did not measure it.
+        #[derive(Debug, Default, PartialEq, Serialize, ToSchema)]
+        pub(super) struct StatsSummary { $(#[doc = $doc] $name: Option<$type>,)* }
+
+        /// One value per time step for each rate, percentile and gauge. A value is `null` if it was not measured.
+        #[derive(Debug, Default, Serialize, ToSchema)]
+        pub(super) struct StatsSeries { $(#[doc = $doc] $name: Vec<Option<$type>>,)* }
+
+        impl StatsSeries {
+            /// Appends the values of the next time step.
+            pub fn push(&mut self, summary: &StatsSummary) { $(self.$name.push(summary.$name);)* }
+        }
+    };
+}
+
+summary_fields! {
+    /// SEND frames received per second.
+    sends_per_second: f64,
+    /// Messages appended to channel logs per second.
+    stored_per_second: f64,
+    /// RECV frames sent per second.
+    recvs_per_second: f64,
+    /// Messages rejected per second.
+    refused_per_second: f64,
+    /// CPU usage in percent of one CPU.
+    cpu_percent: f64,
+    /// The median latency from a SEND to its SENDACK, in milliseconds.
+    sendack_p50_ms: f64,
+    /// The 99th percentile of the latency from a SEND to its SENDACK, in milliseconds.
+    sendack_p99_ms: f64,
+    /// The median latency from a SEND to a RECV, in milliseconds.
+    recv_p50_ms: f64,
+    /// The 99th percentile of the latency from a SEND to a RECV, in milliseconds.
+    recv_p99_ms: f64,
+    /// Client connections.
+    connections: u64,
+    /// Users with at least one connection.
+    users_online: u64,
+    /// Events that are pending for hook receivers, such as webhooks.
+    hooks_waiting: u64,
+    /// Resident memory in bytes.
+    memory_bytes: u64,
+    /// Disk space used by the data directories, in bytes.
+    disk_used_bytes: u64,
+    /// Free disk space in bytes, on the node that has the least.
+    disk_free_bytes: u64,
+    /// The number of nodes that the values cover.
+    nodes: u64,
+}
+
+/// Combines one sample per node. All values are `None` if `node_samples` is empty.
+pub(super) fn summarize(node_samples: &[&Sample]) -> StatsSummary {
+    if node_samples.is_empty() {
+        return StatsSummary::default();
+    }
+    let rounded = |value: Option<f64>| value.map(|value| (value * 1e3).round() / 1e3);
     let rate = |count: fn(&Sample) -> Option<u64>| -> Option<f64> {
         node_samples
             .iter()
@@ -143,31 +202,28 @@ pub fn summarize(node_samples: &[&Sample]) -> BTreeMap<&'static str, Value> {
             })
             .sum()
     };
-    let sum = |gauge: fn(&Gauges) -> Option<u64>| {
-        json!(node_samples.iter().map(|sample| gauge(&sample.gauges)).sum::<Option<u64>>())
-    };
+    let sum = |gauge: fn(&Gauges) -> Option<u64>| node_samples.iter().map(|sample| gauge(&sample.gauges)).sum();
     let mut total = Sample::default();
     node_samples.iter().for_each(|sample| total.extend(sample));
-    let fields = [
-        ("sends_per_second", rounded(rate(|sample| Some(sample.sends)))),
-        ("stored_per_second", rounded(rate(|sample| Some(sample.stored)))),
-        ("recvs_per_second", rounded(rate(|sample| Some(sample.recvs)))),
-        ("refused_per_second", rounded(rate(|sample| Some(sample.refused)))),
+    StatsSummary {
+        sends_per_second: rounded(rate(|sample| Some(sample.sends))),
+        stored_per_second: rounded(rate(|sample| Some(sample.stored))),
+        recvs_per_second: rounded(rate(|sample| Some(sample.recvs))),
+        refused_per_second: rounded(rate(|sample| Some(sample.refused))),
         // 1,000 ms of CPU time per second is 100%.
-        ("cpu_percent", rounded(rate(|sample| sample.cpu_ms).map(|ms| ms / 10.0))),
-        ("sendack_p50_ms", rounded(quantile(&total.sendack, 0.5))),
-        ("sendack_p99_ms", rounded(quantile(&total.sendack, 0.99))),
-        ("recv_p50_ms", rounded(quantile(&total.recv, 0.5))),
-        ("recv_p99_ms", rounded(quantile(&total.recv, 0.99))),
-        ("connections", sum(|gauges| gauges.connections)),
-        ("users_online", sum(|gauges| gauges.users_online)),
-        ("hooks_waiting", sum(|gauges| gauges.hooks_waiting)),
-        ("memory_bytes", sum(|gauges| gauges.memory)),
-        ("disk_used_bytes", sum(|gauges| gauges.disk_used)),
-        ("disk_free_bytes", json!(node_samples.iter().filter_map(|sample| sample.gauges.disk_free).min())),
-        ("nodes", json!(node_samples.len())),
-    ];
-    fields.into_iter().map(|(name, value)| (name, if node_samples.is_empty() { Value::Null } else { value })).collect()
+        cpu_percent: rounded(rate(|sample| sample.cpu_ms).map(|ms| ms / 10.0)),
+        sendack_p50_ms: rounded(quantile(&total.sendack, 0.5)),
+        sendack_p99_ms: rounded(quantile(&total.sendack, 0.99)),
+        recv_p50_ms: rounded(quantile(&total.recv, 0.5)),
+        recv_p99_ms: rounded(quantile(&total.recv, 0.99)),
+        connections: sum(|gauges| gauges.connections),
+        users_online: sum(|gauges| gauges.users_online),
+        hooks_waiting: sum(|gauges| gauges.hooks_waiting),
+        memory_bytes: sum(|gauges| gauges.memory),
+        disk_used_bytes: sum(|gauges| gauges.disk_used),
+        disk_free_bytes: node_samples.iter().filter_map(|sample| sample.gauges.disk_free).min(),
+        nodes: Some(node_samples.len() as u64),
+    }
 }
 
 /// Returns `(reason code, count)` pairs, the most frequent first.
@@ -177,12 +233,22 @@ pub(super) fn sort_by_frequency(reasons: BTreeMap<u8, u64>) -> Vec<(u8, u64)> {
     reasons
 }
 
-/// Returns the rejection counts of all `samples` as a JSON array of `{code, reason, count}` objects, the most frequent
-/// first.
-pub fn summarize_refusals<'a>(samples: impl IntoIterator<Item = &'a Sample>) -> Value {
+/// The number of messages that were rejected for one reason.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct RefusalCount {
+    /// The reason code.
+    code: u8,
+    /// The name of the reason code, or its number if the code has no name.
+    reason: String,
+    /// The number of rejected messages.
+    count: u64,
+}
+
+/// Returns the rejection counts of all `samples`, the most frequent first.
+pub(super) fn summarize_refusals<'a>(samples: impl IntoIterator<Item = &'a Sample>) -> Vec<RefusalCount> {
     let mut total = Sample::default();
     samples.into_iter().for_each(|sample| total.extend(sample));
-    let row = |(code, count)| json!({"code": code, "reason": reason_name(code), "count": count});
+    let row = |(code, count)| RefusalCount { code, reason: reason_name(code), count };
     sort_by_frequency(total.refusal_reasons).into_iter().map(row).collect()
 }
 
@@ -227,10 +293,10 @@ pub(super) mod tests {
     #[test]
     fn summary_adds_rates_and_merges_histograms_across_nodes() {
         let summary = summarize(&[&sample(10_000, 980, 900), &sample(2_000, 20, 400_000)]);
-        assert_eq!(summary["sends_per_second"], 108.0);
-        assert_eq!((&summary["sendack_p50_ms"], &summary["sendack_p99_ms"]), (&json!(0.755), &json!(375.0)));
-        assert!(summary["recv_p50_ms"].is_null() && summary["connections"].is_null());
-        assert!(summarize(&[]).values().all(Value::is_null));
+        assert_eq!(summary.sends_per_second, Some(108.0));
+        assert_eq!((summary.sendack_p50_ms, summary.sendack_p99_ms), (Some(0.755), Some(375.0)));
+        assert_eq!((summary.recv_p50_ms, summary.connections), (None, None));
+        assert_eq!(summarize(&[]), StatsSummary::default());
         assert_eq!(quantile(&sample(1, 1, u32::MAX).sendack, 0.5), Some(10_000.0));
     }
 }

@@ -4,13 +4,13 @@
 //! (`wukong_api::timeline`).
 
 use super::limits::{MESSAGE_CACHE_MAX, QUERY_TIMEOUT, TIMELINE_STEPS_MAX};
-use super::unix_time;
+use super::{MonitorError, unix_time};
 use crate::metrics::reason_name;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
+use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use tokio::sync::oneshot;
+use utoipa::ToSchema;
 use wukong_api::ids::{ConnRef, ShardAddr};
 use wukong_api::time::Instant;
 use wukong_api::timeline::{Snippet, StepKind, TimelineSnapshot, TimelineStep};
@@ -61,7 +61,7 @@ impl TimelineQuery {
 }
 
 /// One timeline step, in the form that `/timeline` returns.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct TimelineRow {
     /// The kind of step, for example `sent`, `stored` or `pushed`.
     pub step: String,
@@ -84,7 +84,60 @@ pub struct TimelineRow {
     pub uid: String,
     /// Additional fields that depend on the kind of step.
     #[serde(flatten)]
-    pub details: Map<String, Value>,
+    pub details: StepDetails,
+}
+
+/// The fields that only some kinds of timeline steps have.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct StepDetails {
+    /// The channel, for `sent` and `stored`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub channel_id: Option<String>,
+    /// The channel type, for `sent` and `stored`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub channel_type: Option<u8>,
+    /// The seq of the message, for `stored`, `accepted` and `pushed`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub message_seq: Option<u64>,
+    /// The ID under which an earlier attempt stored the message, for `accepted`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stored_as: Option<String>,
+    /// `true` if the RECV was sent again, for `pushed`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub is_retry: Option<bool>,
+    /// The reason code, for `refused`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub code: Option<u8>,
+    /// The cause, for `refused`, `withheld`, `disconnected` and `login_refused`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// The number of offline recipients, for `offline`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub count: Option<u64>,
+    /// The name of the hook receiver, for `hook`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub receiver: Option<String>,
+    /// The hook event, for `hook`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub event: Option<String>,
+    /// `accepted`, `failed` or `abandoned`, for `hook`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outcome: Option<String>,
+    /// The error of the call, or an empty string, for `hook`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// The device level, for `connected`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub device_level: Option<u8>,
+    /// The connection, if the step concerns one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub conn_id: Option<u64>,
+    /// The device ID of the connection.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub device_id: Option<String>,
+    /// The device flag of the connection.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub device_flag: Option<u8>,
 }
 
 /// The result of a timeline query on one or more nodes.
@@ -163,11 +216,10 @@ pub struct TimelineReader {
 impl TimelineReader {
     /// Requests a snapshot of a shard's timeline. `from` is the byte position at which the snapshot starts: 0 for the
     /// whole timeline, or the `end` of an earlier snapshot for only the newer steps.
-    pub(super) async fn request_snapshot(&self, shard: usize, from: u64) -> Result<TimelineSnapshot, &'static str> {
-        let (reply_to, response) = oneshot::channel();
-        self.inboxes[shard].push_control(Control::Timeline(from, reply_to));
+    pub(super) async fn request_snapshot(&self, shard: usize, from: u64) -> Result<TimelineSnapshot, MonitorError> {
+        let response = self.inboxes[shard].query(|reply_to| Control::Timeline(from, reply_to));
         let result = tokio::time::timeout(QUERY_TIMEOUT, response).await.ok().and_then(Result::ok);
-        result.ok_or("a shard did not respond in time")?.ok_or("the timeline is disabled because timeline.size is 0")
+        result.ok_or(MonitorError::ShardTimeout)?.ok_or(MonitorError::TimelineDisabled)
     }
 
     /// Returns the newest steps in `snapshots` that match `query`. `snapshots` is indexed by shard.
@@ -224,9 +276,9 @@ impl TimelineReader {
     fn to_row(&self, shard: usize, at_us: u64, step: &TimelineStep<'_>) -> TimelineRow {
         let (name, mut details) = self.describe_step(step.kind);
         if let Some(device) = step.device {
-            details["conn_id"] = connection_id(ConnRef { shard: ShardAddr(shard as u64), id: device.conn }).into();
-            details["device_id"] = snippet_text(device.id).into();
-            details["device_flag"] = device.flag.into();
+            details.conn_id = connection_id(ConnRef { shard: ShardAddr(shard as u64), id: device.conn }).into();
+            details.device_id = snippet_text(device.id).into();
+            details.device_flag = device.flag.into();
         }
         TimelineRow {
             step: name.to_owned(),
@@ -238,44 +290,55 @@ impl TimelineReader {
             message_idstr: if step.message_id == 0 { String::new() } else { step.message_id.to_string() },
             client_msg_no: snippet_text(step.client_msg_no),
             uid: snippet_text(step.uid),
-            details: details.as_object_mut().map(std::mem::take).unwrap_or_default(),
+            details,
         }
     }
 
-    /// Returns the API name and the additional JSON fields of a kind of step.
-    fn describe_step(&self, kind: StepKind<'_>) -> (&'static str, Value) {
+    /// Returns the API name and the additional fields of a kind of step.
+    fn describe_step(&self, kind: StepKind<'_>) -> (&'static str, StepDetails) {
+        let none = StepDetails::default();
+        let in_channel = |id, channel_type, message_seq| {
+            let (channel_id, channel_type) = (Some(snippet_text(id)), Some(channel_type));
+            StepDetails { channel_id, channel_type, message_seq, ..StepDetails::default() }
+        };
         match kind {
-            StepKind::Sent { channel_id, channel_type } => {
-                ("sent", json!({"channel_id": snippet_text(channel_id), "channel_type": channel_type}))
+            StepKind::Sent { channel_id, channel_type } => ("sent", in_channel(channel_id, channel_type, None)),
+            StepKind::Stored { channel_id, channel_type, seq } => {
+                ("stored", in_channel(channel_id, channel_type, Some(seq)))
             }
-            StepKind::Stored { channel_id, channel_type, seq } => (
-                "stored",
-                json!({"channel_id": snippet_text(channel_id), "channel_type": channel_type, "message_seq": seq}),
-            ),
             StepKind::SendAcked { reason, .. } if reason != ReasonCode::SUCCESS => {
-                ("refused", json!({"code": reason.0, "reason": reason_name(reason.0)}))
+                ("refused", StepDetails { code: Some(reason.0), reason: Some(reason_name(reason.0)), ..none })
             }
-            StepKind::SendAcked { seq, stored_as: None, .. } => ("accepted", json!({"message_seq": seq})),
-            StepKind::SendAcked { seq, stored_as: Some(id), .. } => {
-                ("accepted", json!({"message_seq": seq, "stored_as": id.to_string()}))
+            StepKind::SendAcked { seq, stored_as, .. } => {
+                let stored_as = stored_as.map(|id| id.to_string());
+                ("accepted", StepDetails { message_seq: Some(seq), stored_as, ..none })
             }
-            StepKind::Pushed { seq, is_retry } => ("pushed", json!({"message_seq": seq, "is_retry": is_retry})),
-            StepKind::RecvAcked => ("acknowledged", json!({})),
-            StepKind::Withheld(reason) => ("withheld", json!({"reason": reason})),
-            StepKind::Offline { count } => ("offline", json!({"count": count})),
+            StepKind::Pushed { seq, is_retry } => {
+                ("pushed", StepDetails { message_seq: Some(seq), is_retry: Some(is_retry), ..none })
+            }
+            StepKind::RecvAcked => ("acknowledged", none),
+            StepKind::Withheld(reason) => ("withheld", StepDetails { reason: variant_name(reason), ..none }),
+            StepKind::Offline { count } => ("offline", StepDetails { count: Some(count.into()), ..none }),
             StepKind::Hook { feed, outcome, error } => {
-                let (receiver, event) = (self.hub.receiver_name(feed.to), feed.kind.event());
-                (
-                    "hook",
-                    json!({"receiver": receiver, "event": event, "outcome": outcome, "error": snippet_text(error)}),
-                )
+                let (receiver, event) = (Some(self.hub.receiver_name(feed.to)), Some(feed.kind.event().to_owned()));
+                let (outcome, error) = (variant_name(outcome), Some(snippet_text(error)));
+                ("hook", StepDetails { receiver, event, outcome, error, ..none })
             }
-            StepKind::Connected { level } => ("connected", json!({"device_level": level})),
-            StepKind::Disconnected(None) => ("disconnected", json!({"reason": "ClientLeft"})),
-            StepKind::Disconnected(Some(reason)) => ("disconnected", json!({"reason": reason})),
-            StepKind::LoginRefused(error) => ("login_refused", json!({"reason": error.name()})),
+            StepKind::Connected { level } => ("connected", StepDetails { device_level: Some(level), ..none }),
+            StepKind::Disconnected(reason) => {
+                let reason = reason.map_or_else(|| Some("ClientLeft".to_owned()), variant_name);
+                ("disconnected", StepDetails { reason, ..none })
+            }
+            StepKind::LoginRefused(error) => {
+                ("login_refused", StepDetails { reason: Some(error.name().to_owned()), ..none })
+            }
         }
     }
+}
+
+/// Returns the serialized name of an enum variant without fields.
+fn variant_name(variant: impl Serialize) -> Option<String> {
+    json!(variant).as_str().map(str::to_owned)
 }
 
 fn snippet_text(snippet: Snippet<'_>) -> String {

@@ -7,7 +7,7 @@
 use super::limits::{TIMELINE_STEPS_MAX, TRACE_POLL_INTERVAL};
 use super::otlp::Collector;
 use super::timeline::{MessageCache, TimelineRow};
-use super::{Monitor, MonitorSettings};
+use super::{Monitor, MonitorError, MonitorSettings};
 use crate::metrics::Metric;
 use opentelemetry::TraceId;
 use serde_json::json;
@@ -59,7 +59,7 @@ pub struct Tracer {
 }
 
 impl Tracer {
-    pub(super) fn new(settings: &MonitorSettings, webhooks: &webhook::Settings) -> Result<Self, String> {
+    pub(super) fn new(settings: &MonitorSettings, webhooks: &webhook::Settings) -> Result<Self, MonitorError> {
         let collector =
             settings.collector.clone().map(|address| Collector::new(address, &settings.service_name, webhooks));
         let (failing, spans, dropped, gaps) = Default::default();
@@ -87,19 +87,21 @@ impl Tracer {
                 &self.gaps,
             ),
         ]
-        .map(|(name, help, count)| Metric::counter(name, help).with_value("", count.load(Relaxed) as f64))
+        .map(|(name, help, count)| Metric::counter(name, help).with_value(count.load(Relaxed)))
     }
 
     /// Sends one span per step to the collector, or to the log if there is no collector. Does not retry.
     ///
     /// # Errors
     /// Fails if the export fails. The spans are then counted as dropped.
-    pub async fn emit(&self, rows: Vec<TimelineRow>) -> Result<(), String> {
+    pub async fn emit(&self, rows: Vec<TimelineRow>) -> Result<(), MonitorError> {
         let count = rows.len() as u64;
         let result = match &self.collector {
             _ if rows.is_empty() => return Ok(()),
             Some(collector) => collector.export(&rows).await,
-            None => spawn_blocking(move || rows.iter().for_each(log_span)).await.map_err(|e| e.to_string()),
+            None => {
+                spawn_blocking(move || rows.iter().for_each(log_span)).await.map_err(|_| MonitorError::ShuttingDown)
+            }
         };
         let counter = if result.is_ok() { &self.spans } else { &self.dropped };
         counter.fetch_add(count, Relaxed);
@@ -115,7 +117,7 @@ fn log_span(row: &TimelineRow) {
     let TimelineRow { client_msg_no, message_idstr, node_id, shard, uid, at_us, since_send_us, .. } = row;
     let _message = tracing::info_span!("message", ?client_msg_no, id = %message_idstr).entered();
     let _step = tracing::info_span!("step", node = node_id, shard).entered();
-    tracing::info!(?uid, at_us, since_send_us, details = %json!(row.details), "{}", row.step);
+    tracing::info!(step = %row.step, ?uid, at_us, since_send_us, details = %json!(row.details), "timeline step");
 }
 
 impl Monitor {

@@ -6,21 +6,22 @@
 //! 2. Removed rows in the WAL, SST and blob files.
 //! 3. The files of the search index.
 
-use super::{Retention, UNEXPECTED_RESPONSE, limits};
+use super::{Retention, limits};
 use serde::Serialize;
 use tokio::time::sleep;
-use wukong_api::api::retention::{RetentionRequest, RetentionResponse};
+use wukong_api::api::retention::{ReadAppliedIndex, RemoveStreamText, TruncateLog};
 use wukong_api::error::Refusal;
 use wukong_api::ids::SlotId;
 use wukong_net::shards::refusal_text;
 use wukong_storage::CompactionSummary;
 
 /// The result of a compaction of one node.
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Copy, Debug, Serialize, utoipa::ToSchema)]
 pub(crate) struct CompactionReport {
-    /// The size of the database before and after the compaction.
-    #[serde(flatten)]
-    sizes: CompactionSummary,
+    /// The total size of the SST and blob files before the compaction, in bytes.
+    bytes_before: u64,
+    /// The total size of the SST and blob files after the compaction, in bytes.
+    bytes_after: u64,
     /// The number of channel logs that still had rows of deleted messages when the database was compacted. If it is not
     /// 0, these messages are still in the files, and the compaction must be repeated later.
     unpruned: u64,
@@ -34,7 +35,9 @@ impl Retention {
         // This node has now applied all earlier deletions, even if it was down, so the count includes them.
         let unpruned = self.count_unpruned().await?;
         let completion = self.storage.upgrade().ok_or(Refusal::Busy)?.compact();
-        let sizes = completion.await.map_err(|_| Refusal::Busy)?.map_err(|error| Refusal::Invalid(error.into()))?;
+        let summary = completion.await.map_err(|_| Refusal::Busy)?;
+        let CompactionSummary { bytes_before, bytes_after } =
+            summary.map_err(|e| Refusal::Invalid(e.to_string().into()))?;
         truncated.map_err(|(slot, error)| {
             let message = format!(
                 "the database was compacted, but the log of slot {slot} may still contain deleted text: {}; \
@@ -43,7 +46,7 @@ impl Retention {
             );
             Refusal::Invalid(message.into())
         })?;
-        self.prune_index(true).await.map(|()| CompactionReport { sizes, unpruned })
+        self.prune_index(true).await.map(|()| CompactionReport { bytes_before, bytes_after, unpruned })
     }
 
     /// Removes from this node's slot logs all entries that the leaders had applied when this function was called.
@@ -66,22 +69,18 @@ impl Retention {
     async fn prepare_slot(&self, slot: SlotId) -> Result<u64, Refusal> {
         let mut after = None;
         loop {
-            let response = self.call_retention(RetentionRequest::RemoveStreamText { slot, after }).await?;
-            let RetentionResponse::RemoveStreamText { next } = response else { return Err(UNEXPECTED_RESPONSE) };
-            after = next;
+            after = self.call_with_retries(RemoveStreamText { slot, after }).await?;
             if after.is_none() {
                 break;
             }
         }
-        let response = self.call_retention(RetentionRequest::AppliedIndex { slot }).await?;
-        if let RetentionResponse::AppliedIndex(index) = response { Ok(index) } else { Err(UNEXPECTED_RESPONSE) }
+        self.call_with_retries(ReadAppliedIndex { slot }).await
     }
 
     /// Waits until this node has applied the entries of `slot` up to `up_to`, and removes them from its log.
     async fn truncate_slot_log(&self, slot: SlotId, up_to: u64) -> Result<(), Refusal> {
         for _ in 0..limits::TRUNCATE_ATTEMPTS_MAX {
-            let response = self.call_retention(RetentionRequest::TruncateLog { slot, up_to }).await?;
-            if response == (RetentionResponse::TruncateLog { is_done: true }) {
+            if self.call_with_retries(TruncateLog { slot, up_to }).await? {
                 return Ok(());
             }
             sleep(limits::RETRY_DELAY).await;

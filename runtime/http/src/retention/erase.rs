@@ -3,10 +3,10 @@
 //! A dry run takes the same steps, but counts the data instead of deleting it. A dry run after an erasure therefore
 //! shows whether the erasure has left anything behind, for each kind of data in [`EraseStats`].
 
-use super::{Retention, UNEXPECTED_RESPONSE};
+use super::Retention;
 use serde::Serialize;
-use wukong_api::api::retention::{Deletion, RetentionRequest, RetentionResponse, Selection};
-use wukong_api::api::{ApiRequest, ApiResponse, ListChange};
+use wukong_api::api::retention::{Deletion, EraseUser, ErasedRows, FindUserLists, Selection, SetRule, UserLists};
+use wukong_api::api::{ChangeList, ListChange, QuitDevices, ReadChannel, RequestSpec};
 use wukong_api::error::Refusal;
 use wukong_api::ids::{ChannelKey, SlotId, channel, kind};
 use wukong_api::store::lists::ListKind;
@@ -16,7 +16,7 @@ use wukong_proto::Text;
 const ALL_MESSAGES: Selection = Selection::Range { from: 1, to: u64::MAX };
 
 /// The amount of data that an erasure deleted, or would delete in a dry run.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, utoipa::ToSchema)]
 struct EraseStats {
     /// The number of messages, including command messages (messages sent with `sync_once`).
     pub messages: u64,
@@ -32,7 +32,7 @@ struct EraseStats {
 }
 
 /// The data of a channel or a user that still exists. An erasure is complete if all counts are 0.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
 struct RemainingData {
     /// The data in the database.
     #[serde(flatten)]
@@ -44,7 +44,7 @@ struct RemainingData {
 }
 
 /// The response to an erasure.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
 pub(crate) struct EraseReport {
     /// The data that was erased.
     erased: EraseStats,
@@ -69,7 +69,7 @@ impl Retention {
         let scans = match subject {
             Subject::Channel(key) => self.channel_row_scans(key),
             Subject::User(uid) => {
-                channel::check_uid(uid).map_err(Refusal::invalid)?;
+                channel::check_uid(uid)?;
                 self.user_row_scans(uid)
             }
         };
@@ -86,8 +86,8 @@ impl Retention {
     }
 
     /// Executes a request that changes data. Does nothing in a dry run.
-    async fn apply_change(&self, request: ApiRequest, dry_run: bool) -> Result<(), Refusal> {
-        if dry_run { Ok(()) } else { self.call_with_retries(request).await.map(drop) }
+    async fn apply_change(&self, request: impl RequestSpec<Response = ()>, dry_run: bool) -> Result<(), Refusal> {
+        if dry_run { Ok(()) } else { self.call_with_retries(request).await }
     }
 
     /// Erases the selected messages of a channel. Returns how many were erased, or would be erased in a dry run.
@@ -97,15 +97,10 @@ impl Retention {
 
     /// Clears the member, deny and allow lists of a channel. Returns the number of entries that they had.
     async fn clear_lists(&self, channel: &ChannelKey, dry_run: bool) -> Result<u64, Refusal> {
-        let ApiResponse::Channel(record) =
-            self.call_with_retries(ApiRequest::ReadChannel { channel: channel.clone() }).await?
-        else {
-            return Err(UNEXPECTED_RESPONSE);
-        };
-        let record = record.unwrap_or_default();
+        let record = self.call_with_retries(ReadChannel { channel: channel.clone() }).await?.unwrap_or_default();
         for list in ListKind::ALL.into_iter().filter(|list| record.list(*list).count > 0) {
             let (channel, change) = (channel.clone(), ListChange::Set(Vec::new()));
-            self.apply_change(ApiRequest::ChangeList { channel, list, change }, dry_run).await?;
+            self.apply_change(ChangeList { channel, list, change }, dry_run).await?;
         }
         Ok(record.lists.iter().map(|list| list.count).sum())
     }
@@ -120,8 +115,8 @@ impl Retention {
         let command_channel = ChannelKey { id: channel::command_id(&key.id), kind: key.kind };
         let messages = self.erase_messages(key.clone(), ALL_MESSAGES, dry_run).await?
             + self.erase_messages(command_channel, ALL_MESSAGES, dry_run).await?;
-        let remove_rule = RetentionRequest::SetRule { scope: key.clone(), rule: None };
-        self.apply_change(ApiRequest::Retention(Box::new(remove_rule)), dry_run).await?;
+        let remove_rule = SetRule { scope: key.clone(), rule: None };
+        self.apply_change(remove_rule, dry_run).await?;
         Ok(EraseStats { messages, list_entries, ..EraseStats::default() })
     }
 
@@ -130,8 +125,7 @@ impl Retention {
     /// without ever being a member.
     async fn erase_user(&self, uid: &Text, dry_run: bool) -> Result<EraseStats, Refusal> {
         // Sign out all devices first: this removes their tokens and closes their connections.
-        self.apply_change(ApiRequest::QuitDevices { uid: uid.clone(), flags: (0..=u8::MAX).collect() }, dry_run)
-            .await?;
+        self.apply_change(QuitDevices { uid: uid.clone(), flags: (0..=u8::MAX).collect() }, dry_run).await?;
         let mut stats = EraseStats {
             list_entries: self.clear_lists(&channel::person_key(uid), dry_run).await?,
             ..EraseStats::default()
@@ -144,11 +138,8 @@ impl Retention {
         // conversation row, and that row must be erased too.
         let mut after = None;
         loop {
-            let response =
-                self.call_retention(RetentionRequest::EraseUser { uid: uid.clone(), after, dry_run }).await?;
-            let RetentionResponse::EraseUser { devices, conversations, next } = response else {
-                return Err(UNEXPECTED_RESPONSE);
-            };
+            let ErasedRows { devices, conversations, next } =
+                self.call_with_retries(EraseUser { uid: uid.clone(), after, dry_run }).await?;
             (stats.devices, stats.conversations) = (stats.devices + devices, stats.conversations + conversations);
             after = next;
             if after.is_none() {
@@ -162,11 +153,11 @@ impl Retention {
     async fn remove_from_lists(&self, slot: SlotId, uid: &Text, dry_run: bool) -> Result<u64, Refusal> {
         let (mut count, mut after) = (0, None);
         loop {
-            let response = self.call_retention(RetentionRequest::Lists { slot, uid: uid.clone(), after }).await?;
-            let RetentionResponse::Lists { lists, next } = response else { return Err(UNEXPECTED_RESPONSE) };
+            let UserLists { lists, next } =
+                self.call_with_retries(FindUserLists { slot, uid: uid.clone(), after }).await?;
             for (channel, list) in lists {
                 let change = ListChange::Remove(vec![uid.clone()]);
-                self.apply_change(ApiRequest::ChangeList { channel, list, change }, dry_run).await?;
+                self.apply_change(ChangeList { channel, list, change }, dry_run).await?;
                 count += 1;
             }
             after = next;

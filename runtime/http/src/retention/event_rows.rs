@@ -4,8 +4,8 @@
 //! The deletion of a message removes its event row. An erasure also scans the tables themselves, because some rows
 //! belong to no message, such as rows that an older version left behind.
 
-use super::{Retention, UNEXPECTED_RESPONSE};
-use wukong_api::api::retention::{EventRowScan, RetentionRequest, RetentionResponse};
+use super::Retention;
+use wukong_api::api::retention::{EventRowCount, EventRowScan};
 use wukong_api::error::Refusal;
 use wukong_api::ids::{ChannelKey, SlotId, channel, kind, slot_of};
 use wukong_proto::Text;
@@ -45,10 +45,8 @@ impl Retention {
         for scan in scans {
             let mut position = Some(bytes::Bytes::new());
             while let Some(after) = position {
-                let request = RetentionRequest::EventRows(EventRowScan { after, dry_run, ..scan.clone() });
-                let RetentionResponse::EventRows { count, next } = self.call_retention(request).await? else {
-                    return Err(UNEXPECTED_RESPONSE);
-                };
+                let EventRowCount { count, next } =
+                    self.call_with_retries(EventRowScan { after, dry_run, ..scan.clone() }).await?;
                 (total, position) = (total + count, next);
             }
         }

@@ -13,14 +13,17 @@ mod erase;
 mod event_rows;
 mod limits;
 
+pub(crate) use compact::CompactionReport;
+pub(crate) use erase::EraseReport;
+
 use serde::Serialize;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
-use wukong_api::api::hooks::HookRequest;
-use wukong_api::api::retention::{Deletion, RetentionRequest, RetentionResponse, Selection};
-use wukong_api::api::{ApiRequest, ApiResponse};
+use tokio::time::sleep;
+use wukong_api::api::RequestSpec;
+use wukong_api::api::hooks::ListChannels;
+use wukong_api::api::retention::{Deletion, ReadLocalStatus, ReadRules, Selection};
 use wukong_api::error::Refusal;
 use wukong_api::ids::{ChannelKey, SlotId};
 use wukong_api::store::retention::RetentionRule;
@@ -29,8 +32,6 @@ use wukong_net::shards::{ShardApi, refusal_text};
 use wukong_proto::{ReasonCode, Text};
 use wukong_storage::Storage;
 use wukong_util::sync::lock;
-
-const UNEXPECTED_RESPONSE: Refusal = Refusal::invalid("internal error: unexpected response type from the shard");
 
 /// The operator's settings for retention.
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +43,7 @@ pub struct RetentionOptions {
 }
 
 /// The result of one retention pass over the channels.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, utoipa::ToSchema)]
 pub struct PassStats {
     /// The number of channels that were checked.
     pub channels: u64,
@@ -121,40 +122,22 @@ impl Retention {
 
     /// Sends a request to a shard and retries after temporary failures, such as a leader change. The request must be
     /// idempotent. Returns [`Refusal::Timeout`] if all attempts fail temporarily.
-    async fn call_with_retries(&self, request: ApiRequest) -> Result<ApiResponse, Refusal> {
+    async fn call_with_retries<R: RequestSpec>(&self, request: R) -> Result<R::Response, Refusal> {
         for _ in 0..limits::ATTEMPTS_MAX {
-            if let Ok(pending) = self.core.call(request.clone())
-                && let Ok(Ok(response)) = timeout(wukong_api::limits::CALL_TIMEOUT + limits::RETRY_DELAY, pending).await
-            {
-                match response {
-                    // These refusals are temporary, so the request is retried.
-                    ApiResponse::Refused(
-                        Refusal::Busy | Refusal::Timeout | Refusal::Reason(ReasonCode::RATE_LIMIT),
-                    ) => {}
-                    ApiResponse::Refused(error) => return Err(error),
-                    response => return Ok(response),
-                }
+            match self.core.request(request.clone(), wukong_api::limits::CALL_TIMEOUT + limits::RETRY_DELAY).await {
+                // These refusals are temporary, so the request is retried.
+                Err(Refusal::Busy | Refusal::Timeout | Refusal::Reason(ReasonCode::RATE_LIMIT)) => {}
+                result => return result,
             }
             sleep(limits::RETRY_DELAY).await;
         }
         Err(Refusal::Timeout)
     }
 
-    async fn call_retention(&self, request: RetentionRequest) -> Result<RetentionResponse, Refusal> {
-        let response = self.call_with_retries(ApiRequest::Retention(Box::new(request))).await?;
-        if let ApiResponse::Retention(response) = response { Ok(*response) } else { Err(UNEXPECTED_RESPONSE) }
-    }
-
-    /// Runs one step of a deletion and returns its new state.
-    async fn advance_deletion(&self, deletion: Deletion) -> Result<Deletion, Refusal> {
-        let response = self.call_retention(RetentionRequest::Delete(deletion)).await?;
-        if let RetentionResponse::Delete(next) = response { Ok(next) } else { Err(UNEXPECTED_RESPONSE) }
-    }
-
     /// Runs all steps of a deletion. Returns how many messages were deleted, or would be deleted in a dry run.
     pub(crate) async fn run_deletion(&self, mut deletion: Deletion) -> Result<u64, Refusal> {
         while !deletion.is_done() {
-            deletion = self.advance_deletion(deletion).await?;
+            deletion = self.call_with_retries(deletion).await?;
         }
         Ok(deletion.count)
     }
@@ -164,8 +147,7 @@ impl Retention {
     /// If `id` is empty, returns the default rules instead: those of the channel types, and the global default as type
     /// 0.
     pub(crate) async fn read_rules(&self, id: Text) -> Result<Vec<(u8, RetentionRule)>, Refusal> {
-        let response = self.call_retention(RetentionRequest::Rules { id }).await?;
-        if let RetentionResponse::Rules(rules) = response { Ok(rules) } else { Err(UNEXPECTED_RESPONSE) }
+        self.call_with_retries(ReadRules { id }).await
     }
 
     /// Returns the next page of the channels in `slot` that have a message log, and advances `after`. Returns `None`
@@ -175,22 +157,16 @@ impl Retention {
         slot: SlotId,
         after: &mut Option<ChannelKey>,
     ) -> Result<Option<Vec<ChannelKey>>, Refusal> {
-        let request = ApiRequest::Hooks(HookRequest::Channels { slot, after: after.take() });
-        let ApiResponse::Channels(page) = self.call_with_retries(request).await? else {
-            return Err(UNEXPECTED_RESPONSE);
-        };
+        let request = ListChannels { slot, after: after.take() };
+        let page = self.call_with_retries(request).await?;
         *after = page.last().cloned();
         Ok(after.is_some().then_some(page))
     }
 
     /// Returns whether this node leads `slot`, and how many channel logs the slot's shard still has to prune.
     async fn local_status(&self, slot: SlotId) -> Result<(bool, u64), Refusal> {
-        let response = self.call_retention(RetentionRequest::LocalStatus { slot }).await?;
-        if let RetentionResponse::LocalStatus { is_leader, unpruned } = response {
-            Ok((is_leader, unpruned))
-        } else {
-            Err(UNEXPECTED_RESPONSE)
-        }
+        let status = self.call_with_retries(ReadLocalStatus { slot }).await?;
+        Ok((status.is_leader, status.unpruned))
     }
 
     /// Returns the number of channel logs on this node that may still contain rows of deleted messages.
@@ -296,7 +272,7 @@ impl Retention {
         stats.channels += 1;
         loop {
             let (started, count_before, undelivered_before) = (Instant::now(), deletion.count, deletion.undelivered);
-            deletion = self.advance_deletion(deletion).await?;
+            deletion = self.call_with_retries(deletion).await?;
             stats.deleted += deletion.count - count_before;
             stats.undelivered += deletion.undelivered - undelivered_before;
             stats.pending_delay += started.elapsed() * limits::THROTTLE_FACTOR;

@@ -35,24 +35,17 @@ pub(super) struct StreamInfo {
 }
 
 /// The reason why a handshake failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum HandshakeError {
     /// The connection failed or was closed.
+    #[error("{0}")]
     Transport(String),
     /// The peer rejected the stream.
+    #[error("rejected by the peer: {0}")]
     RefusedByPeer(Refusal),
     /// This node rejected the stream. The caller sends the refusal to the peer.
+    #[error("{0}")]
     RefusedLocally(Refusal),
-}
-
-impl fmt::Display for HandshakeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Transport(reason) => f.write_str(reason),
-            Self::RefusedByPeer(refusal) => write!(f, "rejected by the peer: {refusal}"),
-            Self::RefusedLocally(refusal) => refusal.fmt(f),
-        }
-    }
 }
 
 pub(super) fn refusal(code: RefusalCode, reason: impl Into<String>) -> Refusal {
@@ -216,7 +209,7 @@ impl PeerStream {
                 message => Ok(message),
             },
             Ok(None) => Err(HandshakeError::Transport("the peer closed the stream".to_owned())),
-            Err(reason) => Err(HandshakeError::Transport(reason)),
+            Err(error) => Err(HandshakeError::Transport(error.to_string())),
         }
     }
 }

@@ -24,6 +24,15 @@ use wukong_api::rng::RngStream;
 use wukong_proto::hello::{Handshake, RESET_ACK, RESET_REQUEST, Refusal, RefusalCode, STOPPING, encode_ping};
 use wukong_util::sync::lock;
 
+/// A peer sent a frame for a shard that this node does not have.
+#[derive(Debug, thiserror::Error)]
+#[error("received a frame for shard {shard:?}, but the shard count of this node is {shards}")]
+pub(super) struct UnknownShard {
+    /// `None` if the frame is too short to name a shard.
+    shard: Option<usize>,
+    shards: usize,
+}
+
 /// The lifecycle phase of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LinkPhase {
@@ -419,7 +428,7 @@ impl LinkManager {
     ///
     /// # Errors
     /// Fails if a frame is too short or addresses a shard that does not exist.
-    pub fn deliver(&self, link: &Arc<Link>, frames: Vec<Bytes>) -> Result<(), String> {
+    pub(super) fn deliver(&self, link: &Arc<Link>, frames: Vec<Bytes>) -> Result<(), UnknownShard> {
         let shards = self.inboxes.len();
         let mut by_shard: Vec<Vec<Bytes>> = vec![Vec::new(); shards];
         let (count, mut bytes) = (frames.len(), 0);
@@ -431,9 +440,7 @@ impl LinkManager {
                 Some(shard_frames) => shard_frames.push(frame),
                 None => {
                     add(&self.stats.peer_violations, 1);
-                    return Err(format!(
-                        "received a frame for shard {shard:?}, but the shard count of this node is {shards}"
-                    ));
+                    return Err(UnknownShard { shard, shards });
                 }
             }
         }

@@ -65,7 +65,7 @@ pub const FRAME_MAX: usize = 16 << 20;
 /// Byte limit of the shard message stream's send queue. It must hold all unacknowledged shard messages to one peer
 /// (`SHARD_LINK_WINDOW`), with spare capacity for acknowledgments.
 const SHARD_MSG_QUEUE_BYTES: usize = 64 << 20;
-const _: () = assert!(2 * wukong_api::limits::SHARD_LINK_WINDOW <= SHARD_MSG_QUEUE_BYTES);
+const _: () = assert!(2 * wukong_api::link::limits::SHARD_LINK_WINDOW <= SHARD_MSG_QUEUE_BYTES);
 /// Timeout for opening a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the handshake of a stream. After its handshake, the stream waits at most this long again for the other
@@ -85,10 +85,8 @@ const HTTP2_WINDOW_BYTES: u32 = 4 << 20;
 /// Interval between checks for unauthenticated connections that have timed out.
 const AUTH_EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns the byte limit of a stream's send queue during the handshake.
-const fn handshake_queue_bytes() -> usize {
-    4 * HANDSHAKE_MAX
-}
+/// Byte limit of a stream's send queue during the handshake.
+const HANDSHAKE_QUEUE_BYTES: usize = 4 * HANDSHAKE_MAX;
 
 /// The identity that this process announces to its peers.
 #[derive(Clone, Copy, Debug)]

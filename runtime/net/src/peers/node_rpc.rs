@@ -11,12 +11,11 @@ use super::wire::{self, Listener, PeerStream};
 use super::{FRAME_MAX, LINGER_TIMEOUT, LINK_SETUP_TIMEOUT, expire_unauthenticated};
 use crate::tls::Credentials;
 use bytes::Bytes;
+use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use std::{fmt, io};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
-use wukong_api::ids::LinkClass;
 use wukong_api::rng::RngStream;
 use wukong_proto::hello::{Handshake, RefusalCode};
 use wukong_util::sync::lock;
@@ -31,23 +30,14 @@ const QUEUED_REQUESTS_MAX: usize = 64;
 pub type IncomingRpcs = mpsc::Receiver<(Bytes, oneshot::Sender<Bytes>)>;
 
 /// The reason why a node RPC failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RpcTransportError {
     /// The two nodes have different cluster secrets.
+    #[error("the cluster secrets differ. Use the same --cluster-secret on all nodes of the cluster")]
     SecretMismatch,
     /// Any other failure, with a description for the operator.
+    #[error("{0}")]
     Failed(String),
-}
-
-impl fmt::Display for RpcTransportError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::SecretMismatch => {
-                "the cluster secrets differ. Use the same --cluster-secret on all nodes of the cluster"
-            }
-            Self::Failed(reason) => reason,
-        })
-    }
 }
 
 /// Sends and accepts the node RPCs of this process.
@@ -99,9 +89,9 @@ impl RpcTransport {
 
     async fn dial_and_call(&self, addr: &str, request: Bytes) -> Result<Bytes, HandshakeError> {
         let guard = AbortOnDrop(SendQueue::new(FRAME_MAX));
-        let incoming = wire::dial(addr, self.tls.as_ref(), LinkClass::Bulk, guard.0.clone())
+        let incoming = wire::dial(addr, self.tls.as_ref(), guard.0.clone())
             .await
-            .map_err(HandshakeError::Transport)?;
+            .map_err(|error| HandshakeError::Transport(error.to_string()))?;
         let (mut stream, our_nonce) = (PeerStream { out: guard.0.clone(), incoming }, self.new_nonce());
         stream.send_handshake(&Handshake::NodeRpc { nonce: our_nonce });
         let Handshake::NodeRpc { nonce } = stream.recv_handshake().await? else {
@@ -186,7 +176,7 @@ async fn recv_message(stream: &mut PeerStream) -> Result<Bytes, HandshakeError> 
         .incoming
         .next()
         .await
-        .map_err(HandshakeError::Transport)?
+        .map_err(|error| HandshakeError::Transport(error.to_string()))?
         .ok_or_else(|| HandshakeError::Transport("the node closed the stream; it is busy or shutting down".to_owned()))
 }
 

@@ -3,25 +3,19 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 macro_rules! stats {
-    ($($(#[$doc:meta])* $name:ident,)*) => {
+    ($($(#[doc = $doc:literal])+ $name:ident,)*) => {
         /// Monotonic counters since the process started, updated by the stream tasks and the reactors.
         #[derive(Debug, Default)]
         pub(super) struct PeerCounters { $(pub $name: AtomicU64,)* }
 
-        /// A snapshot of the link counters. The field names are stable because they are used as metric names.
-        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-        pub struct PeerStats { $($(#[$doc])* pub $name: u64,)* }
+        wukong_api::counters! {
+            /// A snapshot of the link counters.
+            PeerStats: $($(#[doc = $doc])+ $name,)*
+        }
 
         impl PeerCounters {
             pub fn snapshot(&self) -> PeerStats {
                 PeerStats { $($name: self.$name.load(Relaxed),)* }
-            }
-        }
-
-        impl PeerStats {
-            /// Returns the name and value of each counter, in declaration order.
-            pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> {
-                [$((stringify!($name), self.$name),)*].into_iter()
             }
         }
     };

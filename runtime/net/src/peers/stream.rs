@@ -9,7 +9,7 @@ use super::queue::{AbortOnDrop, SendQueue};
 use super::unauthenticated::InboundConn;
 use super::wire::{self, Incoming, PeerStream};
 use super::{
-    CONNECT_TIMEOUT, KEEPALIVE_TIMEOUT, LINGER_TIMEOUT, LINK_SETUP_TIMEOUT, PING_INTERVAL, handshake_queue_bytes,
+    CONNECT_TIMEOUT, HANDSHAKE_QUEUE_BYTES, KEEPALIVE_TIMEOUT, LINGER_TIMEOUT, LINK_SETUP_TIMEOUT, PING_INTERVAL,
 };
 use bytes::Bytes;
 use std::future::poll_fn;
@@ -50,14 +50,13 @@ pub(super) async fn dial(
     class: LinkClass,
     link_id: u64,
 ) -> StreamEnd {
-    let out = SendQueue::new(handshake_queue_bytes());
+    let out = SendQueue::new(HANDSHAKE_QUEUE_BYTES);
     let _abort_guard = AbortOnDrop(out.clone());
-    let incoming =
-        match timeout(CONNECT_TIMEOUT, wire::dial(addr, manager.admission.tls.as_ref(), class, out.clone())).await {
-            Ok(Ok(incoming)) => incoming,
-            Ok(Err(reason)) => return StreamEnd::before_link_up(format!("cannot reach {addr}: {reason}")),
-            Err(_) => return StreamEnd::before_link_up(format!("cannot reach {addr}: connection timed out")),
-        };
+    let incoming = match timeout(CONNECT_TIMEOUT, wire::dial(addr, manager.admission.tls.as_ref(), out.clone())).await {
+        Ok(Ok(incoming)) => incoming,
+        Ok(Err(reason)) => return StreamEnd::before_link_up(format!("cannot reach {addr}: {reason}")),
+        Err(_) => return StreamEnd::before_link_up(format!("cannot reach {addr}: connection timed out")),
+    };
     let mut stream = PeerStream { out, incoming };
     match timeout(LINK_SETUP_TIMEOUT, handshake::dial(manager, &mut stream, node, class, link_id)).await {
         Ok(Ok(info)) => {
@@ -203,9 +202,9 @@ async fn read_loop(manager: &Arc<LinkManager>, link_stream: &LinkStream, incomin
         // Pings, reset messages and shutdown announcements are meant for this module, not for the shards.
         messages.retain(|message| !is_transport(message));
         if !messages.is_empty()
-            && let Err(reason) = manager.deliver(&link_stream.link, messages)
+            && let Err(error) = manager.deliver(&link_stream.link, messages)
         {
-            return reason;
+            return error.to_string();
         }
         if let Some(reason) = end_reason {
             return reason;
@@ -251,7 +250,7 @@ fn poll_batch(incoming: &mut Incoming, cx: &mut Context<'_>, messages: &mut Vec<
                 bytes += message.len();
                 messages.push(message);
             }
-            Poll::Ready(Some(Err(reason))) => return Poll::Ready(Some(reason)),
+            Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(error.to_string())),
             Poll::Ready(None) => return Poll::Ready(Some("the peer closed the stream".to_owned())),
             Poll::Pending if messages.is_empty() => return Poll::Pending,
             Poll::Pending => break,

@@ -293,7 +293,7 @@ fn responses_before_authentication_do_not_depend_on_secret() {
         let _node = TestNode::start(config, listener);
         runtime.block_on(async {
             let out = queue::SendQueue::new(FRAME_MAX);
-            let incoming = wire::dial(&addr.to_string(), None, LinkClass::Control, out.clone()).await.unwrap();
+            let incoming = wire::dial(&addr.to_string(), None, out.clone()).await.unwrap();
             let mut stream = wire::PeerStream { out, incoming };
             stream.send_handshake(first);
             let response = stream.incoming.next().await.unwrap().unwrap();
@@ -450,17 +450,16 @@ fn single_stream_throughput() {
     }
 }
 
-/// A fake node responds with an invalid `grpc-status-details-bin` header. Tonic's own gRPC client would panic on such a
-/// response, and a panic would terminate the dialing node.
+/// A fake node rejects the stream with a gRPC error.
 #[test]
-fn malformed_grpc_response_is_reported_without_panic() {
+fn grpc_error_is_reported_and_dialing_continues() {
     let ((one, one_addr), (fake_listener, fake_addr)) = (bind_listener(), bind_listener());
     fake_listener.set_nonblocking(true).unwrap();
     let (shutdown_tx, shutdown_rx) = tokio::sync::oneshot::channel::<()>();
     let server = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let service = tower::service_fn(|_| async {
-            let response = http::Response::builder().header("grpc-status", "2").header("grpc-status-details-bin", "!");
+            let response = http::Response::builder().header("grpc-status", "2").header("grpc-message", "out of order");
             Ok::<_, std::convert::Infallible>(response.body(tonic::body::Body::empty()).unwrap())
         });
         runtime.block_on(async {
@@ -473,7 +472,7 @@ fn malformed_grpc_response_is_reported_without_panic() {
         });
     });
     let one = TestNode::start(config(1, &[(2, fake_addr)]), one);
-    one.wait_for_error(2, "the peer closed the stream");
+    one.wait_for_error(2, "out of order");
     drop(shutdown_tx);
     server.join().unwrap();
     // Node 1 keeps dialing, so it connects once a real node listens on the address.

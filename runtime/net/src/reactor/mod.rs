@@ -519,6 +519,10 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
             Observation::SlotStopped { slot, reason } => {
                 tracing::error!(shard, slot = slot.0, %reason, "slot stopped")
             }
+            Observation::QueueNearlyFull { pool, queue, length, capacity, channel } => {
+                let (channel, channel_type) = channel.as_ref().map(|key| (key.id.as_str(), key.kind)).unzip();
+                tracing::warn!(shard, pool, queue, length, capacity, channel, channel_type, "queue is nearly full");
+            }
             Observation::FeedHealthChanged { .. }
             | Observation::InterceptorHealthChanged { .. }
             | Observation::DeadLetter { .. } => {
@@ -548,10 +552,11 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         let mut metrics = ShardMetrics {
             state_machine: self.state_machine.metrics(),
             reactor: self.stats.clone(),
+            at: self.now.mono,
             ..ShardMetrics::default()
         };
         self.inbox.fill_metrics(&mut metrics);
-        metrics.state_machine.gauges.push(("sockets", self.conns.len() as u64));
+        metrics.gauges.sockets = self.conns.len() as u64;
         metrics
     }
 

@@ -3,37 +3,22 @@
 //! A proxy sends this header at the start of a connection to report the client's address. The caller decides whether to
 //! trust it.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::str::FromStr;
+use ppp::{v1, v2};
+use std::net::{IpAddr, SocketAddr};
 use wukong_api::Transport;
 
 const V1_SIGNATURE: &[u8] = b"PROXY ";
-const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
+const V2_SIGNATURE: &[u8] = v2::PROTOCOL_PREFIX;
 /// Maximum length in bytes of a version 1 header, including the final CRLF.
 const V1_LINE_BYTES_MAX: usize = 107;
 /// Maximum length in bytes of a version 2 header, including the extensions (TLVs) after the addresses. The shard limits
 /// the bytes that an unauthenticated connection may send, but the shard never sees the header. The header therefore
 /// needs its own limit.
 const V2_HEADER_BYTES_MAX: usize = 1_024;
-
-/// The result of parsing the first bytes of a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Header {
-    /// The bytes may be the start of a header. More are needed.
-    Partial,
-    /// There is no header. The bytes are client data.
-    Absent,
-    /// A valid header.
-    Complete {
-        /// The length of the header in bytes.
-        length: usize,
-        /// The client's address. `None` if the proxy does not know the address, or if the proxy opened the connection
-        /// for itself, as in a health check.
-        client: Option<SocketAddr>,
-    },
-    /// A malformed header, with the reason for the log.
-    Invalid(&'static str),
-}
+/// The length in bytes of the part of a version 2 header that precedes the addresses.
+const V2_FIXED_BYTES: usize = 16;
+/// The byte after the signature if the proxy opened the connection for itself, as in a health check.
+const V2_LOCAL: u8 = 0x20;
 
 /// Buffers the first bytes of a connection until it is known whether they contain a header.
 #[derive(Debug)]
@@ -47,7 +32,8 @@ pub(super) struct ProxyHeaderParser {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ParseProgress {
     NeedMore,
-    /// Parsing is complete. Holds the client's address, if a header reported one, and the bytes after the header.
+    /// Parsing is complete. Holds the client's address and the bytes after the header. The address is `None` if there
+    /// is no header, if the proxy does not know the address, or if the connection is the proxy's health check.
     Done(Option<SocketAddr>, Vec<u8>),
     /// The header is malformed. Holds the reason for the log.
     Invalid(&'static str),
@@ -61,106 +47,67 @@ impl ProxyHeaderParser {
     /// Appends received bytes, and parses the header from the start of all bytes received so far.
     pub fn feed(&mut self, bytes: &[u8]) -> ParseProgress {
         self.received.extend_from_slice(bytes);
-        let (length, client) = match parse_header(&self.received) {
-            Header::Partial => return ParseProgress::NeedMore,
-            Header::Invalid(reason) => return ParseProgress::Invalid(reason),
-            Header::Absent => (0, None),
-            Header::Complete { length, client } => (length, client),
-        };
-        ParseProgress::Done(client, self.received.split_off(length))
+        let may_start_with = |signature: &[u8]| self.received.iter().zip(signature).all(|(a, b)| a == b);
+        match (may_start_with(V1_SIGNATURE), may_start_with(V2_SIGNATURE)) {
+            (true, _) => parse_v1(&self.received),
+            (_, true) => parse_v2(&mut self.received),
+            _ => ParseProgress::Done(None, std::mem::take(&mut self.received)),
+        }
     }
 }
 
-fn parse_header(bytes: &[u8]) -> Header {
-    let matches_prefix = |signature: &[u8]| bytes.iter().zip(signature).all(|(a, b)| a == b);
-    match (matches_prefix(V1_SIGNATURE), matches_prefix(V2_SIGNATURE)) {
-        (true, _) => parse_v1(bytes),
-        (_, true) => parse_v2(bytes),
-        _ => Header::Absent,
-    }
-}
-
-fn parse_v1(bytes: &[u8]) -> Header {
-    let line = &bytes[..bytes.len().min(V1_LINE_BYTES_MAX)];
-    let Some(end) = line.windows(2).position(|pair| pair == b"\r\n") else {
+fn parse_v1(bytes: &[u8]) -> ParseProgress {
+    // Wait for the whole line, because `ppp` reports some incomplete lines as malformed.
+    let Some(end) = bytes.windows(2).take(V1_LINE_BYTES_MAX - 1).position(|pair| pair == b"\r\n") else {
         let too_long = bytes.len() >= V1_LINE_BYTES_MAX;
-        return if too_long { Header::Invalid("the version 1 line is too long") } else { Header::Partial };
+        return if too_long {
+            ParseProgress::Invalid("the version 1 line is too long")
+        } else {
+            ParseProgress::NeedMore
+        };
     };
-    let fields: Vec<&str> = std::str::from_utf8(&line[..end]).unwrap_or_default().split(' ').collect();
-    let client = match fields[..] {
-        ["PROXY", "UNKNOWN", ..] => Ok(None),
-        ["PROXY", "TCP4", src_ip, dst_ip, src_port, dst_port] => {
-            parse_client_addr::<Ipv4Addr>(src_ip, dst_ip, src_port, dst_port)
-        }
-        ["PROXY", "TCP6", src_ip, dst_ip, src_port, dst_port] => {
-            parse_client_addr::<Ipv6Addr>(src_ip, dst_ip, src_port, dst_port)
-        }
-        _ => Err(()),
+    let (line, rest) = bytes.split_at(end + 2);
+    let client = match v1::Header::try_from(line).map(|header| header.addresses) {
+        Ok(v1::Addresses::Tcp4(ip)) => Some(canonical_addr(ip.source_address.into(), ip.source_port)),
+        Ok(v1::Addresses::Tcp6(ip)) => Some(canonical_addr(ip.source_address.into(), ip.source_port)),
+        Ok(v1::Addresses::Unknown) => None,
+        // A receiver must ignore the rest of this line, but `ppp` accepts at most four more words.
+        Err(_) if line.starts_with(b"PROXY UNKNOWN ") => None,
+        Err(_) => return ParseProgress::Invalid("the version 1 line is malformed"),
     };
-    match client {
-        Ok(client) => Header::Complete { length: end + 2, client },
-        Err(()) => Header::Invalid("the version 1 line is malformed"),
-    }
+    ParseProgress::Done(client, rest.to_vec())
 }
 
-/// Parses the addresses of a version 1 header and returns the source address, which is the client's. Fails if either
-/// address is invalid.
-fn parse_client_addr<I: FromStr + Into<IpAddr>>(
-    src_ip: &str,
-    dst_ip: &str,
-    src_port: &str,
-    dst_port: &str,
-) -> Result<Option<SocketAddr>, ()> {
-    let parse_addr = |ip: &str, port: &str| Some(canonical_addr(ip.parse::<I>().ok()?.into(), port.parse().ok()?));
-    parse_addr(src_ip, src_port).filter(|_| parse_addr(dst_ip, dst_port).is_some()).map(Some).ok_or(())
+fn parse_v2(bytes: &mut [u8]) -> ParseProgress {
+    // A receiver must ignore the address family of the command LOCAL, but `ppp` validates it.
+    if let Some([V2_LOCAL, family, ..]) = bytes.get_mut(V2_SIGNATURE.len()..) {
+        *family = 0;
+    }
+    // A header above the size limit never becomes complete, because the parser does not see its end.
+    let header = match v2::Header::try_from(&bytes[..bytes.len().min(V2_HEADER_BYTES_MAX)]) {
+        Ok(header) => header,
+        Err(v2::ParseError::Partial(_, length)) if V2_FIXED_BYTES + length > V2_HEADER_BYTES_MAX => {
+            return ParseProgress::Invalid("the header is longer than 1 KiB");
+        }
+        Err(v2::ParseError::Incomplete(_) | v2::ParseError::Partial(..)) => return ParseProgress::NeedMore,
+        Err(_) => return ParseProgress::Invalid("the version 2 header is malformed"),
+    };
+    let client = match (header.command, header.addresses) {
+        (v2::Command::Proxy, v2::Addresses::IPv4(ip)) => Some(canonical_addr(ip.source_address.into(), ip.source_port)),
+        (v2::Command::Proxy, v2::Addresses::IPv6(ip)) => Some(canonical_addr(ip.source_address.into(), ip.source_port)),
+        _ => None,
+    };
+    ParseProgress::Done(client, bytes[header.len()..].to_vec())
 }
 
 fn canonical_addr(ip: IpAddr, port: u16) -> SocketAddr {
     SocketAddr::new(ip.to_canonical(), port)
 }
 
-fn parse_v2(bytes: &[u8]) -> Header {
-    // The fixed part has 16 bytes: the signature, version and command, address family, and a big-endian payload length.
-    let Some(([.., version_command, family, high, low], rest)) = bytes.split_first_chunk::<16>() else {
-        return Header::Partial;
-    };
-    let payload_len = usize::from(u16::from_be_bytes([*high, *low]));
-    let length = V2_SIGNATURE.len() + 4 + payload_len;
-    if version_command >> 4 != 2 || version_command & 0xF > 1 {
-        return Header::Invalid("unknown version or command");
-    }
-    if length > V2_HEADER_BYTES_MAX {
-        return Header::Invalid("the header is longer than 1 KiB");
-    }
-    let Some(payload) = rest.get(..payload_len) else { return Header::Partial };
-    // The address block holds the source IP, the destination IP, the source port and the destination port. The commands
-    // are 0 (LOCAL) and 1 (PROXY). The address families are 0 (unspecified), 1 (IPv4), 2 (IPv6) and 3 (Unix socket).
-    let client = match (version_command & 0xF, family >> 4) {
-        (0, _) | (_, 0 | 3) => Ok(None),
-        (_, 1) => payload
-            .first_chunk::<12>()
-            .map(|s| canonical_addr([s[0], s[1], s[2], s[3]].into(), port_from_bytes(s[8], s[9])))
-            .ok_or(())
-            .map(Some),
-        (_, 2) => match (payload.first_chunk::<16>(), payload.get(32..36)) {
-            (Some(ip), Some(ports)) => Ok(Some(canonical_addr((*ip).into(), port_from_bytes(ports[0], ports[1])))),
-            _ => Err(()),
-        },
-        _ => Err(()),
-    };
-    match client {
-        Ok(client) => Header::Complete { length, client },
-        Err(()) => Header::Invalid("malformed address block"),
-    }
-}
-
-fn port_from_bytes(high: u8, low: u8) -> u16 {
-    u16::from_be_bytes([high, low])
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::net::Ipv6Addr;
     use wukong_util::fuzz::{FuzzRng, run_rounds};
 
     fn parse_chunks(chunks: &[&[u8]]) -> ParseProgress {
@@ -195,6 +142,7 @@ mod tests {
             ("PROXY TCP6 ::ffff:203.0.113.9 ::1 5555 5100", Some("203.0.113.9:5555")),
             ("PROXY UNKNOWN", None),
             ("PROXY UNKNOWN ffff::1 ffff::2 65535 65535", None),
+            ("PROXY UNKNOWN the rest of this line is ignored", None),
         ] {
             let client = client.map(|client| client.parse().unwrap());
             let text = format!("{line}\r\nhello");
@@ -225,6 +173,7 @@ mod tests {
             (v2_header(0x21, 0x21, &ipv6), Some("[2001:db8::9]:5555")),
             (v2_header(0x20, 0x00, &[]), None),
             (v2_header(0x20, 0x11, &ipv4), None),
+            (v2_header(0x20, 0x11, &[]), None),
             (v2_header(0x21, 0x00, &[]), None),
             (v2_header(0x21, 0x31, &[7; 216]), None),
         ] {

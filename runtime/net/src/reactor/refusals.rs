@@ -31,20 +31,23 @@ pub enum RefusalCause {
     InvalidHandshake,
 }
 
-impl RefusalCause {
-    const fn log_prefix(self) -> &'static str {
-        match self {
-            RefusalCause::WrongToken => "login refused for",
-            RefusalCause::LoginFailed => "login impossible for",
-            RefusalCause::InvalidHandshake => "no login from",
-        }
-    }
+/// One line of the refusal log.
+#[derive(Debug, PartialEq, Eq)]
+enum RefusalLine {
+    /// The latest rejection for one address and cause, and the number of such rejections since the previous line.
+    Client(RefusalCause, RefusalRow),
+    /// The number of rejections within the last minute that did not fit in the table.
+    Overflow(u64),
 }
 
-fn log_line((cause, line): &(RefusalCause, String)) {
-    match cause {
-        RefusalCause::WrongToken => tracing::warn!("{line}"),
-        RefusalCause::LoginFailed | RefusalCause::InvalidHandshake => tracing::info!("{line}"),
+fn log_line(line: &RefusalLine) {
+    match line {
+        RefusalLine::Client(cause, RefusalRow { ip: client, details, count }) => match cause {
+            RefusalCause::WrongToken => tracing::warn!(%client, count, %details, "login refused"),
+            RefusalCause::LoginFailed => tracing::info!(%client, count, %details, "login impossible"),
+            RefusalCause::InvalidHandshake => tracing::info!(%client, count, %details, "invalid handshake"),
+        },
+        RefusalLine::Overflow(count) => tracing::warn!(count, "clients rejected from too many addresses to list"),
     }
 }
 
@@ -62,7 +65,7 @@ impl RefusalLog {
     pub fn report(&self, now: Instant, cause: RefusalCause, ip: IpAddr, details: String) {
         let mut table = lock(&self.table);
         if let Some(line) = table.report(now, cause, ip.to_canonical(), details) {
-            log_line(&(cause, line));
+            log_line(&line);
         }
         self.next_flush_at.store(table.next_flush_at().0, Ordering::Relaxed);
     }
@@ -98,7 +101,7 @@ struct RefusalTable {
 }
 
 /// The most recent rejection for one address and cause.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 struct RefusalRow {
     ip: IpAddr,
     details: String,
@@ -108,7 +111,7 @@ struct RefusalRow {
 
 impl RefusalTable {
     /// Records a rejection. Returns the line to log now, or `None` if the rejection is only counted.
-    fn report(&mut self, now: Instant, cause: RefusalCause, ip: IpAddr, details: String) -> Option<String> {
+    fn report(&mut self, now: Instant, cause: RefusalCause, ip: IpAddr, details: String) -> Option<RefusalLine> {
         let key = (cause, Network::from_ip(ip));
         if let Some(row) = self.rows.get_mut(&key) {
             *row = RefusalRow { ip, details, count: row.count + 1 };
@@ -121,7 +124,7 @@ impl RefusalTable {
             self.overflow.0 += 1;
             return None;
         }
-        let line = format!("{} {ip} ({details})", cause.log_prefix());
+        let line = RefusalLine::Client(cause, RefusalRow { ip, details: details.clone(), count: 1 });
         self.rows.insert(key, RefusalRow { ip, details, count: 0 });
         self.deadlines.push_back((now + LOG_INTERVAL, key));
         Some(line)
@@ -136,7 +139,7 @@ impl RefusalTable {
 
     /// Returns the summary lines for the intervals that have ended. Removes the rows that had no rejection in their
     /// interval.
-    fn take_due_lines(&mut self, now: Instant) -> Vec<(RefusalCause, String)> {
+    fn take_due_lines(&mut self, now: Instant) -> Vec<RefusalLine> {
         let mut lines = Vec::new();
         while self.deadlines.front().is_some_and(|(at, _)| *at <= now) {
             let Some((_, key)) = self.deadlines.pop_front() else { break };
@@ -145,18 +148,12 @@ impl RefusalTable {
                 self.rows.remove(&key);
                 continue;
             }
-            let RefusalRow { ip, details, count } = row;
-            let prefix = key.0.log_prefix();
-            lines.push((key.0, format!("{prefix} {ip} ({details}), {count} times within the last minute")));
+            lines.push(RefusalLine::Client(key.0, row.clone()));
             row.count = 0;
             self.deadlines.push_back((now + LOG_INTERVAL, key));
         }
         if self.overflow.0 > 0 && self.overflow.1 <= now {
-            let count = std::mem::take(&mut self.overflow.0);
-            let line =
-                format!("{count} more clients were rejected within the last minute, from too many addresses to list");
-            // The cause only selects the log level here, which is WARN.
-            lines.push((RefusalCause::WrongToken, line));
+            lines.push(RefusalLine::Overflow(std::mem::take(&mut self.overflow.0)));
         }
         lines
     }
@@ -172,7 +169,11 @@ mod tests {
         Instant(seconds * SECOND)
     }
 
-    fn report_wrong_token(table: &mut RefusalTable, seconds: u64, ip: &str) -> Option<String> {
+    fn line(cause: RefusalCause, details: &str, count: u64) -> RefusalLine {
+        RefusalLine::Client(cause, RefusalRow { ip: [203, 0, 113, 9].into(), details: details.to_owned(), count })
+    }
+
+    fn report_wrong_token(table: &mut RefusalTable, seconds: u64, ip: &str) -> Option<RefusalLine> {
         table.report(at(seconds), RefusalCause::WrongToken, ip.parse().unwrap(), format!("at {seconds}"))
     }
 
@@ -180,15 +181,14 @@ mod tests {
     fn logs_one_line_per_address_per_minute() {
         let mut table = RefusalTable::default();
         assert_eq!(
-            report_wrong_token(&mut table, 100, "203.0.113.9").as_deref(),
-            Some("login refused for 203.0.113.9 (at 100)")
+            report_wrong_token(&mut table, 100, "203.0.113.9"),
+            Some(line(RefusalCause::WrongToken, "at 100", 1))
         );
         assert_eq!(report_wrong_token(&mut table, 101, "203.0.113.9"), None);
         assert_eq!(report_wrong_token(&mut table, 102, "203.0.113.9"), None);
         assert!(report_wrong_token(&mut table, 103, "203.0.113.8").is_some());
         assert!(table.take_due_lines(at(159)).is_empty() && table.next_flush_at() == at(160));
-        let summary = "login refused for 203.0.113.9 (at 102), 2 times within the last minute";
-        assert_eq!(table.take_due_lines(at(160)), [(RefusalCause::WrongToken, summary.to_owned())]);
+        assert_eq!(table.take_due_lines(at(160)), [line(RefusalCause::WrongToken, "at 102", 2)]);
         assert!(table.take_due_lines(at(219)).is_empty());
         assert!(table.take_due_lines(at(220)).is_empty());
         assert!(table.rows.is_empty() && table.next_flush_at() == Instant(0), "an inactive address should be removed");
@@ -206,8 +206,8 @@ mod tests {
             RefusalCause::InvalidHandshake,
         ]
         .map(&mut report);
-        let prefixes = ["login refused for", "login impossible for", "no login from"];
-        let expected = prefixes.map(|prefix| Some(format!("{prefix} 203.0.113.9 (why)")));
+        let causes = [RefusalCause::WrongToken, RefusalCause::LoginFailed, RefusalCause::InvalidHandshake];
+        let expected = causes.map(|cause| Some(line(cause, "why", 1)));
         assert_eq!(lines[..3], expected);
         assert_eq!(lines[3], None);
     }
@@ -224,7 +224,7 @@ mod tests {
         assert_eq!(logged.count(), ADDRESSES_MAX - 1);
         let lines = table.take_due_lines(at(62));
         assert_eq!(lines.len(), 2, "{lines:?}");
-        assert!(lines[1].1.starts_with("5 more clients were rejected"), "{lines:?}");
+        assert_eq!(lines[1], RefusalLine::Overflow(5));
         assert!(table.take_due_lines(at(200)).is_empty() && table.next_flush_at() == Instant(0));
     }
 

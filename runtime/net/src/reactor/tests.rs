@@ -176,9 +176,10 @@ impl StateMachine for Echo {
 
     fn metrics(&self) -> MetricsSnapshot {
         let unsent_bytes = self.unsent_bytes.values().sum::<usize>() as u64;
+        let metric = |name, value| wukong_api::counters::MetricValue { name, help: "", value };
         MetricsSnapshot {
-            counters: ECHO_COUNTERS.map(|name| (name, self.counters.get(name).copied().unwrap_or(0))).to_vec(),
-            gauges: vec![("test_unsent_bytes", unsent_bytes)],
+            counters: ECHO_COUNTERS.map(|name| metric(name, self.counters.get(name).copied().unwrap_or(0))).to_vec(),
+            gauges: vec![metric("test_unsent_bytes", unsent_bytes)],
             ..MetricsSnapshot::default()
         }
     }
@@ -269,8 +270,8 @@ impl Server {
             .map(|shard| {
                 let metrics = self.metrics(shard);
                 let values = metrics.state_machine.counters.iter().chain(&metrics.state_machine.gauges).copied();
-                let found = values.chain(metrics.reactor.iter()).find(|(n, _)| *n == name);
-                found.unwrap_or_else(|| panic!("no counter or gauge {name}")).1
+                let found = values.chain(metrics.reactor.iter()).chain(metrics.gauges.iter()).find(|m| m.name == name);
+                found.unwrap_or_else(|| panic!("no counter or gauge {name}")).value
             })
             .sum()
     }
@@ -449,7 +450,7 @@ fn shard_msgs_round_trip_between_shards() {
             assert_eq!(send_command(&mut stream, b"!shard_msg", 4), b"done");
         }
     }
-    let wakes: u64 = (0..2).map(|s| server.metrics(s).wakes_by_other_shards).sum();
+    let wakes: u64 = (0..2).map(|s| server.metrics(s).reactor.wakes_by_other_shards).sum();
     // There are 320 round trips of two messages each, and each message wakes a shard at most once.
     assert!(wakes > 0 && wakes <= 640, "{wakes} wakes");
 }
@@ -468,7 +469,7 @@ fn effects_timers_and_api_calls_complete() {
     let request = ApiRequest::ConversationSync(wukong_api::api::ConversationSync::default());
     assert!(server.inboxes[0].push_call(crate::inbox::PendingCall { request, reply_to }).is_ok());
     assert_eq!(response.blocking_recv().unwrap(), ApiResponse::Done);
-    assert_eq!(server.metrics(0).calls_waiting, 0);
+    assert_eq!(server.metrics(0).gauges.calls_waiting, 0);
     stream.write_all(b"!halt").unwrap();
     assert_eq!(server.halted.recv_timeout(TIMEOUT), Ok(StoreFault::Io));
 }

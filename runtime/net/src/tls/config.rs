@@ -1,7 +1,7 @@
 //! The TLS configuration of a node's ports, and the threads that reload changed certificates.
 
 use super::limits::WORKERS_MAX;
-use super::{CertFiles, Credentials};
+use super::{CertFiles, Credentials, TlsError};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,8 +37,8 @@ impl TlsConfig {
     /// Checks that the certificate files can be loaded, as they would be at startup.
     ///
     /// # Errors
-    /// Returns a message that names the file, the problem and the remedy.
-    pub fn check(&self) -> Result<(), String> {
+    /// Returns an error that names the file, the problem and the remedy.
+    pub fn check(&self) -> Result<(), TlsError> {
         self.public.iter().chain(&self.cluster).try_for_each(|files| files.load(files.read()?).map(drop))
     }
 
@@ -66,7 +66,7 @@ impl Tls {
     /// # Errors
     /// Fails if a certificate file cannot be loaded or a thread cannot be started. For a file, the message names the
     /// file, the problem and the remedy.
-    pub fn start(config: &TlsConfig, interval: Duration) -> Result<Self, String> {
+    pub fn start(config: &TlsConfig, interval: Duration) -> Result<Self, TlsError> {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         let open = |files: &Option<CertFiles>, handshake_threads| {
             files.as_ref().map(|files| open_and_watch(files, handshake_threads, interval)).transpose()
@@ -92,7 +92,11 @@ impl Tls {
 ///
 /// Changes are detected by content, not by modification time. The files can therefore be replaced in place, by a
 /// rename, or through a symlink.
-fn open_and_watch(files: &CertFiles, handshake_threads: usize, interval: Duration) -> Result<Arc<Credentials>, String> {
+fn open_and_watch(
+    files: &CertFiles,
+    handshake_threads: usize,
+    interval: Duration,
+) -> Result<Arc<Credentials>, TlsError> {
     let credentials = Credentials::open(files, handshake_threads)?;
     let weak = Arc::downgrade(&credentials);
     let watch = move || {
@@ -101,5 +105,5 @@ fn open_and_watch(files: &CertFiles, handshake_threads: usize, interval: Duratio
         }
     };
     let thread = std::thread::Builder::new().name("certificates".to_owned()).spawn(watch);
-    thread.map(|_| credentials).map_err(|e| format!("failed to start a TLS thread: {e}."))
+    thread.map(|_| credentials).map_err(TlsError::Thread)
 }

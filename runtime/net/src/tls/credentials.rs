@@ -1,6 +1,6 @@
 //! A port's certificate, private key and trusted CAs, which can be reloaded from their files.
 
-use super::explain;
+use super::TlsError;
 use super::files::{CertFiles, LoadedConfigs};
 use super::workers::HandshakeWorkers;
 use rustls::ServerConfig;
@@ -25,9 +25,9 @@ pub struct Credentials {
 
 impl Credentials {
     /// Loads `files` and starts `threads` handshake workers.
-    pub(super) fn open(files: &CertFiles, threads: usize) -> Result<Arc<Self>, String> {
+    pub(super) fn open(files: &CertFiles, threads: usize) -> Result<Arc<Self>, TlsError> {
         let loaded = Mutex::new(files.load(files.read()?)?);
-        let workers = HandshakeWorkers::start(threads).map_err(|e| format!("failed to start a TLS thread: {e}."))?;
+        let workers = HandshakeWorkers::start(threads).map_err(TlsError::Thread)?;
         Ok(Arc::new(Self { files: files.clone(), loaded, last_logged_error: Mutex::default(), workers }))
     }
 
@@ -44,14 +44,14 @@ impl Credentials {
     /// If the previous reload failed with the same error, the warning is logged only if `always_log_error` is `true`.
     pub(super) fn reload(&self, always_log_error: bool) {
         let mut last_logged_error = lock(&self.last_logged_error);
-        let error = self.try_reload().err();
+        let error = self.try_reload().err().map(|error| error.to_string());
         if let Some(reason) = error.as_ref().filter(|_| always_log_error || *last_logged_error != error) {
             tracing::warn!(error = %reason, "failed to reload certificate; the previous one stays in use");
         }
         *last_logged_error = error;
     }
 
-    fn try_reload(&self) -> Result<(), String> {
+    fn try_reload(&self) -> Result<(), TlsError> {
         let contents = self.files.read()?;
         self.files.check_validity_period(&contents)?;
         if lock(&self.loaded).contents != contents {
@@ -73,14 +73,11 @@ impl Credentials {
     /// certificate.
     ///
     /// # Errors
-    /// Returns a description of the failure if the connection or the handshake fails, or if these credentials are not
-    /// for mutual TLS.
-    pub async fn dial(&self, addr: &str) -> Result<TlsStream<TcpStream>, String> {
+    /// Fails if the connection or the handshake fails, or if these credentials are not for mutual TLS.
+    pub async fn dial(&self, addr: &str) -> Result<TlsStream<TcpStream>, TlsError> {
         let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host).trim_matches(['[', ']']);
-        let name =
-            ServerName::try_from(host.to_owned()).map_err(|_| format!("{host} is not a valid TLS server name"))?;
-        let client_config =
-            lock(&self.loaded).client.clone().ok_or("the certificate is not configured for use between nodes")?;
+        let name = ServerName::try_from(host.to_owned()).map_err(|_| TlsError::ServerName(host.to_owned()))?;
+        let client_config = lock(&self.loaded).client.clone().ok_or(TlsError::NotMutual)?;
         let connect = async {
             let tcp = TcpStream::connect(addr).await?;
             tcp.set_nodelay(true)?;
@@ -91,8 +88,8 @@ impl Credentials {
             Ok(stream)
         };
         connect.await.map_err(|e: io::Error| match e.get_ref().and_then(|inner| inner.downcast_ref()) {
-            Some(error) => format!("{}{}", explain::PREFIX, explain::node_error(error)),
-            None => e.to_string(),
+            Some(error) => TlsError::Handshake(rustls::Error::clone(error)),
+            None => TlsError::Connect(e),
         })
     }
 }

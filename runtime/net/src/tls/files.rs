@@ -1,8 +1,8 @@
 //! Reads PEM files and builds the rustls configurations from them.
 
-use super::explain;
 use super::limits::FILE_BYTES_MAX;
 use super::node_verifier::NodeVerifier;
+use super::{PemFileError, TlsError, explain};
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
@@ -16,7 +16,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use wukong_client::tls::{KEY_REMEDY, Verifier, provider};
+use wukong_client::tls::{Verifier, provider};
 
 /// The paths of a certificate and its related PEM files.
 #[derive(Clone, Debug)]
@@ -49,15 +49,15 @@ pub(super) struct LoadedConfigs {
     pub client: Option<Arc<ClientConfig>>,
 }
 
-fn setup_error(error: impl std::fmt::Display) -> String {
-    format!("failed to set up TLS: {error}.")
+fn setup_error(error: impl std::fmt::Display) -> TlsError {
+    TlsError::Setup(error.to_string())
 }
 
-fn read_file(path: &Path) -> Result<Vec<u8>, String> {
+fn read_file(path: &Path) -> Result<Vec<u8>, PemFileError> {
     let mut bytes = Vec::new();
     match File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)) {
-        Err(e) => Err(format!("{e}. Specify a file that the server's user can read")),
-        Ok(read) if read as u64 > FILE_BYTES_MAX => Err("the file is larger than 1 MiB. Specify a PEM file".to_owned()),
+        Err(e) => Err(PemFileError::Read(e)),
+        Ok(read) if read as u64 > FILE_BYTES_MAX => Err(PemFileError::TooLarge),
         Ok(_) => Ok(bytes),
     }
 }
@@ -66,75 +66,63 @@ fn read_file(path: &Path) -> Result<Vec<u8>, String> {
 ///
 /// # Errors
 /// Returns the problem and its remedy, without the path.
-pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, PemFileError> {
     let certs: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read_file(path)?).collect();
-    certs.ok().filter(|certs| !certs.is_empty()).ok_or_else(|| {
-        "the file has no certificate or a malformed one. Specify a PEM file with a BEGIN CERTIFICATE block. To convert \
-         a DER file, run `openssl x509 -inform der -in FILE -out cert.pem`"
-            .to_owned()
-    })
+    certs.ok().filter(|certs| !certs.is_empty()).ok_or(PemFileError::NoCertificate)
 }
 
-fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
+fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, PemFileError> {
     let bytes = read_file(path)?;
     // PKCS#8 has the word in the label of the block, and the traditional format has it in a `Proc-Type` header.
     let text = String::from_utf8_lossy(&bytes);
     let is_encrypted = text.contains("ENCRYPTED PRIVATE KEY") || text.contains("4,ENCRYPTED");
-    PrivateKeyDer::from_pem_slice(&bytes).map_err(|_| {
-        let problem = match is_encrypted {
-            true => "the key is encrypted. To remove its password",
-            false => "the file has no private key in PEM format. To convert a key",
-        };
-        format!("{problem}, run `openssl pkey -in {} -out plain-key.pem`", path.display())
-    })
+    let problem = if is_encrypted { PemFileError::EncryptedKey } else { PemFileError::NoKey };
+    PrivateKeyDer::from_pem_slice(&bytes).map_err(|_| problem(path.to_owned()))
 }
 
 impl CertFiles {
-    fn file_error(&self, config_key: &str, path: &Path, reason: &str) -> String {
-        format!("{}.{config_key} {}: {reason}.", self.section, path.display())
+    fn file_error(&self, config_key: &str, path: &Path, problem: PemFileError) -> TlsError {
+        TlsError::File { key: format!("{}.{config_key}", self.section), path: path.to_owned(), problem }
     }
 
-    fn certificate_error(&self, reason: &str) -> String {
-        self.file_error("certFile", &self.cert, &format!("the certificate {reason}"))
+    fn certificate_error(&self, error: Error) -> TlsError {
+        self.file_error("certFile", &self.cert, PemFileError::Certificate(error.into()))
     }
 
-    fn read_certificates(&self, config_key: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-        read_certificates(path).map_err(|reason| self.file_error(config_key, path, &reason))
+    fn read_certificates(&self, config_key: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+        read_certificates(path).map_err(|problem| self.file_error(config_key, path, problem))
     }
 
-    pub(super) fn read(&self) -> Result<PemContents, String> {
+    pub(super) fn read(&self) -> Result<PemContents, TlsError> {
         Ok(PemContents {
             chain: self.read_certificates("certFile", &self.cert)?,
-            key: read_key(&self.key).map_err(|reason| self.file_error("keyFile", &self.key, &reason))?,
+            key: read_key(&self.key).map_err(|problem| self.file_error("keyFile", &self.key, problem))?,
             ca_certs: self.ca.as_ref().map_or(Ok(Vec::new()), |path| self.read_certificates("caFile", path))?,
         })
     }
 
     /// Checks that the current time is within the leaf certificate's validity period.
-    pub(super) fn check_validity_period(&self, contents: &PemContents) -> Result<(), String> {
+    pub(super) fn check_validity_period(&self, contents: &PemContents) -> Result<(), TlsError> {
         // The verifier checks the validity period before it looks for a CA, so an empty root store is enough. All other
         // errors, such as the unknown CA, are ignored.
         let result = ParsedCertificate::try_from(&contents.chain[0]).and_then(|leaf| {
             verify_server_cert_signed_by_trust_anchor(&leaf, &RootCertStore::empty(), &[], UnixTime::now(), &[])
         });
         match result {
-            Err(error) if explain::is_validity_error(&error) => {
-                Err(self.certificate_error(&explain::certificate_error(&error)))
-            }
+            Err(error) if explain::is_validity_error(&error) => Err(self.certificate_error(error)),
             _ => Ok(()),
         }
     }
 
     /// Builds the rustls configurations from `contents`. Fails if the key or a certificate cannot be used.
-    pub(super) fn load(&self, contents: PemContents) -> Result<LoadedConfigs, String> {
+    pub(super) fn load(&self, contents: PemContents) -> Result<LoadedConfigs, TlsError> {
         let certified_key = CertifiedKey::from_der(contents.chain.clone(), contents.key.clone_key(), &provider());
         let resolver = Arc::new(SingleCertAndKey::from(certified_key.map_err(|error| match error {
-            Error::InconsistentKeys(_) => self.certificate_error(&format!(
-                "at the start of the file does not belong to the key in {}",
-                self.key.display()
-            )),
-            Error::InvalidCertificate(_) => self.certificate_error(&explain::certificate_error(&error)),
-            _ => self.file_error("keyFile", &self.key, &format!("unsupported key. {KEY_REMEDY}")),
+            Error::InconsistentKeys(_) => {
+                self.file_error("certFile", &self.cert, PemFileError::KeyMismatch(self.key.clone()))
+            }
+            Error::InvalidCertificate(_) => self.certificate_error(error),
+            _ => self.file_error("keyFile", &self.key, PemFileError::UnsupportedKey),
         })?));
         if let Some(ca) = &self.ca {
             return self.load_mutual(contents, ca, resolver);
@@ -153,9 +141,10 @@ impl CertFiles {
         contents: PemContents,
         ca: &Path,
         resolver: Arc<SingleCertAndKey>,
-    ) -> Result<LoadedConfigs, String> {
+    ) -> Result<LoadedConfigs, TlsError> {
         let verifier = Verifier::new(contents.ca_certs.clone());
-        let verifier = Arc::new(verifier.map_err(|e| self.file_error("caFile", ca, &e.to_string()))?);
+        let verifier =
+            Arc::new(verifier.map_err(|e| self.file_error("caFile", ca, PemFileError::InvalidCa(e.to_string())))?);
         let node_verifier = Arc::new(NodeVerifier::new(verifier.clone()).map_err(setup_error)?);
         // Verify this node's own certificate as the other nodes will: as a client certificate and as a server
         // certificate.
@@ -163,7 +152,7 @@ impl CertFiles {
         node_verifier
             .verify_client_cert(leaf, intermediates, now)
             .and_then(|_| verifier.verify_chain(leaf, intermediates, now))
-            .map_err(|error| self.certificate_error(&explain::certificate_error(&error)))?;
+            .map_err(|error| self.certificate_error(error))?;
 
         let server = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
         let mut server =

@@ -13,6 +13,8 @@ mod config;
 #[cfg(not(madsim))]
 mod credentials;
 #[cfg(not(madsim))]
+mod error;
+#[cfg(not(madsim))]
 pub mod explain;
 #[cfg(not(madsim))]
 mod files;
@@ -31,6 +33,7 @@ pub use stream::MaybeTlsStream;
 pub use {
     config::{HttpPort, Tls, TlsConfig},
     credentials::Credentials,
+    error::{PemFileError, TlsError},
     files::{CertFiles, read_certificates},
     limits::RELOAD_INTERVAL,
 };

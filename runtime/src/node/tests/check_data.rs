@@ -1,7 +1,7 @@
 //! Tests of the `check-data` command on the data directory of a real node: intact data passes, and removed or modified
 //! rows are reported.
 
-use super::{TempDir, block_on, config, exchange_messages, start};
+use super::{block_on, config, exchange_messages, start};
 use crate::node::{NodeConfig, ShutdownOutcome};
 use rocksdb::{DB, IteratorMode, Options};
 use std::fs;
@@ -94,7 +94,11 @@ const CORRUPTION_CASES: &[CorruptionCase] = &[
     ),
     (
         "missing slot log entry",
-        |db| remove(db, Family::Raft, &keys(db, Family::Raft, Some(table::ENTRY))[0]),
+        |db| {
+            // Use a slot that has a further entry. Its ID is the first two bytes of the key.
+            let entries = keys(db, Family::Raft, Some(table::ENTRY));
+            remove(db, Family::Raft, &entries.windows(2).find(|pair| pair[0][..2] == pair[1][..2]).unwrap()[0]);
+        },
         &["its first entry is"],
     ),
     (
@@ -120,16 +124,16 @@ fn copy_dir(from: &Path, to: &Path) {
 
 #[test]
 fn intact_data_passes_and_each_corruption_is_reported() {
-    let intact = TempDir::new("check");
-    populate(&intact.0);
-    let (_, report) = check_data(&intact.0.join("data"), &mut |_| {}).unwrap();
+    let intact = tempfile::tempdir().unwrap();
+    populate(intact.path());
+    let (_, report) = check_data(&intact.path().join("data"), &mut |_| {}).unwrap();
     assert_eq!((report.rows["messages"], report.rows["channels"], report.rows["logs"]), (60, 3, 3), "{report:?}");
     assert_eq!((report.rows["message ids"], report.rows["dedup rows"]), (60, 60));
     for (name, corrupt, expected) in CORRUPTION_CASES {
-        let dir = TempDir::new("check-corrupt");
-        copy_dir(&intact.0, &dir.0);
-        with_raw_db(&dir.0, corrupt);
-        let problems = find_problems(&dir.0);
+        let dir = tempfile::tempdir().unwrap();
+        copy_dir(intact.path(), dir.path());
+        with_raw_db(dir.path(), corrupt);
+        let problems = find_problems(dir.path());
         for fragment in *expected {
             assert!(
                 problems.iter().any(|text| text.contains(fragment)),
@@ -137,20 +141,20 @@ fn intact_data_passes_and_each_corruption_is_reported() {
             );
         }
         assert_eq!(problems.is_empty(), expected.is_empty(), "{name}: {problems:#?}");
-        assert_eq!(find_problems(&dir.0), problems, "{name}: the check must be read-only");
+        assert_eq!(find_problems(dir.path()), problems, "{name}: the check must be read-only");
     }
 }
 
 /// The test corrupts an SST file instead of a row, so RocksDB's block checksum must detect the corruption.
 #[test]
 fn flipped_byte_in_sst_file_is_reported() {
-    let dir = TempDir::new("check-flipped");
-    populate(&dir.0);
-    with_raw_db(&dir.0, |db| {
+    let dir = tempfile::tempdir().unwrap();
+    populate(dir.path());
+    with_raw_db(dir.path(), |db| {
         let log = db.cf_handle(Family::Log.name()).unwrap();
         db.flush_cf(log).unwrap();
     });
-    let files = fs::read_dir(dir.0.join("data/db")).unwrap().map(|e| e.unwrap().path());
+    let files = fs::read_dir(dir.path().join("data/db")).unwrap().map(|e| e.unwrap().path());
     let is_log_sst = |path: &std::path::PathBuf| {
         let bytes = fs::read(path).unwrap();
         path.extension().is_some_and(|e| e == "sst") && bytes.windows(3).any(|w| w == b"log")
@@ -159,15 +163,14 @@ fn flipped_byte_in_sst_file_is_reported() {
     let mut bytes = fs::read(&sst).unwrap();
     bytes[40] ^= 1;
     fs::write(&sst, bytes).unwrap();
-    let problems = find_problems(&dir.0);
+    let problems = find_problems(dir.path());
     assert!(problems.iter().any(|text| text.contains("cannot be read")), "{problems:#?}");
 }
 
 #[test]
 fn directory_without_data_is_rejected() {
-    let dir = TempDir::new("check-none");
-    fs::create_dir_all(&dir.0).unwrap();
-    let error = check_data(&dir.0, &mut |_| {}).map(|_| ()).unwrap_err().to_string();
+    let dir = tempfile::tempdir().unwrap();
+    let error = check_data(dir.path(), &mut |_| {}).map(|_| ()).unwrap_err().to_string();
     assert!(error.contains("contains no server data"), "{error}");
-    assert_eq!(fs::read_dir(&dir.0).unwrap().count(), 0, "the check must not create files");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0, "the check must not create files");
 }

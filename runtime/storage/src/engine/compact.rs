@@ -10,7 +10,6 @@
 use crate::engine::Shared;
 use crate::rocks::Rocks;
 use rocksdb::{BottommostLevelCompaction, CompactOptions};
-use serde::Serialize;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -34,7 +33,7 @@ const WRITE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const QUEUED_REQUESTS_MAX: usize = 16;
 
 /// The size of the database before and after a manual compaction.
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Copy, Debug)]
 pub struct CompactionSummary {
     /// Total size of the live SST and blob files before the compaction.
     pub bytes_before: u64,
@@ -42,7 +41,22 @@ pub struct CompactionSummary {
     pub bytes_after: u64,
 }
 
-pub(super) type CompactionResult = Result<CompactionSummary, String>;
+/// The failure of a manual compaction.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum CompactionError {
+    /// RocksDB reported an error.
+    #[error("failed to compact the database: {0}")]
+    Rocks(rocksdb::Error),
+    /// Deletion markers remain. Holds the size of the database in bytes.
+    #[error(
+        "compaction did not complete: the server is shutting down, an SST file is corrupt, or disk space is low \
+         (compaction needs up to {} MiB in addition to the reserve)",
+        .0 >> 20
+    )]
+    Incomplete(u64),
+}
+
+pub(super) type CompactionResult = Result<CompactionSummary, CompactionError>;
 
 /// A handle to the thread that runs manual compactions.
 pub(super) struct Compactor {
@@ -137,29 +151,28 @@ fn sst_files(rocks: &Rocks, family: Family) -> impl Iterator<Item = rocksdb::Liv
 
 /// Flushes and fully compacts all column families, including all blob files.
 fn compact(rocks: &Rocks) -> CompactionResult {
-    let (db, to_error) = (rocks.db(), |e: rocksdb::Error| format!("failed to compact the database: {e}"));
+    let db = rocks.db();
     // RocksDB can delete the WAL files once every column family is flushed.
-    Family::ALL.into_iter().try_for_each(|family| db.flush_cf(rocks.cf_handle(family))).map_err(to_error)?;
+    Family::ALL
+        .into_iter()
+        .try_for_each(|family| db.flush_cf(rocks.cf_handle(family)))
+        .map_err(CompactionError::Rocks)?;
     let bytes_before = rocks.gauges().live_bytes;
     let old_files: Vec<String> = sst_files(rocks, Family::Log).map(|file| file.name).collect();
     // By default, blob garbage collection only rewrites the oldest 25% of the blob files.
     let set_blob_gc_cutoff =
         |cutoff| db.set_options_cf(rocks.cf_handle(Family::Log), &[("blob_garbage_collection_age_cutoff", cutoff)]);
-    set_blob_gc_cutoff("1.0").map_err(to_error)?;
+    set_blob_gc_cutoff("1.0").map_err(CompactionError::Rocks)?;
     let mut options = CompactOptions::default();
     options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
     for family in Family::ALL {
         db.compact_range_cf_opt(rocks.cf_handle(family), None::<&[u8]>, None::<&[u8]>, &options);
     }
-    set_blob_gc_cutoff("0.25").map_err(to_error)?;
+    set_blob_gc_cutoff("0.25").map_err(CompactionError::Rocks)?;
     // `compact_range_cf_opt` does not return errors. Detect a failure by checking whether an old file with deletion
     // markers remains.
     if sst_files(rocks, Family::Log).any(|file| file.num_deletions > 0 && old_files.contains(&file.name)) {
-        return Err(format!(
-            "compaction did not complete: the server is shutting down, an SST file is corrupt, or disk space is low \
-             (compaction needs up to {} MiB in addition to the reserve)",
-            bytes_before >> 20
-        ));
+        return Err(CompactionError::Incomplete(bytes_before));
     }
     Ok(CompactionSummary { bytes_before, bytes_after: rocks.gauges().live_bytes })
 }

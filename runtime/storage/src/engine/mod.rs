@@ -25,7 +25,7 @@ use crate::precheck::{self, to_open_error};
 use crate::queue::{BlockedLoad, Persist, WriteQueue};
 use crate::rocks::{Rocks, RocksGauges};
 use crate::space::{OnLowSpace, SpaceMonitor};
-use crate::stats::{Stats, StorageSample};
+use crate::stats::Stats;
 use crate::synced_seq::{self, SyncedSeqFile};
 use compact::Compactor;
 use readers::{ReadJob, ReadQueue};
@@ -175,8 +175,7 @@ impl Storage {
         }
         if self.corruption_errors() > 0 {
             let text = "some data on disk is corrupt. Requests that need this data are rejected; all others are \
-                served. See \
-                 the server log for the affected files and the remedy.";
+                served. See the server log for the affected files and the remedy.";
             health_warnings.push(("data_corrupt", text.to_owned()));
         }
         health_warnings
@@ -202,10 +201,10 @@ impl Storage {
         self.shared.corruption.errors.get()
     }
 
-    /// Returns the current values of the storage counters and latency histograms.
+    /// Returns the counters and latency histograms of the storage threads.
     #[must_use]
-    pub fn sample(&self) -> StorageSample {
-        self.shared.stats.sample()
+    pub fn stats(&self) -> &Stats {
+        &self.shared.stats
     }
 
     /// Queries RocksDB for its current memory and disk usage.

@@ -1,7 +1,6 @@
 //! The reader threads. They execute the loads (read requests) that a shard cannot serve from memory on its own thread.
 
 use crate::engine::{AbortOnPanic, Shared};
-use crate::queue::lock;
 use crate::view::read;
 use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, PoisonError};
@@ -11,6 +10,7 @@ use wukong_api::Completion;
 use wukong_api::error::StoreFault;
 use wukong_api::ids::{OpId, ShardId};
 use wukong_api::store::{Family, Load, QueryResult};
+use wukong_util::sync::lock;
 
 /// Maximum number of retries for a read that hits a resource limit, such as the file descriptor limit.
 const RETRIES_MAX: u32 = 10;

@@ -164,9 +164,9 @@ fn completions_are_ordered_per_shard() {
     assert_eq!((world.wait_persisted(0, last0), world.wait_persisted(1, last1)), (Ok(()), Ok(())));
     assert_eq!(world.completions.ops(ShardId(0)), expected[0]);
     assert_eq!(world.completions.ops(ShardId(1)), expected[1]);
-    let sample = world.storage().sample();
-    assert_eq!(sample.syncs, sample.batches, "each batch must be synced exactly once");
-    assert_eq!((sample.persists, sample.queue_ops, sample.queue_bytes), (2000, 0, 0));
+    let stats = world.storage().stats();
+    assert_eq!(stats.syncs.get(), stats.batches.get(), "each batch must be synced exactly once");
+    assert_eq!((stats.persists.get(), stats.queue_ops.get(), stats.queue_bytes.get()), (2000, 0, 0));
 }
 
 #[test]
@@ -182,7 +182,7 @@ fn persists_queued_during_sync_share_next_batch() {
     let ops: Vec<_> = (0..1000).map(|_| world.start_persist(0, put("k", b"v"), PersistClass::Sync)).collect();
     drop(stall_guard);
     assert_eq!(world.wait_persisted(0, ops[999]), Ok(()));
-    assert_eq!(world.storage().sample().batches, 2);
+    assert_eq!(world.storage().stats().batches.get(), 2);
 }
 
 #[test]
@@ -213,7 +213,7 @@ fn lazy_write_joins_next_sync_of_any_shard() {
     assert!(world.completions.is_pending(ShardId(0), lazy));
     world.persist(1, put("other", b"v")).unwrap();
     assert_eq!(world.wait_persisted(0, lazy), Ok(()));
-    assert_eq!(world.storage().sample().syncs, 1);
+    assert_eq!(world.storage().stats().syncs.get(), 1);
 }
 
 #[test]
@@ -263,7 +263,7 @@ fn failed_sync_fails_all_later_persists() {
     // a failed persist.
     assert_eq!(world.load(0, get("before")), Err(StoreFault::Io));
     assert_eq!(world.load(1, get("before")), Err(StoreFault::Io));
-    assert!(world.storage().sample().failed);
+    assert_eq!(world.storage().stats().failed.get(), 1);
     assert_eq!(world.close(), Err(StoreFault::Io));
     let mut world = World::start(&scratch.join("data"));
     assert_eq!(world.value("before").as_deref(), Some(&b"v"[..]));

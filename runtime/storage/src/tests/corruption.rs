@@ -196,7 +196,7 @@ fn first_fragment(len: usize) -> Vec<u8> {
     crc_input.extend_from_slice(&(ROWS as u64 + 1).to_le_bytes());
     crc_input.resize(1 + len, 1);
     // RocksDB stores the CRC in this masked form.
-    let crc = crate::wal::crc32c(&crc_input).rotate_right(15).wrapping_add(0xa282_ead8);
+    let crc = crc32c::crc32c(&crc_input).rotate_right(15).wrapping_add(0xa282_ead8);
     [&crc.to_le_bytes()[..], &(len as u16).to_le_bytes(), &crc_input].concat()
 }
 

@@ -1,7 +1,6 @@
 //! Tests for the data directory (lock, identity, format version and incarnation) and for the startup self-check.
 
 use super::*;
-use crate::SelfCheck;
 use wukong_api::bootstrap::BootstrapState;
 
 fn open(path: &Path) -> Result<DataDir, OpenError> {
@@ -159,18 +158,12 @@ fn open_fails_on_unwritable_path() {
 #[test]
 fn self_check_measures_disk_and_warns() {
     let scratch = ScratchDir::new();
-    let check = SelfCheck::run(&scratch).unwrap();
-    assert!(check.space.total >= check.space.available && check.space.available > 0);
-    assert!(check.sync.max >= check.sync.p50 && check.sync.p50 > Duration::ZERO);
-    assert!(check.files.hard >= check.files.soft);
+    let (space, sync) = (crate::free_space(&scratch).unwrap(), crate::measure_sync_latency(&scratch).unwrap());
+    assert!(space.total >= space.available && space.available > 0);
+    assert!(sync.p50 > Duration::ZERO);
     assert_eq!(fs::read_dir(&*scratch).unwrap().count(), 0, "the temporary file must be removed");
-    let bad_check = SelfCheck {
-        space: crate::FreeSpace { available: 1 << 20, total: 1 << 40 },
-        sync: crate::SyncLatency { p50: Duration::from_millis(40), max: Duration::from_millis(90) },
-        files: crate::FileLimit { soft: 1024, hard: 4096 },
-    };
-    let warnings: Vec<String> = bad_check.warnings(1 << 19).collect();
-    assert_eq!(warnings.len(), 3, "{warnings:?}");
+    assert!(crate::FreeSpace { available: 1 << 20, total: 1 << 40 }.warning(1 << 19).is_some());
+    assert!(crate::SyncLatency { p50: Duration::from_millis(40) }.warning().is_some());
 }
 
 #[test]

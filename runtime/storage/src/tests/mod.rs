@@ -14,7 +14,7 @@ use bytes::Bytes;
 use std::fs;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 use wukong_api::error::StoreFault;
@@ -25,29 +25,18 @@ use wukong_api::{Completion, PersistClass};
 const NODE: NodeId = NodeId(1);
 
 /// A unique temporary directory that is deleted on drop.
-pub(crate) struct ScratchDir(PathBuf);
+pub(crate) struct ScratchDir(tempfile::TempDir);
 
 impl ScratchDir {
     pub(crate) fn new() -> Self {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        let n = COUNT.fetch_add(1, Ordering::Relaxed);
-        let path = std::env::temp_dir().join(format!("wukong-storage-{}-{n}", std::process::id()));
-        let _ = fs::remove_dir_all(&path);
-        fs::create_dir_all(&path).expect("failed to create the scratch directory");
-        Self(path)
+        Self(tempfile::tempdir().expect("failed to create the scratch directory"))
     }
 }
 
 impl Deref for ScratchDir {
     type Target = Path;
     fn deref(&self) -> &Path {
-        &self.0
-    }
-}
-
-impl Drop for ScratchDir {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
+        self.0.path()
     }
 }
 

@@ -72,10 +72,10 @@ fn random_writes_and_reads_match_in_memory_model() {
                 scope.spawn(move || run_shard(n, round, store, model, &completions));
             }
         });
-        let sample = storage.sample();
-        assert!(!sample.failed);
-        inline += sample.loads_inline;
-        queued += sample.loads_queued;
+        let stats = storage.stats();
+        assert_eq!(stats.failed.get(), 0);
+        inline += stats.loads_inline.get();
+        queued += stats.loads_queued.get();
         storage.close().unwrap();
     }
     assert!(

@@ -15,7 +15,7 @@ use wukong_api::store::rows::{
     AppliedIndex, ChannelHead, CommitHint, Counter, DedupRow, EpochMarkerRow, MessageLocation, RowFormat, RowReader,
 };
 use wukong_api::tables::Command;
-use wukong_api::tables::registry::Table;
+use wukong_api::tables::Table;
 
 /// The state of a slot's Raft log, collected during the scan.
 #[derive(Default)]

@@ -5,7 +5,7 @@
 //! `FIRST` record, any number of `MIDDLE` records and a `LAST` record. Each batch starts with the header
 //! `sequence u64 | count u32`: its first sequence number, and how many sequence numbers it uses.
 
-use super::crc32c::crc32c;
+use crc32c::crc32c;
 
 pub const BLOCK_BYTES: usize = 32 * 1024;
 const HEADER_BYTES: usize = 7;
@@ -64,12 +64,6 @@ struct PartialBatch {
     header: Vec<u8>,
 }
 
-/// The result of parsing one physical record: a complete batch or a fragment of one.
-enum PhysicalRecord<'a> {
-    Valid { kind: u8, content: &'a [u8] },
-    Invalid { reason: &'static str },
-}
-
 impl WalScanner {
     /// Returns whether further blocks can no longer change the outcome.
     pub const fn is_done(&self) -> bool {
@@ -97,8 +91,8 @@ impl WalScanner {
             }
             let length = usize::from(u16::from_le_bytes([rest[4], rest[5]]));
             match parse_record(rest, length) {
-                PhysicalRecord::Valid { kind, content } => self.on_record(record_offset, kind, content),
-                PhysicalRecord::Invalid { reason } => self.mark_corrupt(record_offset, reason),
+                Ok((kind, content)) => self.on_record(record_offset, kind, content),
+                Err(reason) => self.mark_corrupt(record_offset, reason),
             }
             // If the record is invalid, its length may be wrong, and the scan may misread the rest of this block. The
             // scan recovers at the next block, because every block starts with a record header.
@@ -184,18 +178,18 @@ pub const fn unmask_crc(stored: u32) -> u32 {
 }
 
 /// Parses the record at the start of `rest`, which must contain a complete header. `length` is the content length from
-/// that header.
-fn parse_record(rest: &[u8], length: usize) -> PhysicalRecord<'_> {
+/// that header. Returns the type and the content of the record, or the reason why the record is invalid.
+fn parse_record(rest: &[u8], length: usize) -> Result<(u8, &[u8]), &'static str> {
     let kind = rest[6];
     if kind == 0 && length == 0 {
-        return PhysicalRecord::Invalid { reason: "zeros instead of a record" };
+        return Err("zeros instead of a record");
     }
     let Some(crc_input) = rest.get(6..HEADER_BYTES + length) else {
-        return PhysicalRecord::Invalid { reason: "a record that extends past the end of its block" };
+        return Err("a record that extends past the end of its block");
     };
     let masked = u32::from_le_bytes([rest[0], rest[1], rest[2], rest[3]]);
     if unmask_crc(masked) != crc32c(crc_input) {
-        return PhysicalRecord::Invalid { reason: "a record with a wrong checksum" };
+        return Err("a record with a wrong checksum");
     }
-    PhysicalRecord::Valid { kind, content: &crc_input[1..] }
+    Ok((kind, &crc_input[1..]))
 }

@@ -5,6 +5,7 @@
 //! measurement window, both at the same send rate. A message's *due time* is its scheduled send time. All `u64` times
 //! are nanoseconds since the start of the run.
 
+use anyhow::{Context, Result, anyhow, bail};
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
@@ -99,7 +100,7 @@ impl ChannelLoad {
     ///
     /// # Errors
     /// Fails if the server is unreachable, rejects a login or does not respond.
-    pub fn start(target: &Target, messages: MessageFactory, plan: Plan, payload: usize) -> Result<ChannelLoad, String> {
+    pub fn start(target: &Target, messages: MessageFactory, plan: Plan, payload: usize) -> Result<ChannelLoad> {
         let net = target.log_in_all(&plan.uids)?;
         let mut roles =
             vec![ConnRole::Sender { channel_indexes: Vec::new(), sender_index: 0, sent: 0 }; plan.uids.len()];
@@ -140,14 +141,10 @@ impl ChannelLoad {
             phase: PhaseStats::new(0.0, 1.0),
             lost_reason: None,
         };
-        load.activate_channels()?;
+        // Send one message to each channel, with at most 256 unacknowledged at a time, so that the server has every
+        // channel in memory before the measurement.
+        load.send_unpaced(load.channels.len() as u64, 256, &mut |_| {})?;
         Ok(load)
-    }
-
-    /// Sends one message to each channel, with at most 256 unacknowledged at a time, so that the server has every
-    /// channel in memory before the measurement.
-    fn activate_channels(&mut self) -> Result<(), String> {
-        self.send_unpaced(self.channels.len() as u64, 256, &mut |_| {})
     }
 
     /// Sends `count` messages round-robin to all channels, as fast as the server acknowledges them. Calls `on_progress`
@@ -155,13 +152,13 @@ impl ChannelLoad {
     ///
     /// # Errors
     /// Fails if polling fails, a connection is lost, or the server stops responding for 30 s.
-    pub fn fill(&mut self, count: u64, on_progress: &mut dyn FnMut(u64)) -> Result<(), String> {
+    pub fn fill(&mut self, count: u64, on_progress: &mut dyn FnMut(u64)) -> Result<()> {
         self.send_unpaced(count, FILL_UNACKED_MAX, on_progress)
     }
 
     /// Sends `count` messages without a schedule, with at most `unacked_max` unacknowledged at a time. Then waits for
     /// all SENDACKs and deliveries.
-    fn send_unpaced(&mut self, count: u64, unacked_max: u64, on_progress: &mut dyn FnMut(u64)) -> Result<(), String> {
+    fn send_unpaced(&mut self, count: u64, unacked_max: u64, on_progress: &mut dyn FnMut(u64)) -> Result<()> {
         let (mut last_report, mut last_progress) = (Instant::now(), (self.acked, Instant::now()));
         for no in 0..count {
             self.send(self.elapsed());
@@ -176,13 +173,10 @@ impl ChannelLoad {
                     last_progress = (self.acked, Instant::now());
                 }
                 if let Some(reason) = &self.lost_reason {
-                    return Err(reason.clone());
+                    bail!("{reason}");
                 }
                 if last_progress.1.elapsed() > Duration::from_secs(30) {
-                    return Err(format!(
-                        "no SENDACK received for 30 s with {} messages pending; check the server",
-                        self.unacked
-                    ));
+                    bail!("no SENDACK received for 30 s with {} messages pending; check the server", self.unacked);
                 }
             }
             if last_report.elapsed() >= Duration::from_secs(1) {
@@ -192,7 +186,7 @@ impl ChannelLoad {
         }
         match self.drain(Duration::from_secs(30))? {
             true => Ok(()),
-            false => Err(format!(
+            false => Err(anyhow!(
                 "sent {count} messages, but {} SENDACKs and {} deliveries are missing after 30 s; check the server{}",
                 self.unacked,
                 self.undelivered,
@@ -238,7 +232,7 @@ impl ChannelLoad {
         measured: Duration,
         server: Option<Process>,
         on_tick: &mut dyn FnMut(&ProgressTick) -> ControlFlow<String>,
-    ) -> Result<PhaseStats, String> {
+    ) -> Result<PhaseStats> {
         let start_ns = self.elapsed();
         let window_start = start_ns + warmup.as_nanos() as u64;
         let window_end = window_start + measured.as_nanos() as u64;
@@ -313,7 +307,7 @@ impl ChannelLoad {
     ///
     /// # Errors
     /// Fails if polling the sockets fails.
-    pub fn drain(&mut self, timeout: Duration) -> Result<bool, String> {
+    pub fn drain(&mut self, timeout: Duration) -> Result<bool> {
         let deadline = Instant::now() + timeout;
         while self.outstanding() > 0 && self.lost_reason.is_none() {
             let remaining = deadline.saturating_duration_since(Instant::now());
@@ -423,9 +417,9 @@ impl ChannelLoad {
     }
 
     /// Waits up to `timeout` for socket events and handles them.
-    fn poll_once(&mut self, timeout: Duration) -> Result<(), String> {
+    fn poll_once(&mut self, timeout: Duration) -> Result<()> {
         let mut events = std::mem::take(&mut self.events);
-        self.net.poll(timeout, &mut events).map_err(|e| format!("epoll: {e}"))?;
+        self.net.poll(timeout, &mut events).context("epoll")?;
         for NetEvent { conn, at, kind } in events.drain(..) {
             let at = at.saturating_duration_since(self.start).as_nanos() as u64;
             match kind {

@@ -4,6 +4,7 @@
 //! The *victim* is the node that is killed. The *users* are connected to the victim and must reconnect. The *writers*
 //! are connected to another node and send messages to groups that the victim leads.
 
+use anyhow::{Context, Result, anyhow, bail};
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
@@ -42,7 +43,7 @@ struct Writers<'a> {
 }
 
 impl Writers<'_> {
-    fn send(&mut self, group: usize, seq: u64) -> Result<(), String> {
+    fn send(&mut self, group: usize, seq: u64) -> Result<()> {
         self.messages.fill_payload(group as u32, seq, &mut self.payload);
         let message = OutgoingMessage {
             // `client_seq` identifies the group, so that the message can be resent if its SENDACK reports an error.
@@ -53,34 +54,34 @@ impl Writers<'_> {
             flags: Flags::RED_DOT,
             payload: &self.payload,
         };
-        self.net.send(group % self.net.count(), &message).map_err(|e| e.to_string())
+        Ok(self.net.send(group % self.net.count(), &message)?)
     }
 
     /// Sends one message to every group at once and expects each to be stored at `seq`. Returns the arrival times of
     /// the SENDACKs in ascending order.
-    fn send_round(&mut self, seq: u64, report: &mut Report) -> Result<Vec<Instant>, String> {
+    fn send_round(&mut self, seq: u64, report: &mut Report) -> Result<Vec<Instant>> {
         let (start, mut acked, mut events) = (Instant::now(), Vec::new(), Vec::new());
         let (mut groups_to_send, mut next_send_at): (Vec<usize>, _) = ((0..self.groups.len()).collect(), start);
         while acked.len() < self.groups.len() {
             if start.elapsed() > ROUND_TIMEOUT {
-                return Err(format!(
+                bail!(
                     "only {} of {} channels accepted a message within {ROUND_TIMEOUT:?}",
                     acked.len(),
                     self.groups.len()
-                ));
+                );
             }
             if next_send_at <= Instant::now() {
                 groups_to_send.drain(..).try_for_each(|group| self.send(group, seq))?;
                 next_send_at = Instant::now() + RETRY_INTERVAL;
             }
             self.net.flush();
-            self.net.poll(RETRY_INTERVAL, &mut events).map_err(|e| format!("epoll: {e}"))?;
+            self.net.poll(RETRY_INTERVAL, &mut events).context("epoll")?;
             for event in events.drain(..) {
                 let ack = match event.kind {
                     NetEventKind::Event(Event::SendAck(ack)) => ack,
                     NetEventKind::Event(_) => continue,
                     NetEventKind::Lost(reason) => {
-                        return Err(format!("a sender lost its connection to a surviving node: {reason}"));
+                        bail!("a sender lost its connection to a surviving node: {reason}");
                     }
                 };
                 if matches!(ack.reason, ReasonCode::RATE_LIMIT | ReasonCode::SYSTEM_ERROR) {
@@ -103,14 +104,14 @@ impl Writers<'_> {
 /// node.
 ///
 /// The names work as uids and as group IDs, because a user and a group with the same name hash to the same slot.
-fn names_led_by(target: &Target, node: SocketAddr, prefix: &str, count: usize) -> Result<Vec<String>, String> {
-    let nodes = target.nodes.as_ref().ok_or("failover needs --nodes 3")?;
+fn names_led_by(target: &Target, node: SocketAddr, prefix: &str, count: usize) -> Result<Vec<String>> {
+    let nodes = target.nodes.as_ref().context("failover needs --nodes 3")?;
     // Generate twice as many candidates as an even distribution would need, plus a margin for small counts.
     let names: Vec<String> = (0..2 * nodes.http.len() * (count + 32)).map(|i| format!("{prefix}{i:06}")).collect();
     let routes = nodes.route(&target.api("failover")?, &names.iter().map(String::as_str).collect::<Vec<_>>())?;
     let led: Vec<String> =
         names.into_iter().zip(routes).filter(|(_, leader)| *leader == node).map(|(name, _)| name).collect();
-    led.get(..count).map(<[String]>::to_vec).ok_or_else(|| format!("the node at {node} leads too few slots"))
+    led.get(..count).map(<[String]>::to_vec).with_context(|| format!("the node at {node} leads too few slots"))
 }
 
 /// Creates groups in slots that `victim` (the node to be killed) leads, and connects the writers. Each group has two
@@ -121,7 +122,7 @@ fn set_up_writers<'a>(
     messages: &'a MessageFactory,
     victim: SocketAddr,
     users: &[String],
-) -> Result<Writers<'a>, String> {
+) -> Result<Writers<'a>> {
     // `target.addr` is the first node, which is not killed.
     let uids = names_led_by(target, target.addr, &format!("d{}w", messages.run_id()), args.senders)?;
     let names = names_led_by(target, victim, &format!("d{}g", messages.run_id()), args.channels())?;
@@ -150,10 +151,10 @@ fn run_users(
     (uids, token): (&[String], &str),
     ready_tx: Sender<()>,
     killed_rx: &Receiver<()>,
-) -> Result<ReconnectResult, String> {
+) -> Result<ReconnectResult> {
     let connected = victim_target.log_in(victim_target.logins(uids, token))?;
     let _ = ready_tx.send(());
-    killed_rx.recv().map_err(|_| "the node was not killed")?;
+    killed_rx.recv().map_err(|_| anyhow!("the node was not killed"))?;
     drop(connected);
     let result = survivors.log_in_with_limit(
         survivors.logins(uids, token),
@@ -175,12 +176,8 @@ struct TakeoverResult {
     counters_before: Counters,
 }
 
-fn read_counters(target: &Target) -> Result<Counters, String> {
-    target
-        .metrics()
-        .as_deref()
-        .and_then(Counters::read)
-        .ok_or_else(|| "cannot read /metrics from a surviving node".into())
+fn read_counters(target: &Target) -> Result<Counters> {
+    target.metrics().as_deref().and_then(Counters::read).context("cannot read /metrics from a surviving node")
 }
 
 /// Activates all channels, kills their leader, and signals the users' thread to reconnect. Then sends one more message
@@ -191,7 +188,7 @@ fn kill_and_measure(
     survivors: &Target,
     killed_tx: Sender<()>,
     report: &mut Report,
-) -> Result<TakeoverResult, String> {
+) -> Result<TakeoverResult> {
     // The first round creates the channels. The second ensures that all of them are active at the same time.
     writers.send_round(1, report)?;
     writers.send_round(2, report)?;
@@ -210,12 +207,7 @@ fn kill_and_measure(
 ///
 /// # Errors
 /// Fails if the run cannot be set up, or if the surviving nodes do not take over.
-pub fn run(
-    args: &Args,
-    target: &Target,
-    messages: &MessageFactory,
-    victim: &mut LocalServer,
-) -> Result<Report, String> {
+pub fn run(args: &Args, target: &Target, messages: &MessageFactory, victim: &mut LocalServer) -> Result<Report> {
     let mut report = Report::new("failover");
     let addr = if args.ws { victim.ws } else { victim.tcp };
     let victim_target = Target { addr, nodes: None, ..target.clone() };
@@ -233,8 +225,8 @@ pub fn run(
             ready_rx.recv().ok().map(|()| kill_and_measure(&mut writers, victim, &survivors, killed_tx, &mut report));
         (reconnect.join(), takeover)
     });
-    let (takeover, reconnect) = (takeover.transpose()?, reconnect.map_err(|_| "the login thread panicked")??);
-    let TakeoverResult { killed_at, acked, counters_before } = takeover.ok_or("the users failed to log in")?;
+    let (takeover, reconnect) = (takeover.transpose()?, reconnect.map_err(|_| anyhow!("the login thread panicked"))??);
+    let TakeoverResult { killed_at, acked, counters_before } = takeover.context("the users failed to log in")?;
     let entries =
         read_counters(&survivors)?.since(&counters_before).get("wukongim_slot_entries_total").copied().unwrap_or(0.0);
     victim.restart(true, None)?;

@@ -1,5 +1,6 @@
 //! The `first-ack` workload: measures the SENDACK latency of the first message in new channels, one at a time.
 
+use anyhow::{Context, Result, bail};
 use std::time::{Duration, Instant};
 
 use serde_json::json;
@@ -23,16 +24,16 @@ pub fn send_and_wait(
     net: &mut ConnPool,
     message: &OutgoingMessage<'_>,
     timeout: Duration,
-) -> Result<Option<(SendAck, Instant)>, String> {
+) -> Result<Option<(SendAck, Instant)>> {
     let (start, mut events) = (Instant::now(), Vec::new());
-    net.send(0, message).map_err(|e| e.to_string())?;
+    net.send(0, message)?;
     net.flush();
     while start.elapsed() < timeout {
-        net.poll(Duration::from_secs(1), &mut events).map_err(|e| format!("epoll: {e}"))?;
+        net.poll(Duration::from_secs(1), &mut events).context("epoll")?;
         for event in events.drain(..) {
             match event.kind {
                 NetEventKind::Event(Event::SendAck(ack)) => return Ok(Some((ack, event.at))),
-                NetEventKind::Lost(reason) => return Err(reason),
+                NetEventKind::Lost(reason) => bail!(reason),
                 NetEventKind::Event(_) => {}
             }
         }
@@ -45,7 +46,7 @@ pub fn send_and_wait(
 ///
 /// # Errors
 /// Fails if the user cannot log in or the connection is lost.
-pub fn run(target: &Target, messages: &MessageFactory, count: usize, payload: usize) -> Result<Report, String> {
+pub fn run(target: &Target, messages: &MessageFactory, count: usize, payload: usize) -> Result<Report> {
     let uid = format!("f{}s", messages.run_id());
     let mut net = target.log_in_all(&[uid])?;
     let mut report = Report::new("first-ack");
@@ -65,7 +66,7 @@ pub fn run(target: &Target, messages: &MessageFactory, count: usize, payload: us
             payload: &body,
         };
         let start = Instant::now();
-        match send_and_wait(&mut net, &message, ACK_TIMEOUT).map_err(|reason| format!("message {no}: {reason}"))? {
+        match send_and_wait(&mut net, &message, ACK_TIMEOUT).with_context(|| format!("message {no}"))? {
             Some((ack, at))
                 if ack.reason == ReasonCode::SUCCESS
                     && ack.message_seq == first_seq

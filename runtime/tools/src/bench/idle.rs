@@ -1,5 +1,6 @@
 //! The `idle` workload: measures the server's memory and CPU usage for connections that only send pings.
 
+use anyhow::{Context, Result, anyhow};
 use std::time::{Duration, Instant};
 
 use serde_json::json;
@@ -16,10 +17,10 @@ use super::target::Target;
 ///
 /// # Errors
 /// Fails if a login fails, or if the server's process is unknown or has exited.
-pub fn run(target: &Target, messages: &MessageFactory, count: usize, idle_time: Duration) -> Result<Report, String> {
+pub fn run(target: &Target, messages: &MessageFactory, count: usize, idle_time: Duration) -> Result<Report> {
     let process =
-        target.process.ok_or("idle measures the server's memory: add --server-pid PID (or use --self-host)")?;
-    let process_error = |e: std::io::Error| format!("cannot read the server's process statistics: {e}");
+        target.process.context("idle measures the server's memory: add --server-pid PID (or use --self-host)")?;
+    let process_error = |e: std::io::Error| anyhow!("cannot read the server's process statistics: {e}");
     let run_id = messages.run_id();
     let uids: Vec<String> = (0..count).map(|i| format!("i{run_id}u{i:06}")).collect();
     let token = target.set_tokens(&uids)?;
@@ -34,7 +35,7 @@ pub fn run(target: &Target, messages: &MessageFactory, count: usize, idle_time: 
     let idle_cpu_before = process.cpu_seconds().map_err(process_error)?;
     while Instant::now() < deadline {
         net.flush();
-        net.poll(Duration::from_millis(200), &mut events).map_err(|e| format!("epoll: {e}"))?;
+        net.poll(Duration::from_millis(200), &mut events).context("epoll")?;
         lost += events.drain(..).filter(|h| matches!(h.kind, NetEventKind::Lost(_))).count() as u64;
     }
     let idle_cpu = process.cpu_seconds().map_err(process_error)? - idle_cpu_before;
@@ -44,7 +45,7 @@ pub fn run(target: &Target, messages: &MessageFactory, count: usize, idle_time: 
     let (mut pongs, deadline) = (0_u64, Instant::now() + Duration::from_secs(20));
     while pongs + lost < count as u64 && Instant::now() < deadline {
         net.flush();
-        net.poll(Duration::from_millis(200), &mut events).map_err(|e| format!("epoll: {e}"))?;
+        net.poll(Duration::from_millis(200), &mut events).context("epoll")?;
         for event in events.drain(..) {
             match event.kind {
                 NetEventKind::Event(Event::Pong) => pongs += 1,

@@ -1,5 +1,6 @@
 //! Connects and logs in the users of a run, and measures the login latency.
 
+use anyhow::{Context, Result, anyhow, bail};
 use std::time::{Duration, Instant};
 
 use wukong_client::{Event, Login};
@@ -42,9 +43,9 @@ impl Target {
     ///
     /// # Errors
     /// Fails as soon as a login fails, a connection is lost or the server stops responding.
-    pub fn log_in(&self, logins: impl Iterator<Item = Login>) -> Result<ConnPool, String> {
-        // With `Err` as the failure callback, the first failure aborts the remaining logins.
-        self.log_in_with_limit(logins, LoginLimit::InFlight(LOGINS_IN_FLIGHT_MAX), &mut Err).map(|result| result.net)
+    pub fn log_in(&self, logins: impl Iterator<Item = Login>) -> Result<ConnPool> {
+        self.log_in_with_limit(logins, LoginLimit::InFlight(LOGINS_IN_FLIGHT_MAX), &mut |reason| Err(anyhow!(reason)))
+            .map(|result| result.net)
     }
 
     /// Opens a connection for each of `logins`, in order, paced by `limit`.
@@ -63,14 +64,14 @@ impl Target {
         &self,
         logins: impl Iterator<Item = Login>,
         limit: LoginLimit,
-        on_failure: &mut dyn FnMut(String) -> Result<(), String>,
-    ) -> Result<LoginResult, String> {
+        on_failure: &mut dyn FnMut(String) -> Result<()>,
+    ) -> Result<LoginResult> {
         let logins: Vec<Login> = logins.collect();
         let addrs = match &self.nodes {
             Some(nodes) => nodes.assign_addrs(&self.api("--nodes")?, &logins)?,
             None => vec![self.addr; logins.len()],
         };
-        let mut net = ConnPool::new().map_err(|e| format!("epoll: {e}"))?;
+        let mut net = ConnPool::new().context("epoll")?;
         let (mut logins, mut events, mut latency) = (logins.iter().zip(addrs).peekable(), Vec::new(), new_latency());
         // The start time of each connection's login, or `None` once the connection has had its first event.
         let mut pending_since: Vec<Option<Instant>> = Vec::new();
@@ -103,7 +104,7 @@ impl Target {
             let next = if logins.peek().is_some() { due(attempts) } else { None };
             let wait = next.map(|due| due.saturating_duration_since(Instant::now()));
             let wait = wait.unwrap_or(Duration::MAX).min(Duration::from_millis(200));
-            net.poll(wait, &mut events).map_err(|e| format!("epoll: {e}"))?;
+            net.poll(wait, &mut events).context("epoll")?;
             for event in events.drain(..) {
                 last_event_at = event.at;
                 let started_at = pending_since[event.conn].take();
@@ -114,9 +115,10 @@ impl Target {
                         latency.saturating_record(elapsed.max(1));
                     }
                     (NetEventKind::Event(Event::Open { .. }), Some(_)) => {
-                        return Err("the server has encryption disabled, so the results would not be comparable; \
-                                    enable encryption"
-                            .into());
+                        bail!(
+                            "the server has encryption disabled, so the results would not be comparable; enable \
+                             encryption"
+                        );
                     }
                     (NetEventKind::Event(Event::Refused(reason)), Some(_)) => {
                         on_failure(self.login_refused_message(reason))?
@@ -126,7 +128,7 @@ impl Target {
                     }
                     // Users that are already logged in may receive messages while others are still logging in.
                     (NetEventKind::Event(Event::Recv(recv)), None) => {
-                        net.recv_ack(event.conn, &recv).map_err(|e| e.to_string())?;
+                        net.recv_ack(event.conn, &recv)?;
                     }
                     (NetEventKind::Event(_), None) => {}
                     (NetEventKind::Event(other), _) => {

@@ -35,6 +35,7 @@ mod thresholds;
 mod verify;
 mod webhook;
 
+use anyhow::{Context, Result, anyhow, bail};
 use std::num::NonZeroU64;
 use std::path::Path;
 use std::process::ExitCode;
@@ -67,26 +68,26 @@ pub fn run(args: &Args) -> ExitCode {
             ExitCode::from(u8::from(report.has_failed()))
         }
         Err(reason) => {
-            eprintln!("bench: {reason}");
+            eprintln!("bench: {reason:#}");
             ExitCode::from(2)
         }
     }
 }
 
-fn try_run(args: &Args) -> Result<Report, String> {
+fn try_run(args: &Args) -> Result<Report> {
     check_args(args)?;
     let fd_limit = raise_fd_limit();
     let connections = args.connections();
     // Reserve 50 file descriptors for everything other than client connections.
     if fd_limit < connections as u64 + 50 {
-        return Err(format!(
+        bail!(
             "{connections} connections need more file descriptors than the limit of {fd_limit}; raise it (ulimit -Hn)"
-        ));
+        );
     }
     // The send schedule needs more precise sleeps than the kernel's default timer slack of 50 µs allows.
     let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1));
     let mut host_info = probe::host_info();
-    let round_trip = probe::measure_round_trip().map_err(|e| format!("failed to measure the loopback latency: {e}"))?;
+    let round_trip = probe::measure_round_trip().context("failed to measure the loopback latency")?;
     host_info["loopback"] = round_trip.json();
     // The CPU to pin the load generator to. With a single local server, the default is CPU 1, because the server's
     // default is CPU 0.
@@ -96,8 +97,7 @@ fn try_run(args: &Args) -> Result<Report, String> {
         _ => None,
     };
 
-    let webhook_receiver =
-        args.webhook.map(webhook::WebhookReceiver::bind).transpose().map_err(|e| format!("--webhook: {e}"))?;
+    let webhook_receiver = args.webhook.map(webhook::WebhookReceiver::bind).transpose().context("--webhook")?;
     let server_args: Vec<String> = webhook_receiver
         .iter()
         .flat_map(webhook::WebhookReceiver::server_args)
@@ -106,15 +106,15 @@ fn try_run(args: &Args) -> Result<Report, String> {
     let mut servers = Vec::new();
     if args.self_host {
         let parent = args.store.as_ref().or(args.data_dir.as_ref()).cloned().unwrap_or_else(std::env::temp_dir);
-        std::fs::create_dir_all(&parent).map_err(|e| format!("{}: {e}", parent.display()))?;
+        std::fs::create_dir_all(&parent).with_context(|| format!("{}", parent.display()))?;
         let kind = probe::file_system(&parent);
         if kind == "tmpfs" || kind == "ramfs" {
-            return Err(format!(
+            bail!(
                 "{} is on an in-memory file system, where syncs are free; set --data-dir to a real disk",
                 parent.display()
-            ));
+            );
         }
-        let sync = probe::measure_sync(&parent).map_err(|e| format!("{}: {e}", parent.display()))?;
+        let sync = probe::measure_sync(&parent).with_context(|| format!("{}", parent.display()))?;
         host_info["file_system"] = json!(kind);
         host_info["sync_4k"] = sync.json();
         eprintln!(
@@ -142,7 +142,7 @@ fn try_run(args: &Args) -> Result<Report, String> {
     let target = Target { webhook: webhook_receiver.clone(), ..build_target(args, &servers)? };
     let result = run_workload(args, &target, servers.last_mut(), pin_cpu);
     let mut report = result.map_err(|reason| {
-        servers.iter().fold(reason, |reason, server| format!("{reason}\nServer log:\n{}", server.log_tail()))
+        servers.iter().fold(reason, |reason, server| anyhow!("{reason:#}\nServer log:\n{}", server.log_tail()))
     })?;
     if let Some(webhook_receiver) = &webhook_receiver {
         webhook_receiver.report(&mut report);
@@ -165,45 +165,45 @@ fn try_run(args: &Args) -> Result<Report, String> {
     Ok(report)
 }
 
-fn check_args(args: &Args) -> Result<(), String> {
+fn check_args(args: &Args) -> Result<()> {
     let rate = args.rate();
     if !(rate.is_finite() && (0.01..=10_000_000.0).contains(&rate)) {
-        return Err(format!("--rate {rate}: expected 0.01 to 10,000,000 messages per second"));
+        bail!("--rate {rate}: expected 0.01 to 10,000,000 messages per second");
     }
     if args.pairs == 0 || args.conns == 0 || args.seconds == 0 || args.senders == 0 || args.repeat() == 0 {
-        return Err("--pairs, --conns, --seconds, --senders and --repeat must be above 0".into());
+        bail!("--pairs, --conns, --seconds, --senders and --repeat must be above 0");
     }
     if args.channels() == 0 || args.receivers() == 0 {
-        return Err("--channels and --receivers must be above 0".into());
+        bail!("--channels and --receivers must be above 0");
     }
     if args.workload == Workload::SlowReaders && args.receivers() < 2 {
-        return Err("--receivers 1: the slow-readers workload needs at least 2, one stalled and one reading".into());
+        bail!("--receivers 1: the slow-readers workload needs at least 2, one stalled and one reading");
     }
     if args.payload == 0 || args.payload > PAYLOAD_MAX {
-        return Err(format!("--payload {}: expected 1 to {PAYLOAD_MAX} bytes", args.payload));
+        bail!("--payload {}: expected 1 to {PAYLOAD_MAX} bytes", args.payload);
     }
     if !(0.0..100.0).contains(&args.stalled) {
-        return Err(format!("--stalled {}: expected a percentage of at least 0 and below 100", args.stalled));
+        bail!("--stalled {}: expected a percentage of at least 0 and below 100", args.stalled);
     }
     if args.messages() < args.channels() as u64
         && matches!(args.workload, Workload::OfflineSync | Workload::Restart | Workload::Search)
     {
-        return Err("--messages must be at least --channels, so that each channel has a message".into());
+        bail!("--messages must be at least --channels, so that each channel has a message");
     }
     if args.workload == Workload::Restart && !args.self_host {
-        return Err("the restart workload restarts the server: add --self-host".into());
+        bail!("the restart workload restarts the server: add --self-host");
     }
     if args.workload == Workload::Search && !args.self_host {
-        return Err("the search workload rebuilds the server's index: add --self-host".into());
+        bail!("the search workload rebuilds the server's index: add --self-host");
     }
     if args.nodes > 1 && matches!(args.workload, Workload::Restart | Workload::Search) {
-        return Err("the restart and search workloads measure a single node: remove --nodes".into());
+        bail!("the restart and search workloads measure a single node: remove --nodes");
     }
     if args.nodes < 3 && args.workload == Workload::Failover {
-        return Err("the failover workload kills a node of a local cluster: add --self-host --nodes 3".into());
+        bail!("the failover workload kills a node of a local cluster: add --self-host --nodes 3");
     }
     if args.store.is_some() && args.workload != Workload::Restart {
-        return Err("--store requires --workload restart".into());
+        bail!("--store requires --workload restart");
     }
     let creates_groups = matches!(
         args.workload,
@@ -219,13 +219,13 @@ fn check_args(args: &Args) -> Result<(), String> {
         (args.token_auth, "--token-auth stores tokens"),
     ];
     match api_uses.iter().find(|(needed, _)| *needed && !args.self_host && args.http.is_none()) {
-        Some((_, purpose)) => Err(format!("{purpose} through the HTTP API: add --http host:port")),
+        Some((_, purpose)) => Err(anyhow!("{purpose} through the HTTP API: add --http host:port")),
         None => Ok(()),
     }
 }
 
-fn build_target(args: &Args, servers: &[LocalServer]) -> Result<Target, String> {
-    let process = |pid: u32| Process::from_pid(pid).map_err(|e| format!("--server-pid {pid}: {e}"));
+fn build_target(args: &Args, servers: &[LocalServer]) -> Result<Target> {
+    let process = |pid: u32| Process::from_pid(pid).with_context(|| format!("--server-pid {pid}"));
     let base = Target {
         webhook: None,
         nodes: None,
@@ -276,9 +276,9 @@ fn parameters(args: &Args, pin_cpu: Option<usize>) -> serde_json::Value {
     })
 }
 
-fn write_json(path: &Path, report: &Report) -> Result<(), String> {
+fn write_json(path: &Path, report: &Report) -> Result<()> {
     let text = format!("{:#}\n", report.json());
-    std::fs::write(path, text).map_err(|e| format!("--json {}: {e}", path.display()))
+    std::fs::write(path, text).with_context(|| format!("--json {}", path.display()))
 }
 
 /// Stops the local servers and reports their disk usage, averaged over the nodes. An unclean shutdown is a violation.
@@ -287,7 +287,7 @@ fn stop_servers(servers: &mut [LocalServer], report: &mut Report, args: &Args) {
     let written =
         Process::from_pids(servers.iter().map(LocalServer::pid)).written_bytes().ok().map(|bytes| bytes / nodes);
     for reason in servers.iter_mut().filter_map(|server| server.stop().err()) {
-        report.add_violation("server", 1, reason);
+        report.add_violation("server", 1, format!("{reason:#}"));
     }
     let bytes = servers.iter().map(LocalServer::disk_bytes).sum::<u64>() / nodes;
     report.set("disk_bytes", json!(bytes));
@@ -307,30 +307,31 @@ fn run_workload(
     target: &Target,
     server: Option<&mut LocalServer>,
     pin_cpu: Option<usize>,
-) -> Result<Report, String> {
-    let (messages, run_id) = (MessageFactory::new(random()), |messages: &MessageFactory| messages.run_id());
+) -> Result<Report> {
+    let messages = MessageFactory::new(random());
+    let run_id = messages.run_id();
     let (senders, receivers) = (args.senders, args.receivers());
     let idle_time = Duration::from_secs(args.seconds);
     match args.workload {
-        Workload::Pairs => steady::run(args, target, &messages, plan::pairs(&run_id(&messages), args.pairs)),
+        Workload::Pairs => steady::run(args, target, &messages, plan::pairs(&run_id, args.pairs)),
         Workload::HotChannel => {
-            let plan = plan::hot_channel(target, &run_id(&messages), senders, receivers)?;
+            let plan = plan::hot_channel(target, &run_id, senders, receivers)?;
             steady::run(args, target, &messages, plan)
         }
         Workload::ManyChannels => {
             let (groups, members) = (args.channels(), usize::from(args.members));
-            let plan = plan::many_channels(target, &run_id(&messages), groups, members, senders.min(groups))?;
+            let plan = plan::many_channels(target, &run_id, groups, members, senders.min(groups))?;
             steady::run(args, target, &messages, plan)
         }
-        Workload::FanOut => steady::run(args, target, &messages, plan::fan_out(target, &run_id(&messages), receivers)?),
+        Workload::FanOut => steady::run(args, target, &messages, plan::fan_out(target, &run_id, receivers)?),
         Workload::SlowReaders => {
-            steady::run_slow_readers(args, target, &messages, plan::fan_out(target, &run_id(&messages), receivers)?)
+            steady::run_slow_readers(args, target, &messages, plan::fan_out(target, &run_id, receivers)?)
         }
         Workload::Idle => idle::run(target, &messages, args.conns, idle_time),
         Workload::ConnectStorm => storm::run(target, &messages, args.conns, args.rate),
         Workload::OfflineSync => offline::run(args, target, &messages),
-        Workload::Restart => restart::run(args, target, server.ok_or("restart needs --self-host")?, pin_cpu),
-        Workload::Failover => failover::run(args, target, &messages, server.ok_or("failover needs --self-host")?),
+        Workload::Restart => restart::run(args, target, server.context("restart needs --self-host")?, pin_cpu),
+        Workload::Failover => failover::run(args, target, &messages, server.context("failover needs --self-host")?),
         Workload::Search => search::run(args, target),
         Workload::FirstAck => first_ack::run(target, &messages, args.channels(), args.payload),
     }

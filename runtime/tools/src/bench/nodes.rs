@@ -1,5 +1,6 @@
 //! Support for a local cluster (`--nodes`): assigns clients to nodes and reports the inter-node cost per message.
 
+use anyhow::{Context, Result, bail};
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -54,12 +55,12 @@ impl Nodes {
     ///
     /// # Errors
     /// Fails if the cluster status cannot be read, or if the cluster is not balanced within `BALANCE_TIMEOUT`.
-    pub fn wait_until_balanced(servers: &[LocalServer], args: &Args) -> Result<Nodes, String> {
+    pub fn wait_until_balanced(servers: &[LocalServer], args: &Args) -> Result<Nodes> {
         let http: Vec<String> = servers.iter().map(|server| server.http.to_string()).collect();
         let (api, deadline) =
             (Api::new(&http[0]).with_manager_token(&args.http_token), Instant::now() + BALANCE_TIMEOUT);
         loop {
-            let text = api.get("/cluster/status").map_err(|e| format!("GET /cluster/status: {e}"))?;
+            let text = api.get("/cluster/status").context("GET /cluster/status")?;
             let status: Value = serde_json::from_str(&text).unwrap_or_default();
             let slots_per_node = (items(&status["slots"]).len() / servers.len()) as u64;
             if status["healthy"] == true
@@ -70,10 +71,7 @@ impl Nodes {
                 return Ok(Nodes { http, addrs: addrs.collect(), spread: args.spread });
             }
             if Instant::now() > deadline {
-                return Err(format!(
-                    "the cluster is not healthy and balanced after {BALANCE_TIMEOUT:?}: {}",
-                    status["nodes"]
-                ));
+                bail!("the cluster is not healthy and balanced after {BALANCE_TIMEOUT:?}: {}", status["nodes"]);
             }
             std::thread::sleep(POLL_INTERVAL);
         }
@@ -83,7 +81,7 @@ impl Nodes {
     ///
     /// # Errors
     /// Fails if the route request fails or returns an unknown node.
-    pub fn assign_addrs(&self, api: &Api, logins: &[Login]) -> Result<Vec<SocketAddr>, String> {
+    pub fn assign_addrs(&self, api: &Api, logins: &[Login]) -> Result<Vec<SocketAddr>> {
         if self.spread == ClientDistribution::Even {
             return Ok(self.addrs.iter().map(|(_, addr)| *addr).cycle().take(logins.len()).collect());
         }
@@ -102,10 +100,10 @@ impl Nodes {
     ///
     /// # Errors
     /// Fails if the route request fails or returns an unknown node.
-    pub fn route(&self, api: &Api, uids: &[&str]) -> Result<Vec<SocketAddr>, String> {
+    pub fn route(&self, api: &Api, uids: &[&str]) -> Result<Vec<SocketAddr>> {
         let mut routes = HashMap::new();
         for chunk in uids.chunks(UIDS_PER_CALL) {
-            for group in items(&api.post("/route/batch", &chunk).map_err(|e| format!("POST /route/batch: {e}"))?) {
+            for group in items(&api.post("/route/batch", &chunk).context("POST /route/batch")?) {
                 let Some((_, addr)) = self.addrs.iter().find(|(name, _)| group["tcp_addr"] == *name) else { continue };
                 routes
                     .extend(items(&group["uids"]).iter().filter_map(Value::as_str).map(|uid| (uid.to_owned(), *addr)));
@@ -113,7 +111,7 @@ impl Nodes {
         }
         uids.iter()
             .map(|uid| {
-                routes.get(*uid).copied().ok_or_else(|| format!("POST /route/batch returned no known node for {uid}"))
+                routes.get(*uid).copied().with_context(|| format!("POST /route/batch returned no known node for {uid}"))
             })
             .collect()
     }

@@ -1,5 +1,6 @@
 //! The `offline-sync` workload: measures how fast a user who was offline can sync conversations and read messages.
 
+use anyhow::{Context, Result};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -20,7 +21,7 @@ use super::{plan, thresholds};
 ///
 /// # Errors
 /// Fails if a login or an API request fails, or if the messages cannot be sent.
-pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Report, String> {
+pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Report> {
     let (reader, conversations) = (format!("o{}reader", messages.run_id()), args.channels());
     let plan = plan::offline_sync(target, &messages.run_id(), &reader, conversations)?;
     let mut channels = ChannelLoad::start(target, messages.clone(), plan, args.payload)?;
@@ -42,7 +43,7 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Re
         let start = Instant::now();
         let response = api.post_for_bytes("/conversation/sync", &body);
         let elapsed = start.elapsed();
-        let response = response.map_err(|e| format!("POST /conversation/sync: {e}"))?;
+        let response = response.context("POST /conversation/sync")?;
         bytes = response.len();
         if call == 0 {
             first_call = elapsed;

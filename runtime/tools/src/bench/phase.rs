@@ -114,3 +114,22 @@ pub struct ProgressTick {
     pub ack_p99_us: u64,
     pub recv_p99_us: u64,
 }
+
+impl ProgressTick {
+    /// Prints the progress to stderr.
+    pub fn print(&self) {
+        let ms = |us: u64| us as f64 / 1000.0;
+        eprintln!(
+            "{:3} s {} {:.0}/s  sent {}  acked {}  delivered {}  waiting {}  P99 so far: SENDACK {:.1} RECV {:.1} ms",
+            self.second,
+            if self.warming_up { "warm-up" } else { "measure" },
+            self.rate,
+            self.sent,
+            self.acked,
+            self.delivered,
+            self.unacked,
+            ms(self.ack_p99_us),
+            ms(self.recv_p99_us),
+        );
+    }
+}

@@ -1,6 +1,7 @@
 //! Builds the `Plan` of each message workload: its users, its channels, and the connections that send to each channel
 //! (*senders*) or receive from it (*receivers*). Groups are created on the server through the HTTP API.
 
+use anyhow::Result;
 use wukong_proto::Text;
 
 use super::net::ConnIndex;
@@ -79,7 +80,7 @@ pub fn pairs(run_id: &str, count: usize) -> Plan {
 ///
 /// # Errors
 /// Fails if the channel cannot be created through the HTTP API.
-pub fn hot_channel(target: &Target, run_id: &str, senders: usize, receivers: usize) -> Result<Plan, String> {
+pub fn hot_channel(target: &Target, run_id: &str, senders: usize, receivers: usize) -> Result<Plan> {
     let uid = |i: usize| format!("h{run_id}{}{i:05}", if i < senders { 's' } else { 'r' });
     let uids: Vec<String> = (0..senders + receivers).map(uid).collect();
     let id = format!("h{run_id}hot");
@@ -97,13 +98,7 @@ pub fn hot_channel(target: &Target, run_id: &str, senders: usize, receivers: usi
 ///
 /// # Errors
 /// Fails if the groups cannot be created through the HTTP API.
-pub fn many_channels(
-    target: &Target,
-    run_id: &str,
-    groups: usize,
-    members: usize,
-    senders: usize,
-) -> Result<Plan, String> {
+pub fn many_channels(target: &Target, run_id: &str, groups: usize, members: usize, senders: usize) -> Result<Plan> {
     let uid =
         |i: usize| if i < senders { format!("m{run_id}s{i:05}") } else { format!("m{run_id}r{:05}", i - senders) };
     let uids: Vec<String> = (0..senders + groups).map(uid).collect();
@@ -129,7 +124,7 @@ pub fn many_channels(
 ///
 /// # Errors
 /// Fails if the group cannot be created through the HTTP API.
-pub fn fan_out(target: &Target, run_id: &str, receivers: usize) -> Result<Plan, String> {
+pub fn fan_out(target: &Target, run_id: &str, receivers: usize) -> Result<Plan> {
     let uids: Vec<String> = (0..=receivers).map(|i| format!("f{run_id}u{i:06}")).collect();
     let id = format!("f{run_id}g");
     target.create_groups(&[(id.clone(), GROUP, uids.iter().map(String::as_str).collect())])?;
@@ -142,7 +137,7 @@ pub fn fan_out(target: &Target, run_id: &str, receivers: usize) -> Result<Plan, 
 ///
 /// # Errors
 /// Fails if the groups cannot be created through the HTTP API.
-pub fn offline_sync(target: &Target, run_id: &str, reader: &str, conversations: usize) -> Result<Plan, String> {
+pub fn offline_sync(target: &Target, run_id: &str, reader: &str, conversations: usize) -> Result<Plan> {
     let uids: Vec<String> = (0..conversations.div_ceil(2)).map(|i| format!("o{run_id}u{i:05}")).collect();
     let ids: Vec<String> = (0..conversations / 2).map(|g| format!("o{run_id}g{g:05}")).collect();
     let group = |(id, uid): (&String, &'_ String)| (id.clone(), [reader.to_owned(), uid.clone()]);

@@ -1,7 +1,7 @@
 //! Describes the benchmark host, and measures its current disk sync and loopback latencies. The report includes this
 //! information so that results from different hosts can be compared.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
@@ -35,16 +35,14 @@ impl Percentiles {
 /// # Errors
 /// Fails if the file cannot be written or removed.
 pub fn measure_sync(dir: &Path) -> io::Result<Percentiles> {
-    let path = dir.join("sync-probe");
-    let mut file = File::create(&path)?;
+    let mut file = tempfile::NamedTempFile::new_in(dir)?;
     let (block, probe_start, mut samples) = ([0xA5; 4096], Instant::now(), Vec::new());
     while samples.len() < 1000 && probe_start.elapsed() < Duration::from_secs(2) {
         file.write_all(&block)?;
         let start = Instant::now();
-        file.sync_data()?;
+        file.as_file().sync_data()?;
         samples.push(start.elapsed());
     }
-    fs::remove_file(path)?;
     Ok(Percentiles::from_samples(samples))
 }
 

@@ -3,6 +3,7 @@
 //! The workload first fills the store (the server's data directory) with messages. After each restart, it sends one
 //! probe message to a separate probe channel, to check that the server accepts messages again.
 
+use anyhow::{Context, Result, bail};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -57,13 +58,13 @@ impl StoreManifest {
         })
     }
 
-    fn write(&self, dir: &Path) -> Result<(), String> {
+    fn write(&self, dir: &Path) -> Result<()> {
         let path: PathBuf = dir.join(StoreManifest::FILE_NAME);
         let json = json!({
             "key": format!("{:032x}", u128::from_be_bytes(self.key)), "channels": self.channels,
             "messages": self.messages, "payload": self.payload, "probes": self.probes,
         });
-        fs::write(&path, json.to_string()).map_err(|e| format!("{}: {e}", path.display()))
+        fs::write(&path, json.to_string()).with_context(|| format!("{}", path.display()))
     }
 
     /// Returns the expected contents of each channel. The messages were distributed round-robin over the channels.
@@ -79,7 +80,7 @@ impl StoreManifest {
 ///
 /// # Errors
 /// Fails if the store cannot be filled or was filled with other parameters, or if a restart or request fails.
-pub fn run(args: &Args, target: &Target, host: &mut LocalServer, pin_cpu: Option<usize>) -> Result<Report, String> {
+pub fn run(args: &Args, target: &Target, host: &mut LocalServer, pin_cpu: Option<usize>) -> Result<Report> {
     let mut report = Report::new("restart");
     let requested = StoreManifest {
         key: random(),
@@ -93,11 +94,13 @@ pub fn run(args: &Args, target: &Target, host: &mut LocalServer, pin_cpu: Option
             existing
         }
         Some(existing) => {
-            return Err(format!(
+            bail!(
                 "the store has {} messages of {} bytes in {} channels: set --messages, --payload and --channels to \
                  match, or use another --store",
-                existing.messages, existing.payload, existing.channels
-            ));
+                existing.messages,
+                existing.payload,
+                existing.channels
+            );
         }
         None => {
             fill(target, &requested, &mut report)?;
@@ -154,7 +157,7 @@ pub fn run(args: &Args, target: &Target, host: &mut LocalServer, pin_cpu: Option
 }
 
 /// Sends the messages that `requested` describes, and adds the write rate to `report`.
-fn fill(target: &Target, requested: &StoreManifest, report: &mut Report) -> Result<(), String> {
+fn fill(target: &Target, requested: &StoreManifest, report: &mut Report) -> Result<()> {
     let messages = MessageFactory::new(requested.key);
     let plan = plan::offline_pairs(&messages.run_id(), requested.channels as usize);
     let start = Instant::now();
@@ -171,11 +174,11 @@ fn fill(target: &Target, requested: &StoreManifest, report: &mut Report) -> Resu
     let (violations, _) = channels.finish();
     report.add_violations(&violations);
     if accepted != requested.messages || report.has_failed() {
-        return Err(format!(
+        bail!(
             "failed to fill the store: {accepted} of {} messages were accepted; violations: {:?}",
             requested.messages,
             violations.examples()
-        ));
+        );
     }
     let (seconds, written) = (start.elapsed().as_secs_f64(), target.process.and_then(|p| p.written_bytes().ok()));
     let rate = accepted as f64 / seconds;
@@ -195,7 +198,7 @@ fn probe(
     uid: &String,
     token: &str,
     violations: &mut Violations,
-) -> Result<bool, String> {
+) -> Result<bool> {
     let mut net = target.log_in(target.logins(std::slice::from_ref(uid), token))?;
     let (no, mut payload) = (manifest.probes, vec![0; manifest.payload as usize]);
     // The probe channel uses the first index after those of the filled channels.
@@ -233,13 +236,11 @@ mod tests {
 
     #[test]
     fn manifest_round_trips_and_gives_expected_counts() {
-        let dir = std::env::temp_dir().join(format!("restart-{:x}", u64::from_be_bytes(random())));
-        fs::create_dir(&dir).unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let manifest = StoreManifest { key: random(), channels: 3, messages: 10, payload: 64, probes: 2 };
-        assert_eq!(StoreManifest::read(&dir), None);
-        manifest.write(&dir).unwrap();
-        assert_eq!(StoreManifest::read(&dir).as_ref(), Some(&manifest));
-        fs::remove_dir_all(&dir).unwrap();
+        assert_eq!(StoreManifest::read(dir.path()), None);
+        manifest.write(dir.path()).unwrap();
+        assert_eq!(StoreManifest::read(dir.path()).as_ref(), Some(&manifest));
         let counts: Vec<u64> =
             manifest.expected(&MessageFactory::new(manifest.key)).iter().map(ExpectedChannel::accepted).collect();
         assert_eq!(counts, [4, 3, 3]);

@@ -4,11 +4,13 @@
 //! search with short trials finds a candidate rate, and a longer trial confirms it.
 
 use super::target::Target;
+use anyhow::Result;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
 use super::channels::ChannelLoad;
 use super::phase::{PhaseStats, ProgressTick};
+use super::report::GENERATOR_CPU_SHARE_MAX;
 use super::server::Process;
 
 /// A rate is sustained only if the P99 of both SENDACK and RECV latency is below this value, in microseconds.
@@ -48,14 +50,6 @@ pub fn failure_reason(phase: &PhaseStats, drained: bool) -> Option<String> {
     }
 }
 
-/// Receives progress updates during the search for the highest rate.
-pub trait SearchObserver {
-    /// Called once per second during a trial.
-    fn on_tick(&mut self, tick: &ProgressTick);
-    /// Called after each trial. `failure` is `None` if the rate was sustained.
-    fn on_rate_tried(&mut self, phase: &PhaseStats, failure: Option<&str>);
-}
-
 /// The result of the search for the highest rate.
 #[derive(Clone, Debug, Default)]
 pub struct SearchResult {
@@ -77,14 +71,13 @@ pub fn search(
     initial_rate: f64,
     confirm_duration: Duration,
     target: &Target,
-    observer: &mut dyn SearchObserver,
-) -> Result<SearchResult, String> {
+) -> Result<SearchResult> {
     let mut result = SearchResult::default();
     let (mut low, mut high, mut rate) = (0.0, f64::INFINITY, initial_rate);
     let rate_min = RATE_MIN.min(initial_rate / 8.0);
     // Stop when the lowest failed rate (`high`) is within 7% of the highest sustained rate (`low`).
     while high / low > 1.07 && rate >= rate_min {
-        let Some((_, sustained)) = try_rate(channels, rate, 1, Duration::from_secs(3), target, observer)? else {
+        let Some((_, sustained)) = try_rate(channels, rate, 1, Duration::from_secs(3), target)? else {
             return Ok(result);
         };
         if sustained {
@@ -101,7 +94,7 @@ pub fn search(
         if rate < rate_min {
             break;
         }
-        let Some((phase, sustained)) = try_rate(channels, rate, 2, confirm_duration, target, observer)? else {
+        let Some((phase, sustained)) = try_rate(channels, rate, 2, confirm_duration, target)? else {
             return Ok(result);
         };
         if sustained {
@@ -117,11 +110,7 @@ pub fn search(
 ///
 /// # Errors
 /// Fails if polling the sockets fails.
-pub fn run_overload(
-    channels: &mut ChannelLoad,
-    sustained_rate: f64,
-    server: Option<Process>,
-) -> Result<PhaseStats, String> {
+pub fn run_overload(channels: &mut ChannelLoad, sustained_rate: f64, server: Option<Process>) -> Result<PhaseStats> {
     let (warmup, measured) = (Duration::from_secs(1), Duration::from_secs(3));
     channels.run(2.0 * sustained_rate, warmup, measured, server, &mut |_| ControlFlow::Continue(()))?;
     channels.drain(Duration::from_secs(60))?;
@@ -136,10 +125,9 @@ fn try_rate(
     warmup_secs: u64,
     measured: Duration,
     target: &Target,
-    observer: &mut dyn SearchObserver,
-) -> Result<Option<(PhaseStats, bool)>, String> {
-    match try_once(channels, rate, warmup_secs, measured, target, observer)? {
-        Some((_, false)) => try_once(channels, rate, warmup_secs, measured, target, observer),
+) -> Result<Option<(PhaseStats, bool)>> {
+    match try_once(channels, rate, warmup_secs, measured, target)? {
+        Some((_, false)) => try_once(channels, rate, warmup_secs, measured, target),
         other => Ok(other),
     }
 }
@@ -154,11 +142,10 @@ fn try_once(
     warmup_secs: u64,
     measured: Duration,
     target: &Target,
-    observer: &mut dyn SearchObserver,
-) -> Result<Option<(PhaseStats, bool)>, String> {
+) -> Result<Option<(PhaseStats, bool)>> {
     let fan_out = channels.average_fan_out();
     let mut on_tick = |tick: &ProgressTick| {
-        observer.on_tick(tick);
+        tick.print();
         // Abort if the backlog exceeds about one second of load. The trial has already failed, and continuing would
         // only make the queues longer.
         if tick.unacked as f64 > rate.max(1000.0) {
@@ -173,7 +160,11 @@ fn try_once(
     let drained_quickly = channels.drain(Duration::from_secs(2))?;
     let phase = channels.last_phase();
     let failure = failure_reason(&phase, drained_quickly);
-    observer.on_rate_tried(&phase, failure.as_deref());
+    let busy = if phase.generator_cpu_share() > GENERATOR_CPU_SHARE_MAX { ", generator busy" } else { "" };
+    match &failure {
+        None => eprintln!("==> {rate:.0}/s: sustained{busy}"),
+        Some(reason) => eprintln!("==> {rate:.0}/s: not sustained ({reason}){busy}"),
+    }
     let drained = drained_quickly || channels.drain(Duration::from_secs(30))?;
     if !drained || !(channels.tolerate_violations || channels.violations().is_empty()) {
         return Ok(None);

@@ -3,6 +3,7 @@
 //! A `Corpus` generates the message texts and computes the expected matches of each query. Messages are numbered from 0
 //! in the order in which they are sent.
 
+use anyhow::{Context, Result, bail};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -39,7 +40,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 ///
 /// # Errors
 /// Fails if a login, a send or an API request fails, or if the server stops making progress.
-pub fn run(args: &Args, target: &Target) -> Result<Report, String> {
+pub fn run(args: &Args, target: &Target) -> Result<Report> {
     let (api, count, groups) = (target.api("search")?, args.messages(), args.channels());
     let members = |no| READERS.iter().filter(|(_, groups)| no < *groups).map(|(uid, _)| *uid).chain([WRITER]).collect();
     target.create_groups(&(0..groups).map(|no| (format!("g{no}"), GROUP, members(no))).collect::<Vec<_>>())?;
@@ -50,7 +51,7 @@ pub fn run(args: &Args, target: &Target) -> Result<Report, String> {
     let write_secs = start.elapsed().as_secs_f64();
     let (index_bytes, index_secs) = (wait_until_indexed(&api, count)?, start.elapsed().as_secs_f64());
     let start = Instant::now();
-    api.post("/search/rebuild", &()).map_err(|e| format!("POST /search/rebuild: {e}"))?;
+    api.post("/search/rebuild", &()).context("POST /search/rebuild")?;
     let (rebuilt_bytes, rebuild_secs) = (wait_until_indexed(&api, count)?, start.elapsed().as_secs_f64());
 
     let size =
@@ -85,12 +86,7 @@ pub fn run(args: &Args, target: &Target) -> Result<Report, String> {
 
 /// Sends `count` messages on a single connection, so that the server receives them in the order of their numbers.
 /// Returns the total payload size in bytes and the value for `QueryRunner::first_sent_after_ack`.
-fn write_messages(
-    target: &Target,
-    corpus: &mut Corpus,
-    count: u64,
-    groups: usize,
-) -> Result<(u64, Vec<usize>), String> {
+fn write_messages(target: &Target, corpus: &mut Corpus, count: u64, groups: usize) -> Result<(u64, Vec<usize>)> {
     let mut first_sent_after_ack = vec![0; count as usize];
     let mut net = target.log_in_all(&[WRITER.to_owned()])?;
     let (mut sent, mut acked, mut bytes, mut last_ack_at, mut events) = (0, 0, 0, Instant::now(), Vec::new());
@@ -106,46 +102,46 @@ fn write_messages(
                 flags: Flags::RED_DOT,
                 payload: payload.as_bytes(),
             };
-            net.send(0, &message).map_err(|e| e.to_string())?;
+            net.send(0, &message)?;
             (sent, bytes) = (sent + 1, bytes + payload.len() as u64);
         }
         net.flush();
-        net.poll(POLL_INTERVAL, &mut events).map_err(|e| format!("epoll: {e}"))?;
+        net.poll(POLL_INTERVAL, &mut events).context("epoll")?;
         for event in events.drain(..) {
             match event.kind {
                 NetEventKind::Event(Event::SendAck(ack)) if ack.reason == ReasonCode::SUCCESS => {
                     let number = (ack.client_seq as usize).wrapping_sub(1);
-                    *first_sent_after_ack.get_mut(number).ok_or("received a SENDACK for an unknown message")? =
+                    *first_sent_after_ack.get_mut(number).context("received a SENDACK for an unknown message")? =
                         sent as usize;
                     (acked, last_ack_at) = (acked + 1, event.at);
                 }
                 NetEventKind::Event(Event::SendAck(ack)) => {
-                    return Err(format!("the server rejected a message: {}", ack.reason));
+                    bail!("the server rejected a message: {}", ack.reason);
                 }
-                NetEventKind::Lost(reason) => return Err(reason),
+                NetEventKind::Lost(reason) => bail!(reason),
                 NetEventKind::Event(_) => {}
             }
         }
         if last_ack_at.elapsed() > STALL_TIMEOUT {
-            return Err(format!("timed out waiting for a SENDACK after {acked} messages"));
+            bail!("timed out waiting for a SENDACK after {acked} messages");
         }
     }
     Ok((bytes, first_sent_after_ack))
 }
 
 /// Waits until the index has exactly `count` messages and is not rebuilding. Returns the index size in bytes.
-fn wait_until_indexed(api: &Api, count: u64) -> Result<u64, String> {
+fn wait_until_indexed(api: &Api, count: u64) -> Result<u64> {
     let (mut prev_count, mut last_progress_at) = (0, Instant::now());
     loop {
-        let text = api.get("/search/status").map_err(|e| format!("GET /search/status: {e}"))?;
-        let status: Status = serde_json::from_str(&text).map_err(|e| format!("GET /search/status: {e}"))?;
+        let text = api.get("/search/status").context("GET /search/status")?;
+        let status: Status = serde_json::from_str(&text).context("GET /search/status")?;
         if status.messages == count && !status.rebuilding {
             return Ok(status.bytes);
         }
         if status.messages != prev_count {
             (prev_count, last_progress_at) = (status.messages, Instant::now());
         } else if last_progress_at.elapsed() > STALL_TIMEOUT {
-            return Err(format!("the index stopped making progress before reaching {count} messages: {text}"));
+            bail!("the index stopped making progress before reaching {count} messages: {text}");
         }
         std::thread::sleep(POLL_INTERVAL);
     }
@@ -187,7 +183,7 @@ impl QueryRunner {
         ranks: &Range<usize>,
         two_words: bool,
         count: usize,
-    ) -> Result<Histogram<u64>, String> {
+    ) -> Result<Histogram<u64>> {
         let mut latencies = new_latency();
         for chinese in [false, true].into_iter().cycle().take(count) {
             let [first, second] =
@@ -200,7 +196,7 @@ impl QueryRunner {
             let body =
                 json!({ "uid": uid, "payload": { "content": text, "name": text }, "highlights": ["payload.content"] });
             let start = Instant::now();
-            let response = self.api.post(ROUTE, &body).map_err(|e| format!("POST {ROUTE}: {e}"))?;
+            let response = self.api.post(ROUTE, &body).with_context(|| format!("POST {ROUTE}"))?;
             let micros = (start.elapsed().as_micros() as u64).max(1);
             latencies.saturating_record(micros);
             self.overall_latency.saturating_record(micros);

@@ -1,11 +1,13 @@
 //! Starts temporary servers for `wukongim bench --self-host`, each on free ports and with its own data directory.
 
+use anyhow::{Context, Result, anyhow, bail};
 use std::fs::{self, File};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+use tempfile::TempDir;
 
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{CpuSet, sched_setaffinity};
@@ -27,8 +29,8 @@ pub struct LocalServer {
     /// The CPU that the server is pinned to, or `None` if it is not pinned.
     cpu: Option<usize>,
     dir: PathBuf,
-    /// If `true`, `dir` is not removed on drop.
-    keep_dir: bool,
+    /// Removes `dir` on drop. `None` for a persistent store.
+    temp_dir: Option<TempDir>,
     /// Keeps the ports reserved while the server starts or restarts.
     _ports: Ports,
     /// The address for TCP clients.
@@ -73,8 +75,8 @@ impl LocalServer {
     /// # Errors
     /// Fails if a node cannot start or does not become ready. If the node's process was started, the error includes the
     /// end of its log.
-    pub fn start(options: &StartOptions<'_>) -> Result<Vec<LocalServer>, String> {
-        let ports = reserve_ports(options.nodes).map_err(|e| format!("no free ports on 127.0.0.1: {e}"))?;
+    pub fn start(options: &StartOptions<'_>) -> Result<Vec<LocalServer>> {
+        let ports = reserve_ports(options.nodes).context("no free ports on 127.0.0.1")?;
         let init_nodes: Vec<String> = ports.iter().zip(1..).map(|(node, id)| format!("{id}@{}", node.peer)).collect();
         let secret = format!("{:032x}", u128::from_be_bytes(random()));
         let mut hosts = Vec::new();
@@ -92,17 +94,18 @@ impl LocalServer {
         Ok(hosts)
     }
 
-    fn spawn(options: &StartOptions<'_>, ports: Ports, env: &[(&str, String)]) -> Result<LocalServer, String> {
+    fn spawn(options: &StartOptions<'_>, ports: Ports, env: &[(&str, String)]) -> Result<LocalServer> {
         let Ports { tcp, ws, http, .. } = ports;
         let program = match options.program {
             Some(program) => program.to_owned(),
-            None => std::env::current_exe().map_err(|e| format!("cannot find the current executable: {e}"))?,
+            None => std::env::current_exe().context("cannot find the current executable")?,
         };
-        let new_dir = || options.parent.join(format!("wukongim-bench-{:08x}", u32::from_be_bytes(random())));
-        let dir = options.store.map_or_else(new_dir, Path::to_owned);
+        let base = options.store.unwrap_or(options.parent);
         let write_error =
-            |e: io::Error| format!("cannot write to {} (choose another with --data-dir): {e}", dir.display());
-        fs::create_dir_all(&dir).map_err(write_error)?;
+            |e: io::Error| anyhow!("cannot write to {} (choose another with --data-dir): {e}", base.display());
+        let new_dir = || TempDir::with_prefix_in("wukongim-bench-", base);
+        let temp_dir = options.store.is_none().then(new_dir).transpose().map_err(write_error)?;
+        let dir = temp_dir.as_ref().map_or(base, TempDir::path).to_owned();
         let log = File::create(dir.join("server.log")).map_err(write_error)?;
 
         let mut command = Command::new(&program);
@@ -133,8 +136,7 @@ impl LocalServer {
             }
         }
         let child = launch(&mut command, options.cpu)?;
-        let keep_dir = options.store.is_some();
-        Ok(LocalServer { child, command, cpu: options.cpu, dir, keep_dir, _ports: ports, tcp, ws, http })
+        Ok(LocalServer { child, command, cpu: options.cpu, dir, temp_dir, _ports: ports, tcp, ws, http })
     }
 
     /// Stops the server (with SIGKILL if `kill`, otherwise with SIGTERM), restarts it with the same ports and data, and
@@ -145,7 +147,7 @@ impl LocalServer {
     ///
     /// # Errors
     /// Fails if the server does not stop cleanly or does not become ready, or if the thread cannot be pinned.
-    pub fn restart(&mut self, kill: bool, pin_cpu: Option<usize>) -> Result<Instant, String> {
+    pub fn restart(&mut self, kill: bool, pin_cpu: Option<usize>) -> Result<Instant> {
         if kill {
             self.kill()?;
         } else {
@@ -164,17 +166,17 @@ impl LocalServer {
     ///
     /// # Errors
     /// Fails if the signal cannot be sent or waiting for the process fails.
-    pub fn kill(&mut self) -> Result<(), String> {
+    pub fn kill(&mut self) -> Result<()> {
         let killed = self.child.kill().and_then(|()| self.child.wait());
-        killed.map(drop).map_err(|e| format!("failed to kill the server: {e}"))
+        killed.map(drop).context("failed to kill the server")
     }
 
-    fn wait_until_ready(&mut self) -> Result<(), String> {
+    fn wait_until_ready(&mut self) -> Result<()> {
         let deadline = Instant::now() + START_TIMEOUT;
         let api = Api::new(&self.http.to_string());
         loop {
             if let Ok(Some(status)) = self.child.try_wait() {
-                return Err(format!("the server exited during startup ({status}). Server log:\n{}", self.log_tail()));
+                bail!("the server exited during startup ({status}). Server log:\n{}", self.log_tail());
             }
             let ready = match api.get("/readyz") {
                 // Fall back to `/health` for servers that have no `/readyz`.
@@ -186,10 +188,7 @@ impl LocalServer {
             }
             if Instant::now() > deadline {
                 let timeout_secs = START_TIMEOUT.as_secs();
-                return Err(format!(
-                    "the server is not ready after {timeout_secs} s. Server log:\n{}",
-                    self.log_tail()
-                ));
+                bail!("the server is not ready after {timeout_secs} s. Server log:\n{}", self.log_tail());
             }
             std::thread::sleep(Duration::from_millis(2));
         }
@@ -216,7 +215,7 @@ impl LocalServer {
 
     /// Prevents the removal of the server's directory on drop, and returns its path.
     pub fn keep(&mut self) -> &Path {
-        self.keep_dir = true;
+        self.temp_dir.iter_mut().for_each(|dir| dir.disable_cleanup(true));
         &self.dir
     }
 
@@ -230,7 +229,7 @@ impl LocalServer {
     ///
     /// # Errors
     /// Fails if the server exits with an error, or is killed because it is still running after 60 s.
-    pub fn stop(&mut self) -> Result<(), String> {
+    pub fn stop(&mut self) -> Result<()> {
         if let Some(pid) = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw) {
             let _ = kill_process(pid, Signal::TERM);
         }
@@ -240,49 +239,42 @@ impl LocalServer {
                 Ok(None) => std::thread::sleep(Duration::from_millis(20)),
                 Ok(Some(status)) if status.success() => return Ok(()),
                 Ok(Some(status)) => {
-                    return Err(format!("the server exited with {status}. Server log:\n{}", self.log_tail()));
+                    bail!("the server exited with {status}. Server log:\n{}", self.log_tail());
                 }
-                Err(e) => return Err(format!("failed to wait for the server to exit: {e}")),
+                Err(e) => bail!("failed to wait for the server to exit: {e}"),
             }
         }
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        Err(format!("the server did not exit within {} s of SIGTERM and was killed", STOP_TIMEOUT.as_secs()))
+        let _ = self.kill();
+        Err(anyhow!("the server did not exit within {} s of SIGTERM and was killed", STOP_TIMEOUT.as_secs()))
     }
 }
 
 impl Drop for LocalServer {
     fn drop(&mut self) {
-        if matches!(self.child.try_wait(), Ok(None)) {
-            let _ = self.child.kill();
-            let _ = self.child.wait();
-        }
-        if !self.keep_dir {
-            let _ = fs::remove_dir_all(&self.dir);
-        }
+        let _ = self.kill();
     }
 }
 
 /// Spawns `command`. If `cpu` is set, first pins the calling thread to it, so that all threads of the child process
 /// inherit the affinity. The calling thread stays pinned.
-fn launch(command: &mut Command, cpu: Option<usize>) -> Result<Child, String> {
+fn launch(command: &mut Command, cpu: Option<usize>) -> Result<Child> {
     if let Some(cpu) = cpu {
         pin_to_cpu(cpu)?;
     }
-    command.spawn().map_err(|e| format!("cannot start {}: {e}", command.get_program().display()))
+    command.spawn().with_context(|| format!("cannot start {}", command.get_program().display()))
 }
 
 /// Pins the calling thread to `cpu`. Threads and processes that it starts later inherit the affinity.
 ///
 /// # Errors
 /// Fails if the CPU does not exist or this process may not use it.
-pub fn pin_to_cpu(cpu: usize) -> Result<(), String> {
+pub fn pin_to_cpu(cpu: usize) -> Result<()> {
     let mut set = CpuSet::new();
     if cpu >= CpuSet::MAX_CPU {
-        return Err(format!("CPU {cpu} does not exist"));
+        bail!("CPU {cpu} does not exist");
     }
     set.set(cpu);
-    sched_setaffinity(None, &set).map_err(|e| format!("cannot pin to CPU {cpu} (choose another, or use --no-pin): {e}"))
+    sched_setaffinity(None, &set).with_context(|| format!("cannot pin to CPU {cpu} (choose another, or use --no-pin)"))
 }
 
 /// Raises the open file limit of this process, and returns the new soft limit (`u64::MAX` if unlimited).

@@ -3,6 +3,7 @@
 //! A phase is a warm-up followed by a measurement window at the same send rate. A receiver is a client connection that
 //! receives the messages of a channel.
 
+use anyhow::Result;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -12,10 +13,10 @@ use serde_json::{Value, json};
 use super::args::{Args, Workload};
 use super::channels::ChannelLoad;
 use super::message::MessageFactory;
-use super::phase::{PhaseStats, ProgressTick};
+use super::phase::PhaseStats;
 use super::plan::Plan;
 use super::report::{self, Report, mib};
-use super::saturate::{self, SearchObserver};
+use super::saturate;
 use super::server::Counters;
 use super::target::Target;
 use super::{thresholds, verify};
@@ -25,7 +26,7 @@ use super::{thresholds, verify};
 ///
 /// # Errors
 /// Fails if the run cannot be set up, or if polling the sockets or an API request fails.
-pub fn run(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) -> Result<Report, String> {
+pub fn run(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) -> Result<Report> {
     let clients = match args.workload {
         Workload::Pairs => format!("{} pairs of users", plan.channels.len()),
         _ => format!("{} connections, {} channels", plan.uids.len(), plan.channels.len()),
@@ -41,7 +42,7 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) 
     let mut short_run_rate = None;
     let phase = if args.saturate {
         let confirm_duration = Duration::from_secs(args.seconds);
-        let result = saturate::search(&mut channels, args.rate(), confirm_duration, target, &mut ProgressPrinter)?;
+        let result = saturate::search(&mut channels, args.rate(), confirm_duration, target)?;
         short_run_rate = Some(result.short_run_rate);
         result.confirmed
     } else {
@@ -102,7 +103,7 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) 
 ///
 /// # Errors
 /// Fails if the run cannot be set up, or if polling the sockets or an API request fails.
-pub fn run_slow_readers(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) -> Result<Report, String> {
+pub fn run_slow_readers(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) -> Result<Report> {
     let receivers = plan.channels[0].receivers.clone();
     let slow_count = ((receivers.len() as f64 * args.stalled / 100.0).ceil() as usize).clamp(1, receivers.len() - 1);
     let mut channels = start(args, target, messages, plan)?;
@@ -175,7 +176,7 @@ fn workload_name(workload: Workload) -> String {
 
 /// Logs in the users of `plan`, and prints a summary of the load. Also sends one message to each channel, so that the
 /// server has all channels in memory before the measurement.
-fn start(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) -> Result<ChannelLoad, String> {
+fn start(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) -> Result<ChannelLoad> {
     let (connections, channel_count) = (plan.uids.len(), plan.channels.len());
     let channels = ChannelLoad::start(target, messages.clone(), plan, args.payload)?;
     eprintln!(
@@ -195,7 +196,7 @@ fn finish(
     messages: &MessageFactory,
     channels: ChannelLoad,
     report: &mut Report,
-) -> Result<(), String> {
+) -> Result<()> {
     report.set("accepted", json!(channels.accepted()));
     let (mut violations, expected) = channels.finish();
     if args.verify && violations.is_empty() {
@@ -212,10 +213,10 @@ fn finish(
 
 /// Runs one phase at `--rate`, and then waits for late SENDACKs and deliveries. The wait ends when all have arrived,
 /// when none arrives for 15 s, or when a connection is lost.
-fn run_at_fixed_rate(args: &Args, target: &Target, channels: &mut ChannelLoad) -> Result<PhaseStats, String> {
+fn run_at_fixed_rate(args: &Args, target: &Target, channels: &mut ChannelLoad) -> Result<PhaseStats> {
     let (warmup, measured) = (Duration::from_secs(args.warmup), Duration::from_secs(args.seconds));
     channels.run(args.rate(), warmup, measured, target.process, &mut |tick| {
-        ProgressPrinter.on_tick(tick);
+        tick.print();
         ControlFlow::Continue(())
     })?;
     let mut before = channels.outstanding();
@@ -247,33 +248,4 @@ fn report_threads(
         .collect();
     report.add_row("server threads", format!("µs per message over the whole run: {}", entries.join(", ")));
     cpu_used.iter().map(|(name, s)| ((*name).clone(), json!(s))).collect()
-}
-
-/// Prints the progress of a run to stderr.
-struct ProgressPrinter;
-
-impl SearchObserver for ProgressPrinter {
-    fn on_tick(&mut self, tick: &ProgressTick) {
-        let ms = |us: u64| us as f64 / 1000.0;
-        eprintln!(
-            "{:3} s {} {:.0}/s  sent {}  acked {}  delivered {}  waiting {}  P99 so far: SENDACK {:.1} RECV {:.1} ms",
-            tick.second,
-            if tick.warming_up { "warm-up" } else { "measure" },
-            tick.rate,
-            tick.sent,
-            tick.acked,
-            tick.delivered,
-            tick.unacked,
-            ms(tick.ack_p99_us),
-            ms(tick.recv_p99_us),
-        );
-    }
-
-    fn on_rate_tried(&mut self, phase: &PhaseStats, failure: Option<&str>) {
-        let busy = if phase.generator_cpu_share() > report::GENERATOR_CPU_SHARE_MAX { ", generator busy" } else { "" };
-        match failure {
-            None => eprintln!("==> {:.0}/s: sustained{busy}", phase.rate),
-            Some(reason) => eprintln!("==> {:.0}/s: not sustained ({reason}){busy}", phase.rate),
-        }
-    }
 }

@@ -1,5 +1,6 @@
 //! The `connect-storm` workload: measures login throughput and latency when many users connect at once.
 
+use anyhow::{Context, Result};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -24,7 +25,7 @@ const LOGINS_IN_FLIGHT_MAX: usize = 256;
 /// # Errors
 /// Fails if the tokens cannot be set, polling fails, or the server has encryption disabled. A failed login is not an
 /// error: it is counted in the report.
-pub fn run(target: &Target, messages: &MessageFactory, count: usize, rate: Option<f64>) -> Result<Report, String> {
+pub fn run(target: &Target, messages: &MessageFactory, count: usize, rate: Option<f64>) -> Result<Report> {
     let uids: Vec<String> = (0..count).map(|i| format!("c{}u{i:06}", messages.run_id())).collect();
     let token = target.set_tokens(&uids)?;
     eprintln!("connecting {count} users");
@@ -79,12 +80,12 @@ pub fn run(target: &Target, messages: &MessageFactory, count: usize, rate: Optio
 }
 
 /// Pings all connections and returns the number of PONGs. Stops after `expected` PONGs or 20 s.
-fn count_pongs(net: &mut ConnPool, expected: u64) -> Result<u64, String> {
+fn count_pongs(net: &mut ConnPool, expected: u64) -> Result<u64> {
     net.ping_all();
     let (mut pongs, mut events, deadline) = (0, Vec::new(), Instant::now() + Duration::from_secs(20));
     while pongs < expected && Instant::now() < deadline {
         net.flush();
-        net.poll(Duration::from_millis(200), &mut events).map_err(|e| format!("epoll: {e}"))?;
+        net.poll(Duration::from_millis(200), &mut events).context("epoll")?;
         pongs += events.drain(..).filter(|h| matches!(h.kind, NetEventKind::Event(Event::Pong))).count() as u64;
     }
     Ok(pongs)

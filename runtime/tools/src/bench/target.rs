@@ -1,6 +1,7 @@
 //! The server under test: its addresses and login settings, and the HTTP API calls that prepare a run.
 
 use super::webhook::WebhookReceiver;
+use anyhow::{Context, Result, anyhow};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 
 use serde_json::{Value, json};
@@ -51,17 +52,18 @@ impl Target {
     ///
     /// # Errors
     /// Fails if `text` is malformed or does not resolve.
-    pub fn resolve(text: &str) -> Result<SocketAddr, String> {
-        let mut addrs = text.to_socket_addrs().map_err(|e| format!("--addr {text}: {e} (expected host:port)"))?;
-        addrs.next().ok_or_else(|| format!("--addr {text} resolves to no address"))
+    pub fn resolve(text: &str) -> Result<SocketAddr> {
+        let mut addrs = text.to_socket_addrs().map_err(|e| anyhow!("--addr {text}: {e} (expected host:port)"))?;
+        addrs.next().with_context(|| format!("--addr {text} resolves to no address"))
     }
 
     /// Returns an HTTP API client. `purpose` names the feature that needs the API, and is used in the error message.
     ///
     /// # Errors
     /// Fails if the API address was not given.
-    pub fn api(&self, purpose: &str) -> Result<Api, String> {
-        let addr = self.http.as_deref().ok_or_else(|| format!("{purpose} needs the HTTP API: add --http host:port"))?;
+    pub fn api(&self, purpose: &str) -> Result<Api> {
+        let addr =
+            self.http.as_deref().with_context(|| format!("{purpose} needs the HTTP API: add --http host:port"))?;
         Ok(Api::new(addr).with_manager_token(&self.http_token))
     }
 
@@ -89,7 +91,7 @@ impl Target {
     ///
     /// # Errors
     /// Fails if the API address is unknown or a request fails.
-    pub fn set_tokens(&self, uids: &[String]) -> Result<String, String> {
+    pub fn set_tokens(&self, uids: &[String]) -> Result<String> {
         if !self.token_auth {
             return Ok(String::new());
         }
@@ -103,7 +105,7 @@ impl Target {
     ///
     /// # Errors
     /// Fails if the API address is unknown or a request fails.
-    pub fn create_groups(&self, groups: &[(String, u8, Vec<&str>)]) -> Result<(), String> {
+    pub fn create_groups(&self, groups: &[(String, u8, Vec<&str>)]) -> Result<()> {
         let purpose = "a workload with groups";
         self.post_all(purpose, "/channel", groups, |(id, kind, members)| {
             let first = &members[..members.len().min(MEMBERS_PER_CALL)];
@@ -124,23 +126,20 @@ impl Target {
         path: &str,
         items: &[T],
         body: impl Fn(&T) -> Value + Sync,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
+        let http = self.http.as_deref().unwrap_or("?");
         let post = |chunk: &[T]| {
             let api = self.api(purpose)?;
             for item in chunk {
-                api.post(path, &body(item)).map_err(|e| format!("POST {path} at {}: {e}", self.http_addr_label()))?;
+                api.post(path, &body(item)).with_context(|| format!("POST {path} at {http}"))?;
             }
-            Ok::<(), String>(())
+            anyhow::Ok(())
         };
         let chunk_size = items.len().div_ceil(API_THREADS).max(1);
         std::thread::scope(|scope| {
             let threads: Vec<_> = items.chunks(chunk_size).map(|chunk| scope.spawn(move || post(chunk))).collect();
-            threads.into_iter().try_for_each(|thread| thread.join().map_err(|_| "an API request thread panicked")?)
+            threads.into_iter().try_for_each(|thread| thread.join().ok().context("an API request thread panicked")?)
         })
-    }
-
-    fn http_addr_label(&self) -> &str {
-        self.http.as_deref().unwrap_or("?")
     }
 
     /// Asks the HTTP API at `http` for the address that clients connect to (`GET /route`). Returns the WebSocket
@@ -148,15 +147,15 @@ impl Target {
     ///
     /// # Errors
     /// Fails if the request fails or the response has no usable address.
-    pub fn route(http: &str, http_token: &str, ws: bool) -> Result<SocketAddr, String> {
+    pub fn route(http: &str, http_token: &str, ws: bool) -> Result<SocketAddr> {
         let response = Api::new(http)
             .with_manager_token(http_token)
             .get("/route")
-            .map_err(|e| format!("GET /route at {http}: {e}"))?;
+            .with_context(|| format!("GET /route at {http}"))?;
         let name = if ws { "ws_addr" } else { "tcp_addr" };
         let json: Value = serde_json::from_str(&response).unwrap_or_default();
         let addr = json[name].as_str().filter(|addr| !addr.is_empty());
-        let addr = addr.ok_or_else(|| format!("GET /route at {http} returned no {name}: add --addr host:port"))?;
+        let addr = addr.with_context(|| format!("GET /route at {http} returned no {name}: add --addr host:port"))?;
         Target::resolve(addr.rsplit_once("//").map_or(addr, |(_, addr)| addr))
     }
 
@@ -176,7 +175,7 @@ impl Target {
     ///
     /// # Errors
     /// Fails if a token cannot be set or a login fails.
-    pub fn log_in_all(&self, uids: &[String]) -> Result<ConnPool, String> {
+    pub fn log_in_all(&self, uids: &[String]) -> Result<ConnPool> {
         let token = self.set_tokens(uids)?;
         self.log_in(self.logins(uids, &token))
     }

@@ -101,7 +101,9 @@ fn refusal_is_reported_but_is_not_violation() {
 #[test]
 fn login_errors_suggest_fix() {
     let messages = MessageFactory::new(random());
-    let start = |target: &Target| ChannelLoad::start(target, messages.clone(), plan::pairs("x", 1), 10).err().unwrap();
+    let start = |target: &Target| {
+        ChannelLoad::start(target, messages.clone(), plan::pairs("x", 1), 10).err().unwrap().to_string()
+    };
     let refused_error = start(&target(Fault::RejectsLogins));
     assert!(refused_error.contains("--token-auth"), "{refused_error}");
     let unused_addr = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();

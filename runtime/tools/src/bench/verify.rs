@@ -5,6 +5,7 @@
 //! The `client_msg_no` of each message encodes two numbers: the index of the channel, and the message number. The load
 //! generator numbers the messages of each channel from 0, in the order in which it sends them.
 
+use anyhow::{Context, Result, anyhow};
 use serde_json::{Value, json};
 use wukong_client::blocking::Api;
 use wukong_proto::Text;
@@ -96,7 +97,7 @@ pub fn verify(
     messages: &MessageFactory,
     expected: &[ExpectedChannel],
     violations: &mut Violations,
-) -> Result<u64, String> {
+) -> Result<u64> {
     let api = target.api("reading the channels back")?;
     let (mut total, first_seq) = (0, target.skipped_seqs() + 1);
     for expected in expected {
@@ -126,7 +127,7 @@ pub fn verify_last_messages(
     messages: &MessageFactory,
     expected: &[ExpectedChannel],
     violations: &mut Violations,
-) -> Result<(), String> {
+) -> Result<()> {
     let api = target.api("reading the channels back")?;
     for expected in expected {
         let (rows, _) = read_page(&api, expected, expected.accepted.max(1), 2)?;
@@ -143,16 +144,16 @@ pub fn verify_last_messages(
 }
 
 /// Reads up to `limit` messages, starting at seq `from`. Also returns whether more messages follow.
-fn read_page(api: &Api, expected: &ExpectedChannel, from: u64, limit: u64) -> Result<(Vec<Value>, bool), String> {
+fn read_page(api: &Api, expected: &ExpectedChannel, from: u64, limit: u64) -> Result<(Vec<Value>, bool)> {
     let body = json!({
         "login_uid": expected.reader.as_str(), "channel_id": expected.channel.as_str(),
         "channel_type": expected.channel_type, "start_message_seq": from, "limit": limit, "pull_mode": 1,
     });
-    let mut page = api.post("/channel/messagesync", &body).map_err(|e| format!("POST /channel/messagesync: {e}"))?;
+    let mut page = api.post("/channel/messagesync", &body).context("POST /channel/messagesync")?;
     let more = page["more"] == 1;
     match page["messages"].take() {
         Value::Array(rows) => Ok((rows, more)),
-        _ => Err(format!("POST /channel/messagesync returned no `messages` array: {page}")),
+        _ => Err(anyhow!("POST /channel/messagesync returned no `messages` array: {page}")),
     }
 }
 

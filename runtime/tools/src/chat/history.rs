@@ -70,8 +70,7 @@ pub fn sanitize(text: &str) -> String {
 /// Formats a Unix time in seconds as `HH:MM:SS` in UTC.
 #[must_use]
 pub fn format_time(at: i64) -> String {
-    let second = at.rem_euclid(86_400);
-    format!("{:02}:{:02}:{:02}", second / 3600, second / 60 % 60, second % 60)
+    jiff::Timestamp::from_second(at).unwrap_or_default().strftime("%T").to_string()
 }
 
 #[cfg(test)]

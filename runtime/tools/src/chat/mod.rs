@@ -78,7 +78,7 @@ pub struct Args {
 pub fn run(args: &Args) -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return fail(2, &error.to_string()),
+        Err(error) => return fail(2, &error.into()),
     };
     runtime.block_on(async {
         let mut session = match ChatSession::connect(args, io::stdout()).await {
@@ -95,8 +95,8 @@ pub fn run(args: &Args) -> ExitCode {
     })
 }
 
-fn fail(code: u8, reason: &str) -> ExitCode {
-    eprintln!("chat: {reason}");
+fn fail(code: u8, reason: &anyhow::Error) -> ExitCode {
+    eprintln!("chat: {reason:#}");
     ExitCode::from(code)
 }
 

@@ -3,6 +3,7 @@
 //!
 //! A sent message is unconfirmed until the server responds with a SENDACK (the confirmation).
 
+use anyhow::{Result, anyhow, bail};
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::time::Duration;
@@ -60,13 +61,14 @@ impl<'a, W: Write> ChatSession<'a, W> {
     ///
     /// # Errors
     /// Fails if the server is unreachable or rejects the login. The message says what to do.
-    pub async fn connect(args: &'a Args, out: W) -> Result<ChatSession<'a, W>, String> {
+    pub async fn connect(args: &'a Args, out: W) -> Result<ChatSession<'a, W>> {
         let login = Login {
             token: args.token.clone(),
             device_id: format!("chat-{:016x}", u64::from_be_bytes(random())),
             ..Login::new(&args.uid)
         };
-        let (client, inbox) = Client::connect(&args.addr, login).await.map_err(|e| connect_error_message(args, &e))?;
+        let (client, inbox) =
+            Client::connect(&args.addr, login).await.map_err(|e| anyhow!(connect_error_message(args, &e)))?;
         let mut session = ChatSession {
             args,
             channel: if args.group { Channel::group(&args.to) } else { Channel::person(&args.to) },
@@ -127,16 +129,16 @@ impl<'a, W: Write> ChatSession<'a, W> {
     ///
     /// # Errors
     /// Fails if a message was rejected, if messages remain unconfirmed, or if the server ends the session.
-    pub async fn run(&mut self, input: &mut UnboundedReceiver<InputLine>, linger: Duration) -> Result<(), String> {
+    pub async fn run(&mut self, input: &mut UnboundedReceiver<InputLine>, linger: Duration) -> Result<()> {
         let mut input_ended_at: Option<Instant> = None;
         loop {
             let timeout = if self.pending.is_empty() { linger } else { CONFIRM_TIMEOUT };
             let deadline = input_ended_at.map(|since| since + timeout);
             if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
                 return match self.failed_count {
-                    _ if !self.pending.is_empty() => Err(self.unconfirmed_error()),
+                    _ if !self.pending.is_empty() => Err(anyhow!(self.unconfirmed_error())),
                     0 => Ok(()),
-                    count => Err(format!("failed to send {}", pluralize(count, "message"))),
+                    count => Err(anyhow!("failed to send {}", pluralize(count, "message"))),
                 };
             }
             tokio::select! {
@@ -187,7 +189,7 @@ impl<'a, W: Write> ChatSession<'a, W> {
         }
     }
 
-    async fn on_notification(&mut self, notification: Option<Notification>) -> Result<(), String> {
+    async fn on_notification(&mut self, notification: Option<Notification>) -> Result<()> {
         match notification {
             Some(Notification::Message(message)) => self.on_message(&message),
             Some(Notification::Streamed(stream)) => {
@@ -209,10 +211,10 @@ impl<'a, W: Write> ChatSession<'a, W> {
             }
             Some(Notification::Missed) => self.catch_up().await,
             Some(Notification::Ended(EndReason::Refused(error))) => {
-                return Err(connect_error_message(self.args, &error));
+                bail!(connect_error_message(self.args, &error));
             }
-            Some(Notification::Ended(ended)) => return Err(ended.to_string()),
-            None => return Err(EndReason::Stopped.to_string()),
+            Some(Notification::Ended(ended)) => bail!(ended),
+            None => bail!(EndReason::Stopped),
         }
         Ok(())
     }

@@ -93,10 +93,10 @@ async fn unconfirmed_messages_are_resent_after_reconnect() {
 async fn connect_errors_suggest_fix() {
     let unused_addr = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let alice_args = args(&unused_addr.to_string(), "alice", "bob");
-    let error = ChatSession::connect(&alice_args, Screen::default()).await.err().unwrap();
+    let error = ChatSession::connect(&alice_args, Screen::default()).await.err().unwrap().to_string();
     assert!(error.contains("wukongim run"), "{error}");
     let addr = fake::start(Fault::RejectsLogins).to_string();
     let alice_args = args(&addr, "alice", "bob");
-    let error = ChatSession::connect(&alice_args, Screen::default()).await.err().unwrap();
+    let error = ChatSession::connect(&alice_args, Screen::default()).await.err().unwrap().to_string();
     assert!(error.contains("/user/token") && error.contains("--token"), "{error}");
 }

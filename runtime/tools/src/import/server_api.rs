@@ -10,22 +10,18 @@ use wukong_client::ApiError;
 use wukong_client::blocking::Api;
 
 /// An import error. The variant determines whether the import can continue.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The import cannot continue.
+    #[error("{0}")]
     Fatal(String),
     /// A healthy server kept rejecting a request until the retry timeout. The import skips this user or channel, and
     /// stops if that happens too many times in a row.
+    #[error("{0}")]
     Refused(String),
     /// This user or channel cannot be imported, but the import can continue with others.
+    #[error("{0}")]
     Unimportable(String),
-}
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Self::Fatal(message) | Self::Refused(message) | Self::Unimportable(message)) = self;
-        f.write_str(message)
-    }
 }
 
 pub type Result<T> = std::result::Result<T, Error>;

@@ -10,7 +10,6 @@
 //!   same-origin. However, `Host` contains the attacker's domain.
 
 use super::{Host, Origin, Origins};
-use std::fmt;
 
 /// Maximum number of characters of an untrusted header that an error message repeats.
 const ECHO_CHARS_MAX: usize = 100;
@@ -43,14 +42,26 @@ pub struct CrossOriginPolicy {
 }
 
 /// The reason why a request was rejected. The `Display` text says which flag to set.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CrossOriginError {
     /// The request addresses the server by an invalid name, or by a public DNS name that is not allowed. Holds the
     /// name.
+    #[error(
+        "host name {0:?} is not allowed without a manager token, to prevent DNS rebinding: connect by IP address, add \
+         the name to --allowed-hosts, or set --manager-token"
+    )]
     Host(String),
     /// The request comes from a web page whose origin is not allowed. Holds the origin.
+    #[error(
+        "origin {0} is not allowed without a manager token: if you trust it, set --allowed-origins {0}, or set \
+         --manager-token"
+    )]
     Origin(String),
     /// The request comes from a web page whose origin is missing, `null` or invalid.
+    #[error(
+        "cross-site requests without a valid Origin header are not allowed without a manager token: set \
+         --manager-token, or send an Origin that is listed in --allowed-origins"
+    )]
     OpaqueOrigin,
 }
 
@@ -88,27 +99,6 @@ impl CrossOriginPolicy {
 
 fn truncate_for_error(text: &str) -> String {
     text.chars().take(ECHO_CHARS_MAX).collect()
-}
-
-impl fmt::Display for CrossOriginError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Host(name) => write!(
-                f,
-                "host name {name:?} is not allowed without a manager token, to prevent DNS rebinding: connect by IP \
-                 address, add the name to --allowed-hosts, or set --manager-token"
-            ),
-            Self::Origin(origin) => write!(
-                f,
-                "origin {origin} is not allowed without a manager token: if you trust it, set --allowed-origins \
-                 {origin}, or set --manager-token"
-            ),
-            Self::OpaqueOrigin => f.write_str(
-                "cross-site requests without a valid Origin header are not allowed without a manager token: set \
-                 --manager-token, or send an Origin that is listed in --allowed-origins",
-            ),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Parsing and classification of host names and IP addresses, as they appear in URLs and in the `Host` and `Origin`
 //! headers.
 
+use super::InvalidRule;
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 use std::str::FromStr;
@@ -92,10 +93,10 @@ fn parse_port(text: &str) -> Option<Option<u16>> {
 }
 
 impl FromStr for Host {
-    type Err = String;
+    type Err = InvalidRule;
 
     /// Parses a host name or IP address from the configuration. A port is accepted and ignored.
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidRule> {
         let text = text.trim();
         let hint = match text {
             _ if text.contains("://") => "leave out the scheme and the path",
@@ -104,7 +105,7 @@ impl FromStr for Host {
         };
         Self::from_address(text)
             .filter(|_| !text.contains("://") && !text.contains(['/', '?', '#']))
-            .ok_or_else(|| format!("\"{text}\" is not a valid host name; {hint}"))
+            .ok_or_else(|| InvalidRule { text: text.to_owned(), kind: "host name", hint })
     }
 }
 
@@ -215,8 +216,8 @@ mod tests {
     #[test]
     fn configured_hosts_are_validated() {
         assert_eq!("IM.example.com:5001".parse(), Ok(host("im.example.com")));
-        assert!("https://im.example.com".parse::<Host>().unwrap_err().contains("leave out the scheme"));
-        assert!("*.example.com".parse::<Host>().unwrap_err().contains("manager token"));
+        assert!("https://im.example.com".parse::<Host>().unwrap_err().to_string().contains("leave out the scheme"));
+        assert!("*.example.com".parse::<Host>().unwrap_err().to_string().contains("manager token"));
         for invalid in ["", " ", "im.example.com/api", "a b"] {
             assert!(invalid.parse::<Host>().is_err(), "{invalid}");
         }

@@ -17,6 +17,15 @@ pub use proxies::{Subnet, TrustedProxies};
 pub const PROXY_HEADERS: [&str; 6] =
     ["forwarded", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip", "via"];
 
+/// A configured subnet, origin or host name cannot be parsed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("\"{text}\" is not a valid {kind}; {hint}")]
+pub struct InvalidRule {
+    text: String,
+    kind: &'static str,
+    hint: &'static str,
+}
+
 /// The access rules from the server configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessConfig {

@@ -2,6 +2,7 @@
 //! sent in the `Origin` header.
 
 use super::Host;
+use super::InvalidRule;
 use std::fmt;
 use std::str::FromStr;
 
@@ -44,11 +45,11 @@ impl Origin {
 }
 
 impl FromStr for Origin {
-    type Err = String;
+    type Err = InvalidRule;
 
     /// Parses an origin from the configuration. A trailing slash is accepted, because URLs copied from a browser have
     /// one.
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidRule> {
         let text = text.trim();
         let hint = match text {
             _ if text.contains('*') => "list each origin, or set --manager-token to protect the API from all pages",
@@ -56,8 +57,11 @@ impl FromStr for Origin {
             _ if !text.contains("://") => "the scheme is missing; expected an origin such as https://chat.example.com",
             _ => "expected only a scheme, host and port, such as https://chat.example.com",
         };
-        Self::parse(text.strip_suffix('/').unwrap_or(text))
-            .ok_or_else(|| format!("\"{text}\" is not a valid origin; {hint}"))
+        Self::parse(text.strip_suffix('/').unwrap_or(text)).ok_or_else(|| InvalidRule {
+            text: text.to_owned(),
+            kind: "origin",
+            hint,
+        })
     }
 }
 
@@ -144,7 +148,7 @@ mod tests {
             ("https://chat.example.com/app", "only a scheme, host and port"),
             ("", "scheme is missing"),
         ] {
-            let error = invalid.parse::<Origin>().unwrap_err();
+            let error = invalid.parse::<Origin>().unwrap_err().to_string();
             assert!(error.contains(hint), "{error}");
         }
     }

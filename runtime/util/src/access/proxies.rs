@@ -1,47 +1,26 @@
 //! The proxies that are trusted to report a client's IP address. They are configured as a list of subnets.
 
-use std::fmt;
+use super::InvalidRule;
+use ipnet::IpNet;
 use std::net::IpAddr;
 use std::str::FromStr;
 
 /// An IP subnet in CIDR notation, such as `10.0.0.0/8`. An address without a prefix length is a subnet of only that
 /// address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Subnet {
-    base: IpAddr,
-    prefix_len: u8,
-}
-
-impl Subnet {
-    /// Returns `true` if `ip` is in the subnet. An IPv4-mapped IPv6 address is treated as IPv4.
-    #[must_use]
-    pub fn contains(self, ip: IpAddr) -> bool {
-        let same_prefix =
-            |a: u128, b: u128, width: u32| (a ^ b).checked_shr(width - u32::from(self.prefix_len)).unwrap_or(0) == 0;
-        match (self.base, ip.to_canonical()) {
-            (IpAddr::V4(a), IpAddr::V4(b)) => same_prefix(a.to_bits().into(), b.to_bits().into(), 32),
-            (IpAddr::V6(a), IpAddr::V6(b)) => same_prefix(a.to_bits(), b.to_bits(), 128),
-            _ => false,
-        }
-    }
-}
+pub struct Subnet(IpNet);
 
 impl FromStr for Subnet {
-    type Err = String;
+    type Err = InvalidRule;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let error = || format!("\"{text}\" is not a valid IP address or subnet, such as 10.0.0.7 or 10.0.0.0/8");
-        let (address, bits) = text.split_once('/').map_or((text, None), |(address, bits)| (address, Some(bits)));
-        let base = address.trim().parse::<IpAddr>().map_err(|_| error())?.to_canonical();
-        let width = if base.is_ipv4() { 32 } else { 128 };
-        let prefix_len = bits.map_or(Ok(width), |prefix_len| prefix_len.trim().parse().map_err(|_| error()))?;
-        if prefix_len > width { Err(error()) } else { Ok(Self { base, prefix_len }) }
-    }
-}
-
-impl fmt::Display for Subnet {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.base, self.prefix_len)
+    fn from_str(text: &str) -> Result<Self, InvalidRule> {
+        let text = text.trim();
+        let subnet = match text.parse::<IpAddr>() {
+            Ok(ip) => Some(ip.to_canonical().into()),
+            Err(_) => text.parse().ok().and_then(|n: IpNet| IpNet::new(n.addr().to_canonical(), n.prefix_len()).ok()),
+        };
+        let hint = "expected a value such as 10.0.0.7 or 10.0.0.0/8";
+        subnet.map(Self).ok_or_else(|| InvalidRule { text: text.to_owned(), kind: "IP address or subnet", hint })
     }
 }
 
@@ -53,11 +32,12 @@ impl fmt::Display for Subnet {
 pub struct TrustedProxies(pub Option<Vec<Subnet>>);
 
 impl TrustedProxies {
-    /// Returns `true` if a proxy at `ip` is trusted to report the client's address.
+    /// Returns `true` if a proxy at `ip` is trusted to report the client's address. An IPv4-mapped IPv6 address is
+    /// treated as IPv4.
     #[must_use]
     pub fn trusts(&self, ip: IpAddr) -> bool {
         match &self.0 {
-            Some(listed) => listed.iter().any(|subnet| subnet.contains(ip)),
+            Some(listed) => listed.iter().any(|subnet| subnet.0.contains(&ip.to_canonical())),
             None => match ip.to_canonical() {
                 IpAddr::V4(ip) => ip.is_loopback() || ip.is_private() || ip.is_link_local(),
                 IpAddr::V6(ip) => ip.is_loopback() || ip.is_unique_local() || ip.is_unicast_link_local(),
@@ -76,7 +56,8 @@ mod tests {
 
     #[test]
     fn subnet_contains_addresses_with_same_prefix() {
-        let contains = |subnet: &str, address: &str| subnet.parse::<Subnet>().unwrap().contains(ip(address));
+        let contains =
+            |subnet: &str, address: &str| TrustedProxies(Some(vec![subnet.parse().unwrap()])).trusts(ip(address));
         assert!(contains("10.0.0.0/8", "10.255.1.2") && !contains("10.0.0.0/8", "11.0.0.0"));
         assert!(contains("10.0.0.7", "::ffff:10.0.0.7") && !contains("10.0.0.7", "10.0.0.6"));
         assert!(contains("0.0.0.0/0", "8.8.8.8") && !contains("0.0.0.0/0", "2001:db8::1"));

@@ -90,7 +90,7 @@ pub struct ForwardedSend {
     pub to: usize,
 }
 
-/// The cluster-specific records of a run. Empty for a standalone node.
+/// The cluster-specific records of a run. A standalone node has only `forwards` and `not_accepted`.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterHistory {
     /// Intervals in which two running nodes had no link, or in which the cluster or a slot had no running majority.
@@ -102,7 +102,7 @@ pub struct ClusterHistory {
     pub minority: Vec<Intervals>,
     /// Faults that paused or isolated exactly one node, as `(index in History::faults, node)`.
     pub stalled_nodes: Vec<(usize, u8)>,
-    /// All SENDs forwarded between nodes, in time order.
+    /// All SENDs forwarded between nodes, or between the shards of a standalone node, in time order.
     pub forwards: Vec<ForwardedSend>,
     /// The outcomes of forwarded SENDs that the channel authority (the shard that assigns the channel's seqs) did not
     /// accept, by attempt and position.

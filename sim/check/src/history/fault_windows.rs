@@ -90,6 +90,14 @@ impl FaultWindows {
         self.outages.is_some() && self.all.overlaps(from, to)
     }
 
+    /// Returns whether a fault window may have caused the retry of a SEND that was in flight in `from..=to`.
+    ///
+    /// A standalone node retries a SEND if its channel has stopped after a disk error. Its windows do not include
+    /// [`RECOVERY_MARGIN`], so the margin is added here.
+    pub fn may_cause_retry(&self, from: u64, to: u64) -> bool {
+        self.all.overlaps(if self.outages.is_some() { from } else { from.saturating_sub(RECOVERY_MARGIN) }, to)
+    }
+
     /// Returns whether a cluster had an outage in `from..=to`. A plain failover is not an outage. Always `false` for a
     /// standalone node.
     ///

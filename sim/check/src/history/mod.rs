@@ -7,7 +7,7 @@
 //! - the results of comparing each outgoing frame or response with the simulated disks at the moment it was sent.
 //!
 //! A *command* is a message with the `sync_once` flag. The commands of a channel are stored in a separate *command
-//! channel*. Deleting a channel ends its current *generation*, and a recreated channel starts a new one. A *load* is a
+//! channel*. A *load* is a
 //! storage read that a shard starts.
 //!
 //! Unless stated otherwise, times are nanoseconds since the start of the run.
@@ -232,15 +232,8 @@ pub struct History {
     pub channels: Vec<Channel>,
     /// The person and agent channels of each user. The key `None` holds all channels of other types.
     pub channels_by_party: BTreeMap<Option<UserIx>, Vec<ChannelIx>>,
-    /// Index of `channels` by stored channel ID. Ended generations are not included.
+    /// Index of `channels` by stored channel ID.
     pub channel_by_id: BTreeMap<Text, ChannelIx>,
-    /// Maps the ID of each message that was committed in an ended generation to that generation's index in `channels`
-    /// (see [`crate::generations`]).
-    pub generation_by_message: BTreeMap<i64, ChannelIx>,
-    /// Per ended generation, the earliest time at which it may have been deleted.
-    pub generation_ends: BTreeMap<ChannelIx, u64>,
-    /// The channels that have at least one ended generation.
-    pub deleted: std::collections::BTreeSet<ChannelIx>,
     /// All client connections, indexed by [`ConnIx`].
     pub conns: Vec<ConnInfo>,
     /// All messages that clients and backends intended to send, indexed by [`IntentIx`].
@@ -276,8 +269,6 @@ pub struct History {
     pub rate_limits: UserLimits,
     /// Whether the run has no faults and no shard with a delayed start. Faults of hook receivers do not count.
     pub fault_free: bool,
-    /// Whether the scenario deletes channels.
-    pub has_deletes: bool,
     /// Number of messages rejected because a queue was full or the disk was too slow.
     pub overload_refusals: u64,
     /// Sorted, disjoint intervals of CPU overload. In these intervals, a shard was so busy that its inputs waited for
@@ -468,27 +459,13 @@ impl History {
         if first.batch == 0 {
             return Some(tag);
         }
-        (tag..tag + first.batch).find(|i| {
-            channel.is_none() || self.intents[*i as usize].channel == channel.map(|c| self.channel_of_generation(c))
-        })
+        (tag..tag + first.batch).find(|i| channel.is_none() || self.intents[*i as usize].channel == channel)
     }
 
     /// Returns the index of the user `uid`, or `None` if the user is unknown.
     #[must_use]
     pub fn user_ix(&self, uid: &str) -> Option<UserIx> {
         self.user_by_uid.get(uid.as_bytes()).copied()
-    }
-
-    /// Returns the ended generation that contains message `id`, or `channel` if no ended generation does.
-    #[must_use]
-    pub fn generation(&self, channel: ChannelIx, id: i64) -> ChannelIx {
-        self.generation_by_message.get(&id).copied().unwrap_or(channel)
-    }
-
-    /// Returns the channel that `generation` belongs to.
-    #[must_use]
-    pub fn channel_of_generation(&self, generation: ChannelIx) -> ChannelIx {
-        self.channel_by_id.get(&self.channels[generation as usize].key.id).copied().unwrap_or(generation)
     }
 
     /// Returns whether the output buffer of `conn` ever exceeded the size at which a connection may be marked as

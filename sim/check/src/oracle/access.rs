@@ -8,7 +8,7 @@ use super::audience::is_visible_to;
 use super::{Logs, violation};
 use crate::history::model::Maybe;
 use crate::history::{Call, History, Violation};
-use wukong_api::api::{ApiRequest, ApiResponse};
+use wukong_api::api::{ApiRequest, ApiResponse, FindMessages, LastMessage, MoveCursor, SyncByChannels};
 use wukong_api::ids::channel_type;
 use wukong_api::store::Record;
 use wukong_proto::Text;
@@ -47,8 +47,12 @@ pub(super) fn possible_viewers<'a>(h: &History, call: &Call, uid: &'a Text) -> V
 fn user_of(request: &ApiRequest) -> Option<&Text> {
     match request {
         ApiRequest::MessageSync(query) => Some(&query.login_uid),
-        ApiRequest::FindMessages { locator, .. } | ApiRequest::LastMessage { locator } => Some(&locator.login_uid),
-        ApiRequest::SyncByChannels { uid, .. } | ApiRequest::MoveCursor { uid, .. } => Some(uid),
+        ApiRequest::FindMessages(FindMessages { locator, .. }) | ApiRequest::LastMessage(LastMessage { locator }) => {
+            Some(&locator.login_uid)
+        }
+        ApiRequest::SyncByChannels(SyncByChannels { uid, .. }) | ApiRequest::MoveCursor(MoveCursor { uid, .. }) => {
+            Some(uid)
+        }
         _ => None,
     }
 }

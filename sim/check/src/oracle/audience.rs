@@ -9,7 +9,7 @@ use super::{Logs, violation};
 use crate::history::payloads::tag;
 use crate::history::{History, Violation};
 use std::collections::BTreeSet;
-use wukong_api::api::{ApiRequest, ApiResponse};
+use wukong_api::api::{ApiRequest, ApiResponse, FindMessages, LastMessage};
 use wukong_api::ids::channel::SYSTEM_UID;
 use wukong_api::store::Record;
 use wukong_proto::Text;
@@ -35,7 +35,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     for call in &h.calls {
         let uid = match &call.request {
             ApiRequest::MessageSync(q) => &q.login_uid,
-            ApiRequest::FindMessages { locator, .. } | ApiRequest::LastMessage { locator } => &locator.login_uid,
+            ApiRequest::FindMessages(FindMessages { locator, .. })
+            | ApiRequest::LastMessage(LastMessage { locator }) => &locator.login_uid,
             ApiRequest::ConversationSync(q) => &q.uid,
             _ => continue,
         };

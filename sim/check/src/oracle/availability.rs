@@ -10,7 +10,7 @@ use super::{Logs, observed_sends, violation};
 use crate::history::fault_windows::FaultWindows;
 use crate::history::{Call, Event, History, Violation};
 use crate::scenario::fault::FaultKind;
-use wukong_api::api::{ApiRequest, ApiResponse};
+use wukong_api::api::{ApiRequest, ApiResponse, CommandAck, CommandSync};
 use wukong_api::error::{CloseReason, Refusal};
 use wukong_proto::ReasonCode;
 
@@ -38,8 +38,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         .iter()
         .filter(|c| h.overload_refusals == 0 && matches!(c.response, Some(ApiResponse::Refused(Refusal::Busy))))
     {
-        // For these requests, `Busy` can also mean a conflict with a concurrent request, even on a standalone node.
-        let may_race = matches!(call.request, ApiRequest::ChangeList { .. } | ApiRequest::AppendEvent(_));
+        // For these requests, `Busy` can also mean a conflict with a concurrent request.
+        let may_race = matches!(call.request, ApiRequest::ChangeList(_) | ApiRequest::AppendEvent(_));
         let at = call.ended.unwrap_or(call.started);
         if !may_race && !overlaps_command_sync(h, call) && !fault_windows.is_disrupted(call.started, at) {
             return violation(
@@ -63,11 +63,10 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
 /// Returns whether `ack` is a `CommandAck` call that overlaps a `CommandSync` call of the same user. The server may
 /// reject such an ack as busy (semantics 6.5.2).
 fn overlaps_command_sync(h: &History, ack: &Call) -> bool {
-    let ApiRequest::CommandAck { uid } = &ack.request else { return false };
-    let syncs = h
-        .calls
-        .iter()
-        .filter(|c| matches!(&c.request, ApiRequest::CommandSync { uid: sync_uid, .. } if sync_uid == uid));
+    let ApiRequest::CommandAck(CommandAck { uid }) = &ack.request else { return false };
+    let syncs = h.calls.iter().filter(
+        |c| matches!(&c.request, ApiRequest::CommandSync(CommandSync { uid: sync_uid, .. }) if sync_uid == uid),
+    );
     syncs.filter(|c| Some(c.started) <= ack.ended).any(|c| c.ended.is_none_or(|at| ack.started <= at))
 }
 
@@ -132,12 +131,18 @@ mod tests {
     fn command_ack_is_refused_only_during_concurrent_sync() {
         let passes = |uid: &str, started| {
             let mut h = History { nodes: 3, fault_free: true, ..history(&[]) };
-            add_call(&mut h, 3, 5, ApiRequest::CommandAck { uid: "b".into() }, ApiResponse::Refused(Refusal::Busy));
+            add_call(
+                &mut h,
+                3,
+                5,
+                ApiRequest::CommandAck(CommandAck { uid: "b".into() }),
+                ApiResponse::Refused(Refusal::Busy),
+            );
             add_call(
                 &mut h,
                 started,
                 started + 1,
-                ApiRequest::CommandSync { uid: uid.into(), limit: 1 },
+                ApiRequest::CommandSync(CommandSync { uid: uid.into(), limit: 1 }),
                 ApiResponse::Done,
             );
             check(&h, &[]).is_ok()

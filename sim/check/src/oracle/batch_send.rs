@@ -7,12 +7,11 @@ use super::{Logs, violation};
 use crate::history::payloads::tag;
 use crate::history::{History, Violation};
 use std::collections::BTreeMap;
-use wukong_api::api::{ApiRequest, ApiResponse};
+use wukong_api::api::{ApiRequest, ApiResponse, SendBatch};
 
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut stored: BTreeMap<u32, u32> = BTreeMap::new();
     for (channel, log) in logs.iter().enumerate() {
-        // Count per log, because a recreated channel does not deduplicate against its previous generation.
         let mut counts: BTreeMap<u32, u32> = BTreeMap::new();
         for i in log.iter().filter_map(|r| h.intent_of(tag(&r.payload)?, Some(channel as u32))) {
             *counts.entry(i).or_default() += 1;
@@ -23,7 +22,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     }
     let mut checked = 0;
     for call in &h.calls {
-        let (ApiRequest::SendBatch { subscribers, .. }, Some(ApiResponse::SentBatch(failed)), Some(first)) =
+        let (ApiRequest::SendBatch(SendBatch { subscribers, .. }), Some(ApiResponse::SentBatch(failed)), Some(first)) =
             (&call.request, &call.response, call.intent)
         else {
             continue;
@@ -62,12 +61,12 @@ mod tests {
         let history_with = |failed: Vec<_>| {
             let mut h = history(&[]);
             h.intents[0].batch = 1;
-            let request = ApiRequest::SendBatch {
+            let request = ApiRequest::SendBatch(SendBatch {
                 from_uid: "a".into(),
                 subscribers: vec!["b".into()],
                 flags: Flags::default(),
                 payload: Bytes::new(),
-            };
+            });
             add_call(&mut h, 1, 2, request, ApiResponse::SentBatch(failed));
             h.calls[0].intent = Some(0);
             h

@@ -92,13 +92,19 @@ mod tests {
     use super::super::synthetic::*;
     use super::*;
     use crate::scenario::fault::FaultKind;
+    use wukong_api::api::SystemUids;
     use wukong_api::page_sizes::PageSizes;
 
     fn history_with(ended: Option<u64>, events: &[(u64, Event)]) -> History {
         let mut h = history(events);
         let response = ended.map(|_| ApiResponse::Refused(Refusal::Busy));
         let (accepted_at, ended) = (Some(2 * SEC), ended.map(|at| at * SEC));
-        h.calls.push(Call { accepted: accepted_at, ended, response, ..Call::new(ApiRequest::SystemUids, SEC) });
+        h.calls.push(Call {
+            accepted: accepted_at,
+            ended,
+            response,
+            ..Call::new(ApiRequest::SystemUids(SystemUids), SEC)
+        });
         h
     }
 

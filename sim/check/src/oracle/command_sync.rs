@@ -13,7 +13,7 @@ use super::{Logs, kick, violation};
 use crate::history::model::Completion;
 use crate::history::{Call, ChannelIx, Event, History, Intent, UserIx, Violation};
 use std::collections::BTreeMap;
-use wukong_api::api::{ApiRequest, ApiResponse};
+use wukong_api::api::{ApiRequest, ApiResponse, CommandAck, CommandPage, CommandSync};
 use wukong_api::ids::{channel, channel_type as t};
 use wukong_proto::Text;
 
@@ -36,9 +36,9 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     calls.sort_by_key(|c| c.started);
     for call in calls {
         match (&call.request, &call.response) {
-            (ApiRequest::CommandSync { uid, limit }, response) => {
+            (ApiRequest::CommandSync(CommandSync { uid, limit }), response) => {
                 let Some(user) = h.user_ix(uid) else { continue };
-                if let Some(ApiResponse::Commands(list, _)) = response {
+                if let Some(ApiResponse::Commands(CommandPage { commands: list, .. })) = response {
                     checked += 1;
                     let returned = by_channel(h, list.iter().map(|(key, r)| (&key.id, r.seq)));
                     let at = call.ended.unwrap_or(call.started);
@@ -89,10 +89,10 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 *busy_until = (*busy_until).max(completion_time(h, call));
                 last_sync.insert(user, Some(call).filter(|_| is_exclusive && response.is_some()));
             }
-            (ApiRequest::CommandAck { uid }, Some(ApiResponse::Done)) => {
+            (ApiRequest::CommandAck(CommandAck { uid }), Some(ApiResponse::Done)) => {
                 let Some(user) = h.user_ix(uid) else { continue };
                 let Some(Some(sync)) = last_sync.insert(user, None) else { continue };
-                if let Some(ApiResponse::Commands(list, _)) = &sync.response
+                if let Some(ApiResponse::Commands(CommandPage { commands: list, .. })) = &sync.response
                     && sync.ended.is_some_and(|e| e < call.started)
                     && !may_be_overtaken(h, &syncs[user as usize], call)
                     && !was_state_reset(h, sync.started, call.ended.unwrap_or(u64::MAX))
@@ -104,7 +104,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     }
                 }
             }
-            (ApiRequest::CommandAck { uid }, _) => {
+            (ApiRequest::CommandAck(CommandAck { uid }), _) => {
                 if let Some(user) = h.user_ix(uid) {
                     last_sync.insert(user, None);
                 }
@@ -134,7 +134,7 @@ fn may_be_overtaken(h: &History, syncs: &[&Call], ack: &Call) -> bool {
 fn syncs_by_user(h: &History) -> Vec<Vec<&Call>> {
     let mut all = vec![Vec::new(); h.users.len()];
     for call in &h.calls {
-        if let ApiRequest::CommandSync { uid, .. } = &call.request
+        if let ApiRequest::CommandSync(CommandSync { uid, .. }) = &call.request
             && let Some(user) = h.user_ix(uid)
         {
             all[user as usize].push(call);
@@ -186,7 +186,7 @@ fn possibly_acked_seqs(h: &History, syncs: &[Vec<&Call>]) -> AckedSeqs {
         .filter(|c| !matches!(c.response, Some(ApiResponse::Refused(wukong_api::error::Refusal::Invalid(_)))));
     // By user and sync: the last seq of each channel in the response. Computed once, not for every ack.
     let last_seqs = |sync: &&Call| match &sync.response {
-        Some(ApiResponse::Commands(list, _)) => {
+        Some(ApiResponse::Commands(CommandPage { commands: list, .. })) => {
             let seqs = by_channel(h, list.iter().map(|(key, r)| (&key.id, r.seq)));
             Some(seqs.into_iter().map(|(channel, seqs)| (channel, seqs.last().copied().unwrap_or(0))).collect())
         }
@@ -195,7 +195,7 @@ fn possibly_acked_seqs(h: &History, syncs: &[Vec<&Call>]) -> AckedSeqs {
     let returned: Vec<Vec<Option<LastSeqs>>> =
         syncs.iter().map(|user_syncs| user_syncs.iter().map(last_seqs).collect()).collect();
     for ack in acks {
-        let ApiRequest::CommandAck { uid } = &ack.request else { continue };
+        let ApiRequest::CommandAck(CommandAck { uid }) = &ack.request else { continue };
         let Some(user) = h.user_ix(uid) else { continue };
         let until = completion_time(h, ack);
         let mut highest: BTreeMap<ChannelIx, u64> = BTreeMap::new();
@@ -290,12 +290,18 @@ mod tests {
                 &mut h,
                 at,
                 at + 1,
-                ApiRequest::CommandSync { uid: "b".into(), limit: 9 },
-                ApiResponse::Commands(list, Default::default()),
+                ApiRequest::CommandSync(CommandSync { uid: "b".into(), limit: 9 }),
+                ApiResponse::Commands(CommandPage { commands: list, events: Default::default() }),
             );
             h.calls.last_mut().unwrap().bounds = vec![(commands, 2, 2)];
             if acks.contains(&i) {
-                add_call(&mut h, at + 2, at + 3, ApiRequest::CommandAck { uid: "b".into() }, ApiResponse::Done);
+                add_call(
+                    &mut h,
+                    at + 2,
+                    at + 3,
+                    ApiRequest::CommandAck(CommandAck { uid: "b".into() }),
+                    ApiResponse::Done,
+                );
             }
         }
         h
@@ -314,7 +320,7 @@ mod tests {
         h.calls.insert(
             1,
             Call::completed(
-                ApiRequest::CommandAck { uid: "b".into() },
+                ApiRequest::CommandAck(CommandAck { uid: "b".into() }),
                 12_000_000_000,
                 13_000_000_000,
                 ApiResponse::Done,

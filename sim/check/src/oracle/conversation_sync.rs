@@ -59,13 +59,6 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// Returns the channel generation that the messages in `c` belong to, or `None` if the channel is unknown. A channel
-/// starts a new generation when it is deleted and created again.
-fn generation_of(h: &History, c: &Conversation) -> Option<ChannelIx> {
-    let channel = *h.channel_by_id.get(&c.stored_id)?;
-    Some(c.recents.first().map_or(channel, |r| h.generation(channel, r.message_id)))
-}
-
 /// Returns whether the limit on conversations per response can explain why `list` omits `channel`.
 ///
 /// This is the case if `list` is full and every listed conversation may have a newer message than `channel`.
@@ -78,10 +71,9 @@ pub(super) fn may_exceed_limit(
 ) -> bool {
     let log = |c: ChannelIx| logs.get(c as usize).map(Vec::as_slice).unwrap_or_default();
     let ApiRequest::ConversationSync(q) = &call.request else { return false };
-    // The server can select a conversation and then omit it, because its messages expired or were deleted before the
+    // The server can select a conversation and then omit it, because its messages expired before the
     // server read them. A response that hit the limit can therefore have fewer conversations than the limit.
-    let is_deleted = |c| h.generation_ends.get(&c).is_some_and(|end| call.ended >= Some(*end));
-    let expiring = call.bounds.iter().filter(|(c, ..)| is_deleted(*c) || log(*c).iter().any(|r| r.expire > 0)).count();
+    let expiring = call.bounds.iter().filter(|(c, ..)| log(*c).iter().any(|r| r.expire > 0)).count();
     if h.conversations_max.is_none_or(|limit| list.len() + expiring < limit) {
         return false;
     }
@@ -96,10 +88,10 @@ pub(super) fn may_exceed_limit(
     };
     let newest = order_keys(channel, u64::MAX).min();
     let is_older = |c: &Conversation| {
-        let generation = generation_of(h, c);
+        let listed = h.channel_by_id.get(&c.stored_id).copied();
         let shown_seq = c.recents.first().map_or(0, |r| r.seq);
-        generation.is_some_and(|generation| {
-            order_keys(generation, shown_seq).max().is_some_and(|id| newest.is_some_and(|newest| id < newest))
+        listed.is_some_and(|listed| {
+            order_keys(listed, shown_seq).max().is_some_and(|id| newest.is_some_and(|newest| id < newest))
         })
     };
     !list.iter().any(is_older)
@@ -189,7 +181,7 @@ fn check_conversation(
     q: &ConversationSync,
     c: &Conversation,
 ) -> Result<(), String> {
-    let channel = generation_of(h, c).ok_or("unknown channel")?;
+    let channel = h.channel_by_id.get(&c.stored_id).copied().ok_or("unknown channel")?;
     let user = h.user_ix(&q.uid).ok_or("unknown user")?;
     let ch = &h.channels[channel as usize];
     let is_pair = matches!(ch.key.kind, t::PERSON | t::AGENT);
@@ -302,6 +294,7 @@ mod tests {
     use super::super::synthetic::{add_call, add_group, assert_passes, assert_violates, history, log};
     use super::*;
     use wukong_api::api::CursorMove;
+    use wukong_api::api::MoveCursor;
     use wukong_proto::Text;
 
     fn history_with(rows: Vec<Conversation>) -> History {
@@ -366,7 +359,8 @@ mod tests {
         let cleared = |read_to, unread| {
             let mut h = history_with(vec![Conversation { read_to, unread, ..conversation(&id, 1..3) }]);
             let to = CursorMove::Clear;
-            let request = ApiRequest::MoveCursor { uid: "b".into(), channel_id: "a".into(), channel_type: 1, to };
+            let request =
+                ApiRequest::MoveCursor(MoveCursor { uid: "b".into(), channel_id: "a".into(), channel_type: 1, to });
             add_call(&mut h, 5, 6, request, ApiResponse::Done);
             h.calls[1].bounds = vec![(0, 2, 2)];
             h

@@ -6,27 +6,15 @@
 //! has acknowledged the channel's commands (`sync_once` messages).
 
 use super::{Logs, violation};
-use crate::history::{ChannelIx, Event, History, Violation};
+use crate::history::{Event, History, Violation};
 use std::collections::BTreeMap;
-use wukong_api::api::{ApiRequest, CursorMove};
+use wukong_api::api::{ApiRequest, CursorMove, MoveCursor};
 
-/// Returns the highest seq that `channel` had before any of its deletions up to time `at`, or 0 if there was no
-/// deletion. The history keeps each deleted log as a separate *generation*.
-///
-/// A read position may be this high even if the current log is shorter. Membership rows keep their cursors when the
-/// channel is deleted, and a call that moves a cursor may have read the last seq before the deletion.
-fn deleted_last_seq(h: &History, logs: &Logs, channel: ChannelIx, at: u64) -> u64 {
-    let deleted = h
-        .generation_ends
-        .iter()
-        .filter(|(generation, end)| h.channel_of_generation(**generation) == channel && **end <= at);
-    deleted.map(|(generation, _)| logs[*generation as usize].len() as u64).max().unwrap_or(0)
-}
-
-pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
+pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let mut marked_unread_at: BTreeMap<(u32, u32), u64> = BTreeMap::new();
     for call in &h.calls {
-        if let ApiRequest::MoveCursor { uid, to: CursorMove::Unread(_) | CursorMove::ReadTo(_), .. } = &call.request
+        if let ApiRequest::MoveCursor(MoveCursor { uid, to: CursorMove::Unread(_) | CursorMove::ReadTo(_), .. }) =
+            &call.request
             && let (Some(user), Some((channel, ..))) = (h.user_ix(uid), call.bounds.first())
         {
             marked_unread_at.entry((user, *channel)).or_insert(call.started);
@@ -45,7 +33,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
                 let regressed = new.join < old.join || new.deleted < old.deleted || (new.read < old.read && !excused);
                 let message = if regressed && !recreated {
                     format!("cursors decreased from {old:?} to {new:?}")
-                } else if new.read > last.max(deleted_last_seq(h, logs, channel, *at)) && new.read > old.read {
+                } else if new.read > last && new.read > old.read {
                     format!("read position {} is beyond the last seq {last}", new.read)
                 } else {
                     continue;
@@ -96,7 +84,8 @@ mod tests {
             "INV-33",
         );
         let mut h = history(&[(3, moved((true, 5), (true, 3)))]);
-        let request = |to| ApiRequest::MoveCursor { uid: "a".into(), channel_id: "b".into(), channel_type: 1, to };
+        let request =
+            |to| ApiRequest::MoveCursor(MoveCursor { uid: "a".into(), channel_id: "b".into(), channel_type: 1, to });
         add_call(&mut h, 1, 2, request(CursorMove::Clear), ApiResponse::Done);
         h.calls[0].bounds = vec![(0, 5, 5)];
         assert_violates(check, &h, &[], "INV-33");

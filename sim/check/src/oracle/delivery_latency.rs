@@ -65,10 +65,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut checked = 0;
     for (at, event) in &h.events {
         let Event::Stored { channel, seq, intent, id, .. } = *event else { continue };
-        let generation = h.generation(channel, id);
-        let generation_end = h.generation_ends.get(&generation).copied().unwrap_or(u64::MAX);
         let is_in_log =
-            logs.get(generation as usize).and_then(|log| log.get(seq as usize - 1)).is_some_and(|r| r.message_id == id);
+            logs.get(channel as usize).and_then(|log| log.get(seq as usize - 1)).is_some_and(|r| r.message_id == id);
         let deadline = fault_windows.deadline(*at, DELIVERY_TIMEOUT);
         // Skip the message if its log entry was truncated later, if its deadline is after the end of the run, or if it
         // may have expired before its delivery.
@@ -90,10 +88,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             checked += 1;
             let waited_until = written.get(&(*conn, intent)).map_or(ended_at, |first| ended_at.min(*first));
             let user = h.conns[*conn as usize].user;
-            let misses = |deadline| {
-                waited_until.min(generation_end) > deadline
-                    && is_recipient(h, intent, user, from, deadline).is_certain()
-            };
+            let misses =
+                |deadline| waited_until > deadline && is_recipient(h, intent, user, from, deadline).is_certain();
             if misses(deadline) && misses(*extended_deadline) {
                 let (name, to) = (h.show_channel(channel), h.show_conn(*conn));
                 let message =

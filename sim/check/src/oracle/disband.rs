@@ -31,6 +31,7 @@ mod tests {
     use super::super::synthetic::*;
     use super::*;
     use crate::history::{Event, ViolationFlags};
+    use wukong_api::api::Disband;
     use wukong_api::api::{ApiRequest, ApiResponse};
 
     #[test]
@@ -39,7 +40,7 @@ mod tests {
             let mut h = history(&[(5, send(0)), (6, response)]);
             let channel = add_group(&mut h);
             let key = h.channels[channel as usize].key.clone();
-            add_call(&mut h, 2, ended, ApiRequest::Disband { channel: key }, ApiResponse::Done);
+            add_call(&mut h, 2, ended, ApiRequest::Disband(Disband { channel: key }), ApiResponse::Done);
             if command {
                 h.intents[0].channel = Some(h.intern_command_channel(channel));
             }

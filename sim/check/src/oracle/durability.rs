@@ -43,7 +43,6 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut checked = 0;
     for (at, channel, seq, id, violations, kind) in commit_claims(h) {
         checked += 1;
-        let channel = h.generation(channel, id);
         let name = || format!("{kind} for {} seq {seq} id {id}", h.show_channel(channel));
         if violations.has(ViolationFlags::ABSENT | ViolationFlags::NOT_DURABLE | ViolationFlags::ROW_MISMATCH) {
             let invariant = if kind == "RECV" { "INV-49" } else { "INV-5" };

@@ -91,8 +91,10 @@ fn check_stall(h: &History, stall: &NodeStall) -> Result<u64, Violation> {
     // The server stops serving a kicked connection some time before it closes the connection. To exclude kicked
     // connections, require that the connection stays open for `TOKEN_KICK_CLOSE_DELAY` after the delivery deadline.
     let is_listening = |conn: ConnIx, from: u64| {
-        let (ix, open_until) =
-            (conn as usize, from + DELIVERY_TIMEOUT + wukong_api::limits::TOKEN_KICK_CLOSE_DELAY.as_nanos() as u64);
+        let (ix, open_until) = (
+            conn as usize,
+            from + DELIVERY_TIMEOUT + wukong_api::config::limits::TOKEN_KICK_CLOSE_DELAY.as_nanos() as u64,
+        );
         let is_open = lifetimes.connected[ix].is_some_and(|at| at < from) && is_open_at(&lifetimes, conn, open_until);
         is_open && h.conns[ix].node() != stall.node && !lifetimes.frozen[ix] && !h.may_have_lagged(conn)
     };

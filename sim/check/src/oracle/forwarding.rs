@@ -34,7 +34,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         let moved = h.cluster.not_accepted.get(&(previous.attempt, previous.position)) == Some(&SendOutcome::Moved);
         let until = forward.at
             + if moved { (2 * TRANSFER_DRAIN_TIMEOUT + TRANSFER_ELECTION_TIMEOUT).as_nanos() as u64 } else { 0 };
-        if previous.attempt == forward.attempt || !(after_gap || fault_windows.is_disrupted(previous.at, until)) {
+        if previous.attempt == forward.attempt || !(after_gap || fault_windows.may_cause_retry(previous.at, until)) {
             return violation(
                 INVARIANT,
                 forward.at,

@@ -27,7 +27,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         if let (Some(ApiResponse::Messages(page)), Some((channel, ..)), ApiRequest::MessageSync(q)) =
             (&call.response, call.bounds.first(), &call.request)
         {
-            let (readers, seqs) = reads.entry(h.channel_of_generation(*channel)).or_default();
+            let (readers, seqs) = reads.entry(*channel).or_default();
             readers.push(Viewer { uid: &q.login_uid, is_outsider: has_access(h, call, &q.login_uid).no });
             seqs.extend(page.messages.iter().map(|m| m.seq));
         }
@@ -97,7 +97,7 @@ fn check_conversations_listed(h: &History, logs: &Logs, call: &Call, rows: &[Con
     let mut checked = 0;
     for (channel, ..) in &call.bounds {
         let c = &h.channels[*channel as usize];
-        let log = majority_log(h, logs, h.channel_of_generation(*channel));
+        let log = majority_log(h, logs, *channel);
         let log: Vec<_> = log.iter().filter(|r| is_visible_to(&q.uid, r)).collect();
         // The server omits the channel if all of its newest `msg_count` messages have expired. If any of them can
         // expire, `last` is 0 and the channel is skipped.

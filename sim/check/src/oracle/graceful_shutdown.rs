@@ -119,6 +119,7 @@ mod tests {
     use super::*;
     use crate::history::Call;
     use wukong_api::api::ApiRequest;
+    use wukong_api::api::SystemUids;
 
     const CLOSE: Event = Event::CloseOut { conn: 0, reason: CloseReason::Stopping };
     const STOPPING: Event = Event::Stopping { node: 0 };
@@ -158,7 +159,7 @@ mod tests {
             h.calls.push(Call {
                 accepted: Some(accepted_at * SEC),
                 lost: true,
-                ..Call::new(ApiRequest::SystemUids, 0)
+                ..Call::new(ApiRequest::SystemUids(SystemUids), 0)
             });
             h
         };

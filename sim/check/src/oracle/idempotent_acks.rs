@@ -18,8 +18,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             continue;
         }
         checked += 1;
-        let first =
-            *first_acks.entry((i.channel.map(|c| h.generation(c, id)), i.from, &i.msg_no)).or_insert((intent, id, seq));
+        let first = *first_acks.entry((i.channel, i.from, &i.msg_no)).or_insert((intent, id, seq));
         if first != (intent, id, seq) {
             let message =
                 format!("{}: acked as (intent, id, seq) {first:?}, then as {:?}", i.msg_no, (intent, id, seq));

@@ -15,7 +15,7 @@ use crate::history::model::verdict::is_visitor;
 use crate::history::{ConnIx, Event, History, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::api::hooks::HookResult;
-use wukong_api::api::{ApiRequest, ApiResponse};
+use wukong_api::api::{ApiRequest, ApiResponse, QuitDevices, SetChannel, SetToken};
 use wukong_api::error::CloseReason;
 use wukong_api::ids::channel::person_key;
 use wukong_proto::Text;
@@ -179,11 +179,13 @@ fn check_forced_logouts(
     let mut checked = 0;
     for call in h.calls.iter().filter(|c| matches!(c.response, Some(ApiResponse::Done))) {
         let (uid, flags, timeout) = match &call.request {
-            ApiRequest::QuitDevices { uid, flags } => (uid, flags.clone(), KICK_TIMEOUT),
-            ApiRequest::SetToken { uid, device_flag, device_level: 1, .. } => {
+            ApiRequest::QuitDevices(QuitDevices { uid, flags }) => (uid, flags.clone(), KICK_TIMEOUT),
+            ApiRequest::SetToken(SetToken { uid, device_flag, device_level: 1, .. }) => {
                 (uid, vec![*device_flag], TOKEN_KICK_TIMEOUT + SEC)
             }
-            ApiRequest::SetChannel { channel, flags } if flags.ban && *channel == person_key(&channel.id) => {
+            ApiRequest::SetChannel(SetChannel { channel, flags })
+                if flags.ban && *channel == person_key(&channel.id) =>
+            {
                 (&channel.id, (0..=u8::MAX).collect(), KICK_TIMEOUT)
             }
             _ => continue,
@@ -198,7 +200,7 @@ fn check_forced_logouts(
         let deadline = deadline.saturating_add(stalled_within(h, call.started, deadline));
         let Some(user) = h.user_ix(uid).filter(|_| deadline < end) else { continue };
         // During a fault, a ban may be lifted before the connection's node is notified of it.
-        let lifted = matches!(call.request, ApiRequest::SetChannel { .. }) && is_banned(h, uid, deadline, deadline).no;
+        let lifted = matches!(call.request, ApiRequest::SetChannel(_)) && is_banned(h, uid, deadline, deadline).no;
         if lifted && fault_windows.is_disrupted(call.started, deadline) {
             continue;
         }
@@ -239,7 +241,8 @@ mod tests {
     }
 
     fn set_token(h: &mut History, level: u8) {
-        let request = ApiRequest::SetToken { uid: "a".into(), token: "t".into(), device_flag: 0, device_level: level };
+        let request =
+            ApiRequest::SetToken(SetToken { uid: "a".into(), token: "t".into(), device_flag: 0, device_level: level });
         add_call(h, 1, 2, request, ApiResponse::Done);
     }
 
@@ -278,7 +281,7 @@ mod tests {
             h.conns.push(ConnInfo { opened: 5 * SEC, token: Some("old".into()), ..h.conns[0].clone() });
             for (at, token) in [(1, "old"), (7, "new")] {
                 let (uid, token) = ("a".into(), token.into());
-                let request = ApiRequest::SetToken { uid, token, device_flag: 0, device_level: 0 };
+                let request = ApiRequest::SetToken(SetToken { uid, token, device_flag: 0, device_level: 0 });
                 add_call(&mut h, at, at + 1, request, ApiResponse::Done);
             }
             h.leader_changes.extend(elected.then(|| (6 * SEC, h.slot("a"), 0, true)));
@@ -295,7 +298,7 @@ mod tests {
             let mut h = history(events);
             let channel = person_key(&h.users[h.conns[0].user as usize]);
             let flags = ChannelFlags { ban, send_ban: !ban, ..ChannelFlags::default() };
-            add_call(&mut h, 10, 11, ApiRequest::SetChannel { channel, flags }, ApiResponse::Done);
+            add_call(&mut h, 10, 11, ApiRequest::SetChannel(SetChannel { channel, flags }), ApiResponse::Done);
             h
         };
         assert_passes(check, &history_with(true, &[(12, KICKED), END]), &[]);
@@ -326,7 +329,7 @@ mod tests {
     fn device_quit_closes_connection() {
         let quit = |events: &[(u64, Event)]| {
             let mut h = history(events);
-            let request = ApiRequest::QuitDevices { uid: "a".into(), flags: vec![0] };
+            let request = ApiRequest::QuitDevices(QuitDevices { uid: "a".into(), flags: vec![0] });
             add_call(&mut h, 1, 2, request, ApiResponse::Done);
             h
         };

@@ -12,8 +12,9 @@ use crate::history::fault_windows::FaultWindows;
 use crate::history::{ConnIx, Event, History, Violation};
 use std::collections::BTreeMap;
 use wukong_api::config::UserLimits;
+use wukong_api::config::limits::{KICK_CLOSE_DELAY, TOKEN_KICK_CLOSE_DELAY};
 use wukong_api::error::CloseReason;
-use wukong_api::limits::{CONNS_PER_UID, KICK_CLOSE_DELAY, TOKEN_KICK_CLOSE_DELAY};
+use wukong_api::limits::CONNS_PER_UID;
 
 /// Minimum delay between a DISCONNECT and the close. Includes a margin for fast clocks.
 const CLOSE_DELAY_MIN: u64 = KICK_CLOSE_DELAY.as_nanos() as u64 - 10 * MS;

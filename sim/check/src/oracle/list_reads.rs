@@ -6,7 +6,7 @@
 use super::{Logs, violation};
 use crate::history::{History, Violation};
 use std::collections::BTreeSet;
-use wukong_api::api::{ApiRequest, ApiResponse, ListChange};
+use wukong_api::api::{ApiRequest, ApiResponse, ChangeList, ListChange, ListPage, ReadChannel, ReadList};
 use wukong_api::ids::{ChannelKey, channel_type};
 use wukong_api::store::lists::ChannelRecord;
 use wukong_proto::Text;
@@ -14,13 +14,15 @@ use wukong_proto::Text;
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let mut checked = 0;
     for call in &h.calls {
-        if let (ApiRequest::ReadChannel { channel }, Some(ApiResponse::Channel(record))) =
+        if let (ApiRequest::ReadChannel(ReadChannel { channel }), Some(ApiResponse::Channel(record))) =
             (&call.request, &call.response)
         {
             checked += check_counts(h, call.started, channel, record.as_deref())?;
         }
-        let (ApiRequest::ReadList { channel, list, after, .. }, Some(ApiResponse::List { entries, more: false })) =
-            (&call.request, &call.response)
+        let (
+            ApiRequest::ReadList(ReadList { channel, list, after, .. }),
+            Some(ApiResponse::List(ListPage { entries, more: false })),
+        ) = (&call.request, &call.response)
         else {
             continue;
         };
@@ -50,8 +52,11 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         // Check atomicity for each replacement of the list that overlaps the read. Skip a replacement if another change
         // of the same list may have taken effect between the start of the replacement and the end of the read.
         for other in h.calls.iter().filter(|o| o.started <= at && o.ended.is_none_or(|e| e >= call.started)) {
-            let ApiRequest::ChangeList { channel: changed_channel, list: changed_list, change: ListChange::Set(uids) } =
-                &other.request
+            let ApiRequest::ChangeList(ChangeList {
+                channel: changed_channel,
+                list: changed_list,
+                change: ListChange::Set(uids),
+            }) = &other.request
             else {
                 continue;
             };
@@ -62,7 +67,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     o.started <= at
                         && matches!(
                             &o.request,
-                            ApiRequest::ChangeList { channel: other_channel, list: other_list, .. }
+                            ApiRequest::ChangeList(ChangeList { channel: other_channel, list: other_list, .. })
                                 if other_channel == changed_channel && other_list == changed_list
                         )
                         && o.ended.is_none_or(|e| e >= other.started)
@@ -88,8 +93,8 @@ fn check_counts(
     let mut checked = 0;
     for call in h.calls.iter().filter(|c| c.started == started) {
         let (
-            ApiRequest::ReadList { channel: read_channel, list, .. },
-            Some(ApiResponse::List { entries, more: false }),
+            ApiRequest::ReadList(ReadList { channel: read_channel, list, .. }),
+            Some(ApiResponse::List(ListPage { entries, more: false })),
         ) = (&call.request, &call.response)
         else {
             continue;
@@ -147,8 +152,9 @@ mod tests {
     fn read(h: &mut History, at: u64, uids: &[&str]) {
         let channel = ChannelKey { id: "g".into(), kind: 2 };
         let entries = uids.iter().map(|u| ListEntry { uid: Text::from(*u), since_ms: 0 }).collect();
-        let request = ApiRequest::ReadList { channel, list: ListKind::Members, after: Text::default(), limit: 9 };
-        add_call(h, at, at + 1, request, ApiResponse::List { entries, more: false });
+        let request =
+            ApiRequest::ReadList(ReadList { channel, list: ListKind::Members, after: Text::default(), limit: 9 });
+        add_call(h, at, at + 1, request, ApiResponse::List(ListPage { entries, more: false }));
     }
 
     #[test]

@@ -101,6 +101,7 @@ mod tests {
     use super::*;
     use crate::history::ConnInfo;
     use wukong_api::api::{ApiRequest, ApiResponse};
+    use wukong_api::api::{SetChannel, SetToken};
     use wukong_api::store::lists::ChannelFlags;
 
     #[test]
@@ -116,12 +117,13 @@ mod tests {
         let opened = 9 * crate::clock::SEC;
         h.conns.push(ConnInfo { token: Some(token.into()), opened, ..h.conns[0].clone() });
         h.events.drain(..2);
-        let request = ApiRequest::SetToken { uid: "a".into(), token: "t".into(), device_flag: 0, device_level: 0 };
+        let request =
+            ApiRequest::SetToken(SetToken { uid: "a".into(), token: "t".into(), device_flag: 0, device_level: 0 });
         add_call(&mut h, 1, 2, request, ApiResponse::Done);
         if ban {
             let channel = ChannelKey { id: "a".into(), kind: channel_type::PERSON };
             let flags = ChannelFlags { ban, ..ChannelFlags::default() };
-            add_call(&mut h, 3, 4, ApiRequest::SetChannel { channel, flags }, ApiResponse::Done);
+            add_call(&mut h, 3, 4, ApiRequest::SetChannel(SetChannel { channel, flags }), ApiResponse::Done);
         }
         h
     }
@@ -132,7 +134,8 @@ mod tests {
         (h.manager_token, h.conns[2].flag) = (true, flag);
         h.conns[2].user = h.intern_user(uid);
         if uid.ends_with("v___vstr") {
-            let request = ApiRequest::SetToken { uid: uid.into(), token: "t".into(), device_flag: 0, device_level: 0 };
+            let request =
+                ApiRequest::SetToken(SetToken { uid: uid.into(), token: "t".into(), device_flag: 0, device_level: 0 });
             add_call(&mut h, 1, 2, request, ApiResponse::Done);
         }
         h

@@ -13,7 +13,7 @@ use crate::history::model::Completion;
 use crate::history::model::OUTBOX_DELAY_MAX;
 use crate::history::{Channel, Event, History, Violation};
 use crate::scenario::fault::FaultKind;
-use wukong_api::api::{ApiRequest, ApiResponse};
+use wukong_api::api::{ApiRequest, ApiResponse, ConversationChannels, UserChannels};
 use wukong_api::ids::{ChannelKey, channel_type as t};
 
 /// Computes how far membership rows may lag behind changes of member lists. A change reaches the rows asynchronously,
@@ -60,8 +60,10 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     for call in &h.calls {
         let Some(ApiResponse::Channels(list)) = &call.response else { continue };
         let (uid, limit) = match &call.request {
-            ApiRequest::ConversationChannels { uid } => (uid, h.conversations_max),
-            ApiRequest::UserChannels { uid, limit: super::pagination::FULL_LIST_LIMIT, .. } => (uid, None),
+            ApiRequest::ConversationChannels(ConversationChannels { uid }) => (uid, h.conversations_max),
+            ApiRequest::UserChannels(UserChannels { uid, limit: super::pagination::FULL_LIST_LIMIT, .. }) => {
+                (uid, None)
+            }
             _ => continue,
         };
         let at = call.ended.unwrap_or(call.started);
@@ -139,7 +141,13 @@ mod tests {
             h.events.push(((at - 2) * SEC, Event::Boot { incarnation: 2 }));
         }
         let list = if listed { vec![h.channels[channel as usize].key.clone()] } else { Vec::new() };
-        add_call(&mut h, at, at, ApiRequest::ConversationChannels { uid: "a".into() }, ApiResponse::Channels(list));
+        add_call(
+            &mut h,
+            at,
+            at,
+            ApiRequest::ConversationChannels(ConversationChannels { uid: "a".into() }),
+            ApiResponse::Channels(list),
+        );
         h.calls.last_mut().unwrap().bounds = vec![(channel, 0, 0)];
         h
     }

@@ -6,7 +6,7 @@
 use super::access::{Viewer, possible_viewers};
 use super::{Logs, violation};
 use crate::history::{History, Violation};
-use wukong_api::api::{ApiRequest, ApiResponse, MessagePage};
+use wukong_api::api::{ApiRequest, ApiResponse, FindMessages, LastMessage, MessagePage};
 
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut checked = 0;
@@ -18,7 +18,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         };
         let log = logs.get(channel as usize).map(Vec::as_slice).unwrap_or_default();
         let error = match &call.request {
-            ApiRequest::FindMessages { locator, seqs, client_msg_nos, from_uid, .. } => {
+            ApiRequest::FindMessages(FindMessages { locator, seqs, client_msg_nos, from_uid, .. }) => {
                 let viewers = possible_viewers(h, call, &locator.login_uid);
                 let is_requested = |r: &wukong_api::store::Record| {
                     (from_uid.is_empty() || r.from_uid == *from_uid)
@@ -33,7 +33,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
                 let missing = missing.map(|r| format!("acked seq {} was not found", r.seq));
                 missing.or_else(|| extra.map(|r| format!("returned seq {} of another sender", r.seq)))
             }
-            ApiRequest::LastMessage { locator } => {
+            ApiRequest::LastMessage(LastMessage { locator }) => {
                 // The response is wrong only if it is wrong for every possible viewer.
                 let viewers = possible_viewers(h, call, &locator.login_uid).into_iter();
                 viewers.map(|viewer| last_message_error(viewer, page, log, low, high)).min().flatten()
@@ -95,17 +95,19 @@ mod tests {
 
     #[test]
     fn lookup_returns_acked_messages() {
-        let find = || ApiRequest::FindMessages {
-            locator: ChannelLocator::default(),
-            seqs: vec![2, 9],
-            ids: Vec::new(),
-            client_msg_nos: vec!["m0".into()],
-            from_uid: "".into(),
+        let find = || {
+            ApiRequest::FindMessages(FindMessages {
+                locator: ChannelLocator::default(),
+                seqs: vec![2, 9],
+                ids: Vec::new(),
+                client_msg_nos: vec!["m0".into()],
+                from_uid: "".into(),
+            })
         };
         assert_passes(check, &history_with(find(), 0..2, 0), &log(3));
         assert_violates(check, &history_with(find(), 0..1, 0), &log(3), "INV-38");
         assert_violates(check, &history_with(find(), 0..3, 0), &log(2), "INV-38");
-        let last = || ApiRequest::LastMessage { locator: ChannelLocator::default() };
+        let last = || ApiRequest::LastMessage(LastMessage { locator: ChannelLocator::default() });
         assert_passes(check, &history_with(last(), 1..2, 2), &log(3));
         assert_violates(check, &history_with(last(), 0..1, 1), &log(3), "INV-38");
         assert_violates(check, &history_with(last(), 1..2, 3), &log(3), "INV-38");

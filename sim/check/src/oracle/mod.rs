@@ -26,7 +26,6 @@ mod command_sync;
 mod conversation_sync;
 mod cursors;
 mod deduplication;
-mod deleted_channels;
 mod delivery;
 mod delivery_latency;
 mod disband;
@@ -135,7 +134,6 @@ pub const ALL: &[(&str, Check)] = &[
     ("message_lookup", message_lookup::check),
     ("conversation_sync", conversation_sync::check),
     ("stream_events", stream_events::check),
-    ("deleted_channels", deleted_channels::check),
     ("stored_messages", hooks::stored_messages::check),
     ("offline_recipients", hooks::offline_recipients::check),
     ("online_status", hooks::online_status::check),
@@ -143,12 +141,12 @@ pub const ALL: &[(&str, Check)] = &[
     ("dead_letters", hooks::dead_letters::check),
     ("interceptors", hooks::interceptors::check),
     ("sendack_latency", hooks::sendack_latency::check),
+    ("forwarding", forwarding::check),
+    ("availability", availability::check),
 ];
 
 /// Additional oracles for clusters, each with the minimum number of nodes that it needs.
-const CLUSTER_ORACLES: [(usize, (&str, Check)); 5] = [
-    (2, ("forwarding", forwarding::check)),
-    (2, ("availability", availability::check)),
+const CLUSTER_ORACLES: [(usize, (&str, Check)); 3] = [
     (2, ("minority", majority::check_minority_closes_conns)),
     (2, ("majority", majority::check_majority_elects_leaders)),
     (3, ("fault_isolation", fault_isolation::check)),
@@ -355,6 +353,7 @@ pub(crate) mod synthetic {
     use crate::clock::SEC;
     use crate::history::{Call, ChannelIx, ConnInfo, Intent, ViolationFlags};
     use bytes::Bytes;
+    use wukong_api::api::ChangeList;
     use wukong_api::api::ListChange;
     use wukong_api::ids::ChannelKey;
     use wukong_api::store::lists::ListKind;
@@ -407,7 +406,7 @@ pub(crate) mod synthetic {
             h,
             started,
             ended,
-            ApiRequest::ChangeList { channel, list: ListKind::Members, change },
+            ApiRequest::ChangeList(ChangeList { channel, list: ListKind::Members, change }),
             ApiResponse::Done,
         );
     }

@@ -8,8 +8,8 @@ use crate::clock::SEC;
 use crate::history::fault_windows::{FaultWindows, stalled_within};
 use crate::history::{ConnIx, Event, History, Violation};
 use std::collections::BTreeSet;
-use wukong_api::api::{ApiRequest, ApiResponse, OnlineDevice};
-use wukong_api::limits::TOKEN_KICK_CLOSE_DELAY;
+use wukong_api::api::{ApiRequest, ApiResponse, OnlineDevice, OnlineStatus};
+use wukong_api::config::limits::TOKEN_KICK_CLOSE_DELAY;
 
 /// A kicked connection may already be reported as offline for up to this long before it is closed.
 const KICK_MARGIN: u64 = TOKEN_KICK_CLOSE_DELAY.as_nanos() as u64 + SEC;
@@ -22,7 +22,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let broken_conns: BTreeSet<ConnIx> = h.events.iter().filter_map(broken_conn).collect();
     let mut checked = 0;
     for call in &h.calls {
-        let (ApiRequest::OnlineStatus { uids }, Some(ApiResponse::Online(returned))) = (&call.request, &call.response)
+        let (ApiRequest::OnlineStatus(OnlineStatus { uids }), Some(ApiResponse::Online(returned))) =
+            (&call.request, &call.response)
         else {
             continue;
         };
@@ -84,7 +85,7 @@ mod tests {
                 &mut h,
                 300,
                 301,
-                ApiRequest::OnlineStatus { uids: vec!["b".into()] },
+                ApiRequest::OnlineStatus(OnlineStatus { uids: vec!["b".into()] }),
                 ApiResponse::Online(devices),
             );
             h

@@ -7,7 +7,7 @@
 use super::{Logs, violation};
 use crate::history::{Event, History, Violation};
 use std::collections::{BTreeMap, BTreeSet};
-use wukong_api::api::{ApiRequest, ApiResponse};
+use wukong_api::api::{ApiRequest, ApiResponse, ListPage, ReadList, UserChannels};
 use wukong_api::ids::ChannelKey;
 
 /// Maximum number of entries in one response. The oracle treats a read with this limit as a read of the whole list.
@@ -46,10 +46,13 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let mut lists: BTreeMap<String, ListReads> = BTreeMap::new();
     for call in h.calls.iter().filter(|c| c.started > recovery_start) {
         let (name, limit, names): (_, _, Vec<String>) = match (&call.request, &call.response) {
-            (ApiRequest::UserChannels { uid, limit, .. }, Some(ApiResponse::Channels(page))) => {
+            (ApiRequest::UserChannels(UserChannels { uid, limit, .. }), Some(ApiResponse::Channels(page))) => {
                 (format!("channels of {uid}"), *limit, page.iter().map(name_of).collect())
             }
-            (ApiRequest::ReadList { channel, list, limit, .. }, Some(ApiResponse::List { entries, .. })) => {
+            (
+                ApiRequest::ReadList(ReadList { channel, list, limit, .. }),
+                Some(ApiResponse::List(ListPage { entries, .. })),
+            ) => {
                 let name = format!("{list:?} of {} {}", channel.id, channel.kind);
                 (name, *limit, entries.iter().map(|e| e.uid.to_string()).collect())
             }
@@ -98,7 +101,7 @@ mod tests {
             let mut h = history(&[(1, Event::RecoveryStarted)]);
             let key = |id: &&str| ChannelKey { id: (*id).into(), kind: 2 };
             let mut read = |limit, ids: &[&str]| {
-                let request = ApiRequest::UserChannels { uid: "a".into(), after: None, limit };
+                let request = ApiRequest::UserChannels(UserChannels { uid: "a".into(), after: None, limit });
                 add_call(&mut h, 2, 3, request, ApiResponse::Channels(ids.iter().map(key).collect()));
             };
             read(FULL_LIST_LIMIT, &["x", "y", "z"]);

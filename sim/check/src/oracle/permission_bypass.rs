@@ -43,6 +43,7 @@ mod tests {
     use super::super::synthetic::*;
     use super::*;
     use crate::history::{Event, ViolationFlags};
+    use wukong_api::api::ChangeSystemUids;
     use wukong_api::api::{ApiRequest, ApiResponse};
 
     #[test]
@@ -52,7 +53,7 @@ mod tests {
                 Event::AckOut { conn: 0, intent: 0, id: 1, seq: 0, reason, violations: ViolationFlags::default() };
             let mut h = history(&[(5, send(0)), (6, response)]);
             let uids = vec!["a".into()];
-            add_call(&mut h, 1, 2, ApiRequest::ChangeSystemUids { uids, add }, ApiResponse::Done);
+            add_call(&mut h, 1, 2, ApiRequest::ChangeSystemUids(ChangeSystemUids { uids, add }), ApiResponse::Done);
             h
         };
         for reason in LIST_REASONS {

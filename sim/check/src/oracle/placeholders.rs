@@ -5,6 +5,7 @@
 use super::audience::is_visible_to;
 use super::{Logs, violation};
 use crate::history::{History, Violation};
+use anyhow::{Result, anyhow};
 use std::collections::BTreeSet;
 use wukong_api::api::{ApiRequest, ApiResponse, MessagePage, MessageSync};
 use wukong_api::limits::PLACEHOLDERS_MAX;
@@ -20,7 +21,7 @@ pub fn seqs(page: &MessagePage) -> impl Iterator<Item = u64> + '_ {
 /// # Errors
 ///
 /// Returns a description of the missing or surplus placeholder.
-pub fn check_page(q: &MessageSync, page: &MessagePage, last_min: u64) -> Result<(), String> {
+pub fn check_page(q: &MessageSync, page: &MessagePage, last_min: u64) -> Result<()> {
     let placeholders = BTreeSet::from_iter(seqs(page));
     let messages = BTreeSet::from_iter(page.messages.iter().map(|m| m.seq));
     let requested = match (q.start, q.end) {
@@ -29,7 +30,7 @@ pub fn check_page(q: &MessageSync, page: &MessagePage, last_min: u64) -> Result<
         _ => q.end.saturating_add(1)..q.start.saturating_add(1),
     };
     if let Some(seq) = placeholders.iter().find(|seq| !requested.contains(*seq) || messages.contains(*seq)) {
-        return Err(format!("{q:?} must not have a placeholder for seq {seq}"));
+        return Err(anyhow!("{q:?} must not have a placeholder for seq {seq}"));
     }
     // A user who is not a member gets only the messages whose audience names them, and no placeholders.
     let is_member = !placeholders.is_empty() || page.messages.iter().any(|m| m.audience().is_empty());
@@ -43,7 +44,7 @@ pub fn check_page(q: &MessageSync, page: &MessagePage, last_min: u64) -> Result<
     let from = if is_full && !q.pull_up { first } else { requested.start };
     let to = if is_full && q.pull_up { last } else { last.max(last_min) };
     let is_missing = |seq: &u64| requested.contains(seq) && !messages.contains(seq) && !placeholders.contains(seq);
-    (from..=to).find(is_missing).map_or(Ok(()), |seq| Err(format!("{q:?} returned nothing for seq {seq}")))
+    (from..=to).find(is_missing).map_or(Ok(()), |seq| Err(anyhow!("{q:?} returned nothing for seq {seq}")))
 }
 
 /// Checks every message sync in the history, and returns the number of syncs checked.

@@ -10,7 +10,7 @@ use crate::history::fault_windows::{FaultWindows, RECOVERY_MARGIN};
 use crate::history::model::Maybe;
 use crate::history::{ConnIx, Event, History};
 use std::collections::BTreeMap;
-use wukong_api::limits::TOKEN_KICK_CLOSE_DELAY;
+use wukong_api::config::limits::TOKEN_KICK_CLOSE_DELAY;
 use wukong_proto::Text;
 
 /// Maximum time for an update to travel between the shard that owns a connection and the leader of the user's slot, in
@@ -142,6 +142,7 @@ mod tests {
     use super::*;
     use crate::history::ConnInfo;
     use crate::oracle::synthetic::{add_call, history};
+    use wukong_api::api::SetToken;
     use wukong_api::api::{ApiRequest, ApiResponse};
 
     #[test]
@@ -151,7 +152,7 @@ mod tests {
             h.conns.push(ConnInfo { token: Some(token.into()), opened: 5 * SEC, ..h.conns[0].clone() });
             for (at, token) in [(1, "old"), (7, "new")] {
                 let (uid, token) = ("a".into(), token.into());
-                let request = ApiRequest::SetToken { uid, token, device_flag: 0, device_level: 0 };
+                let request = ApiRequest::SetToken(SetToken { uid, token, device_flag: 0, device_level: 0 });
                 add_call(&mut h, at, at + 1, request, ApiResponse::Done);
             }
             h.leader_changes.push((6 * SEC, h.slot("a"), 0, true));

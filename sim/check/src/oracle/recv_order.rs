@@ -9,13 +9,12 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let mut last_seqs: BTreeMap<(u32, u32), u64> = BTreeMap::new();
     let mut checked = 0;
     for (at, event) in &h.events {
-        let Event::RecvOut { conn, channel, seq, id, dup: false, .. } = *event else { continue };
+        let Event::RecvOut { conn, channel, seq, dup: false, .. } = *event else { continue };
         // A `no_persist` message has seq 0, so it has no position in the order.
         if seq == 0 {
             continue;
         }
         checked += 1;
-        let channel = h.generation(channel, id);
         let previous = last_seqs.entry((conn, channel)).or_default();
         if seq <= *previous {
             let message =

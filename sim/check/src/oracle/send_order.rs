@@ -7,38 +7,34 @@ use std::collections::BTreeMap;
 
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut send_counts: BTreeMap<u32, u32> = BTreeMap::new();
-    let mut stored: BTreeMap<u32, (u64, i64)> = BTreeMap::new();
+    let mut stored: BTreeMap<u32, u64> = BTreeMap::new();
     let is_in_log =
         |channel: u32, seq: u64, id| logs[channel as usize].get(seq as usize - 1).is_some_and(|r| r.message_id == id);
     for (_, event) in &h.events {
         match *event {
             Event::SendIn { intent, .. } => *send_counts.entry(intent).or_default() += 1,
             // Ignore rows that are not in the final log. A partitioned leader writes rows that are truncated later,
-            // although the sender's connection stays open. If the channel was deleted, the oracle also cannot tell
-            // whether such a row belongs to the log before or after the deletion.
-            Event::Stored { channel, seq, id, .. }
-                if (h.is_cluster() || h.deleted.contains(&channel))
-                    && !is_in_log(h.generation(channel, id), seq, id) => {}
+            // although the sender's connection stays open.
+            Event::Stored { channel, seq, id, .. } if h.is_cluster() && !is_in_log(channel, seq, id) => {}
             // A message can be written again after a crash lost its row. Only the last write counts.
-            Event::Stored { intent, seq, id, .. } => {
-                stored.insert(intent, (seq, id));
+            Event::Stored { intent, seq, .. } => {
+                stored.insert(intent, seq);
             }
             _ => {}
         }
     }
     let mut last: BTreeMap<(u32, u32), (u64, u32)> = BTreeMap::new();
-    let stored_again = crate::generations::stored_again(h);
     let mut checked = 0;
     for (at, event) in &h.events {
         let Event::SendIn { conn, intent } = *event else { continue };
-        let (Some(channel), Some((seq, id))) = (h.intents[intent as usize].channel, stored.get(&intent)) else {
+        let (Some(channel), Some(seq)) = (h.intents[intent as usize].channel, stored.get(&intent)) else {
             continue;
         };
-        if send_counts.get(&intent) != Some(&1) || stored_again.contains(&intent) {
+        if send_counts.get(&intent) != Some(&1) {
             continue;
         }
         checked += 1;
-        let previous = last.entry((conn, h.generation(channel, *id))).or_insert((0, intent));
+        let previous = last.entry((conn, channel)).or_insert((0, intent));
         if *seq <= previous.0 {
             let message = format!(
                 "{}: message {} was sent before message {intent} on {}, but has seq {}, after seq {seq}",
@@ -66,19 +62,5 @@ mod tests {
         // A message that was resent may be stored out of order.
         let with_resend = [(1, send(0)), (1, send(1)), (2, stored(1, 1)), (3, send(0)), (4, stored(0, 2))];
         assert_events_pass(check, &with_resend, 2);
-    }
-
-    #[test]
-    fn message_deleted_before_its_ack_may_be_stored_again() {
-        let first = Event::Stored { channel: 0, seq: 1, intent: 0, id: 7, node: 0 };
-        let mut h = history(&[(1, send(0)), (1, send(1)), (2, first), (3, stored(1, 1)), (4, stored(0, 2))]);
-        let logs = [log(2).remove(0), vec![wukong_api::store::Record { message_id: 7, ..record(0) }]];
-        h.deleted.insert(0);
-        assert_violates(check, &h, &logs, "INV-42");
-        h.generation_by_message.insert(7, 1);
-        assert_passes(check, &h, &logs);
-        // An acknowledged message must not be stored again.
-        h.events.insert(3, (h.events[2].0, ack(0, 1)));
-        assert_violates(check, &h, &logs, "INV-42");
     }
 }

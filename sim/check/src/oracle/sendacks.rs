@@ -77,7 +77,6 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let mut pending = PendingAcks::default();
     let mut attempts: BTreeMap<u32, u32> = BTreeMap::new();
     let mut last_seqs: BTreeMap<(u32, u32), u64> = BTreeMap::new();
-    let stored_again = crate::generations::stored_again(h);
     let mut checked = 0;
     for (at, event) in &h.events {
         match *event {
@@ -88,7 +87,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 *attempts.entry(intent).or_default() += 1;
             }
             Event::CloseOut { conn, .. } | Event::ConnBroken { conn } => pending.on_close(conn),
-            Event::AckOut { conn, intent, id, seq, reason, .. } => {
+            Event::AckOut { conn, intent, seq, reason, .. } => {
                 checked += 1;
                 pending.bytes.entry(conn).and_modify(|bytes| *bytes = bytes.saturating_sub(size(intent)));
                 let Some(deadline) = pending.on_ack(conn, intent) else {
@@ -101,8 +100,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     return violation("INV-7", *at, message);
                 }
                 let i = &h.intents[intent as usize];
-                let channel = i.channel.filter(|_| !i.flags.no_persist()).map(|c| h.generation(c, id));
-                let sent_once = attempts.get(&intent) == Some(&1) && !stored_again.contains(&intent);
+                let channel = i.channel.filter(|_| !i.flags.no_persist());
+                let sent_once = attempts.get(&intent) == Some(&1);
                 if let (1, Some(channel), true) = (reason, channel, sent_once) {
                     let previous = last_seqs.entry((conn, channel)).or_default();
                     if seq <= *previous {

@@ -13,8 +13,9 @@ use crate::clock::{MS, SEC};
 use crate::history::fault_windows::FaultWindows;
 use crate::history::{ConnInfo, ConnIx, Event, History, Violation};
 use std::collections::{BTreeMap, BTreeSet};
+use wukong_api::config::limits::OUTBOUND_BYTES_MAX;
 use wukong_api::error::CloseReason;
-use wukong_api::limits::{CATCH_UP_PAGE, OUTBOUND_BYTES_MAX};
+use wukong_api::limits::CATCH_UP_PAGE;
 use wukong_api::page_sizes::PageSizes;
 
 /// Time that a client has to catch up on missed messages after it resumes reading.

@@ -186,11 +186,10 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// Checks that an event finds its message if the message was acknowledged before the event was sent. Runs that delete
-/// channels are skipped.
+/// Checks that an event finds its message if the message was acknowledged before the event was sent.
 fn check_messages_are_found<'a>(h: &'a History, messages: &Messages<'a>) -> Result<(), Violation> {
     let mut acked_at = BTreeMap::new();
-    for call in h.calls.iter().filter(|_| !h.has_deletes) {
+    for call in &h.calls {
         match (&call.request, &call.response) {
             (ApiRequest::Send(send), Some(ApiResponse::Sent(sent))) if send.setting.stream() && sent.seq > 0 => {
                 acked_at.entry(messages.key(&send.client_msg_no, &send.from_uid)).or_insert(call.ended);
@@ -398,6 +397,7 @@ mod tests {
     use super::*;
     use crate::history::Event;
     use bytes::Bytes;
+    use wukong_api::api::SystemUids;
     use wukong_api::api::{EventResponse, MessagePage};
     use wukong_api::store::Record;
     use wukong_proto::events::text_snapshot;
@@ -444,7 +444,7 @@ mod tests {
         let events = MessageEvents { last_seq, lanes: vec![lane], ..MessageEvents::default() };
         let messages = vec![Record { message_id: 7, client_msg_no: "m0".into(), ..Record::default() }];
         let page = MessagePage { messages, events: [(7, events.into())].into(), ..MessagePage::default() };
-        add_call(&mut h, 100, 101, ApiRequest::SystemUids, ApiResponse::Messages(page));
+        add_call(&mut h, 100, 101, ApiRequest::SystemUids(SystemUids), ApiResponse::Messages(page));
         h
     }
 

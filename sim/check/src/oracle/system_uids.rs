@@ -3,12 +3,13 @@
 
 use super::{Logs, violation};
 use crate::history::{History, Violation};
-use wukong_api::api::{ApiRequest, ApiResponse};
+use wukong_api::api::{ApiRequest, ApiResponse, SystemUids};
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let mut checked = 0;
     for call in &h.calls {
-        let (ApiRequest::SystemUids, Some(ApiResponse::Uids(returned))) = (&call.request, &call.response) else {
+        let (ApiRequest::SystemUids(SystemUids), Some(ApiResponse::Uids(returned))) = (&call.request, &call.response)
+        else {
             continue;
         };
         let at = call.ended.unwrap_or(call.started);
@@ -33,15 +34,16 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
 mod tests {
     use super::super::synthetic::*;
     use super::*;
+    use wukong_api::api::ChangeSystemUids;
 
     #[test]
     fn system_uid_reads_reflect_changes() {
         let history_with = |uids: &[&str]| {
             let mut h = history(&[]);
-            let change = ApiRequest::ChangeSystemUids { uids: vec!["a".into()], add: true };
+            let change = ApiRequest::ChangeSystemUids(ChangeSystemUids { uids: vec!["a".into()], add: true });
             add_call(&mut h, 1, 2, change, ApiResponse::Done);
             let uids = uids.iter().map(|uid| (*uid).into()).collect();
-            add_call(&mut h, 3, 4, ApiRequest::SystemUids, ApiResponse::Uids(uids));
+            add_call(&mut h, 3, 4, ApiRequest::SystemUids(SystemUids), ApiResponse::Uids(uids));
             h
         };
         assert_passes(check, &history_with(&["a"]), &[]);

@@ -7,12 +7,10 @@ use std::collections::BTreeMap;
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut positions = BTreeMap::new();
     let rows = (0..).zip(logs).flat_map(|(channel, log)| log.iter().map(move |r| (channel, r)));
-    let stored = rows.map(|(channel, r)| (u64::MAX, r.message_id, h.generation(channel, r.message_id), r.seq));
+    let stored = rows.map(|(channel, r)| (u64::MAX, r.message_id, channel, r.seq));
     let sent_to_clients = h.events.iter().filter_map(|(at, event)| match *event {
-        Event::RecvOut { channel, seq, id, .. } => Some((*at, id, h.generation(channel, id), seq)),
-        Event::AckOut { intent, id, seq, reason: 1, .. } => {
-            Some((*at, id, h.generation(h.intents[intent as usize].channel?, id), seq))
-        }
+        Event::RecvOut { channel, seq, id, .. } => Some((*at, id, channel, seq)),
+        Event::AckOut { intent, id, seq, reason: 1, .. } => Some((*at, id, h.intents[intent as usize].channel?, seq)),
         _ => None,
     });
     let mut checked = 0;

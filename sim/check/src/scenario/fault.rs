@@ -6,6 +6,7 @@
 use super::hooks::HookFaultMode;
 use super::line::{Line, Nanos, Value, lines, words};
 use crate::clock::MS;
+use anyhow::{Context, Result, anyhow};
 use wukong_api::store::keys::table;
 use wukong_api::store::{Family, Query};
 
@@ -60,9 +61,6 @@ pub enum FaultKind {
     SlowNet,
     /// Clients and backends pause, so that channels quiesce (stop their timers and heartbeats).
     Idle,
-    /// The operator deletes the channel with index `after` (modulo the channel count) and retries until the call
-    /// succeeds.
-    DeleteChannel,
     /// All nodes shut down gracefully and restart, one at a time. Each shutdown starts at least `duration` after the
     /// previous one, and only when the cluster is healthy.
     RollingRestart,
@@ -180,13 +178,13 @@ pub enum Target {
 }
 
 impl Value for Target {
-    fn parse(word: &str) -> Result<Self, String> {
+    fn parse(word: &str) -> Result<Self> {
         match word {
             "all" => Ok(Self::All),
             "leader" => Ok(Self::Leader),
             _ => u8::parse(word)
                 .map(Self::Node)
-                .map_err(|_| format!("invalid node `{word}`; expected a node index, `all` or `leader`")),
+                .map_err(|_| anyhow!("invalid node `{word}`; expected a node index, `all` or `leader`")),
         }
     }
 
@@ -222,7 +220,6 @@ words! {
         "reset" = FaultKind::Reset,
         "slow-net" = FaultKind::SlowNet,
         "idle" = FaultKind::Idle,
-        "delete-channel" = FaultKind::DeleteChannel,
         "rolling-restart" = FaultKind::RollingRestart,
         "hang" = FaultKind::Hang,
         "block-shard-msgs" = FaultKind::BlockShardMsgs,
@@ -308,8 +305,8 @@ lines! {
         to: u8 = 1,
         /// Duration of the fault.
         duration: Nanos = Nanos(0),
-        /// A count: the events to wait for (`crash`, `hang`), the loads to skip (`load-error`), the messages to send
-        /// (`flood`), or the channel index (`delete-channel`).
+        /// A count: the events to wait for (`crash`, `hang`), the loads to skip (`load-error`), or the messages to send
+        /// (`flood`).
         after: u32 = 0,
         /// The kind of event that `after` counts in a `crash` or a `hang`.
         trigger: Trigger = Trigger::Outputs,
@@ -345,9 +342,9 @@ impl Fault {
     ///
     /// # Errors
     ///
-    /// Returns a message if the kind is missing or unknown, or if a `key=value` pair is invalid.
-    pub fn parse(words: &[&str]) -> Result<Self, String> {
-        let (kind, rest) = words.split_first().ok_or("fault: missing kind; expected `fault KIND key=value ...`")?;
+    /// Returns an error if the kind is missing or unknown, or if a `key=value` pair is invalid.
+    pub fn parse(words: &[&str]) -> Result<Self> {
+        let (kind, rest) = words.split_first().context("fault: missing kind; expected `fault KIND key=value ...`")?;
         Ok(Self { kind: FaultKind::parse(kind)?, fields: super::line::parse_fields(rest)? })
     }
 

@@ -10,6 +10,7 @@ use super::fault::{Fault, FaultFields, FaultKind};
 use super::line::{Nanos, Value, lines, words};
 use crate::clock::{MS, SEC, US};
 use crate::rng::Rng;
+use anyhow::{Result, anyhow};
 use core::time::Duration;
 use wukong_api::config::{self, ChannelTypes, FeedConfig, HookConfig};
 use wukong_api::ids::{FeedKind, Receiver};
@@ -216,15 +217,15 @@ impl Scenario {
         if Rng::fork(self.seed, "has hooks", 0).chance(HOOKS_PER_MILLE) { self.with_hooks() } else { self }
     }
 
-    pub(super) fn check_hooks(&self) -> Result<(), String> {
+    pub(super) fn check_hooks(&self) -> Result<()> {
         if self.feeds.iter().any(|f| f.batch == 0 || f.concurrency == 0) {
-            return Err("feed: batch and concurrency must be above 0".into());
+            return Err(anyhow!("feed: batch and concurrency must be above 0"));
         }
         if self.feeds.iter().enumerate().any(|(i, f)| self.feeds[..i].iter().any(|o| o.id() == f.id())) {
-            return Err("feed: two lines have the same `to` and `kind`".into());
+            return Err(anyhow!("feed: two lines have the same `to` and `kind`"));
         }
         if self.interceptors.iter().enumerate().any(|(i, c)| self.interceptors[..i].iter().any(|o| o.to == c.to)) {
-            return Err("interceptor: two lines have the same `to`".into());
+            return Err(anyhow!("interceptor: two lines have the same `to`"));
         }
         Ok(())
     }

@@ -5,6 +5,7 @@
 
 use super::{PopulationKind, RecoveryLength, Size};
 use crate::clock::{MS, SEC, US};
+use anyhow::{Result, anyhow};
 
 /// A duration in nanoseconds, written with a unit: `3s`, `20ms`, `5us` or `7ns`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,8 +17,8 @@ pub trait Value: Sized {
     ///
     /// # Errors
     ///
-    /// Returns a message that describes why `word` is invalid.
-    fn parse(word: &str) -> Result<Self, String>;
+    /// Returns an error that describes why `word` is invalid.
+    fn parse(word: &str) -> Result<Self>;
     /// Formats the value so that [`Self::parse`] accepts it.
     fn show(&self) -> String;
 }
@@ -25,12 +26,12 @@ pub trait Value: Sized {
 macro_rules! numbers {
     ($($t:ty)*) => { $(
         impl Value for $t {
-            fn parse(word: &str) -> Result<Self, String> {
+            fn parse(word: &str) -> Result<Self> {
                 let number = match word.strip_prefix("0x") {
                     Some(hex) => <$t>::from_str_radix(hex, 16),
                     None => word.parse(),
                 };
-                number.map_err(|e| format!("invalid number `{word}`: {e}"))
+                number.map_err(|e| anyhow!("invalid number `{word}`: {e}"))
             }
             fn show(&self) -> String {
                 self.to_string()
@@ -46,7 +47,7 @@ numbers!(u8 u16 u32 u64 i64);
 pub struct PageSize(pub Option<u32>);
 
 impl Value for PageSize {
-    fn parse(word: &str) -> Result<Self, String> {
+    fn parse(word: &str) -> Result<Self> {
         if word == "default" { Ok(Self(None)) } else { u32::parse(word).map(|size| Self(Some(size))) }
     }
 
@@ -58,8 +59,8 @@ impl Value for PageSize {
 const UNITS: [(&str, u64); 4] = [("ns", 1), ("us", US), ("ms", MS), ("s", SEC)];
 
 impl Value for Nanos {
-    fn parse(word: &str) -> Result<Self, String> {
-        let invalid = || format!("invalid duration `{word}`; expected a value such as 3s, 20ms, 5us or 7ns");
+    fn parse(word: &str) -> Result<Self> {
+        let invalid = || anyhow!("invalid duration `{word}`; expected a value such as 3s, 20ms, 5us or 7ns");
         let unit_start = word.find(|c: char| !c.is_ascii_digit()).ok_or_else(invalid)?;
         let (number, unit) = word.split_at(unit_start);
         let number: u64 = number.parse().map_err(|_| invalid())?;
@@ -79,12 +80,12 @@ impl Value for Nanos {
 
 // A range of durations in nanoseconds, written `1ms..20ms`.
 impl Value for (u64, u64) {
-    fn parse(word: &str) -> Result<Self, String> {
+    fn parse(word: &str) -> Result<Self> {
         let (a, b) = word
             .split_once("..")
-            .ok_or_else(|| format!("invalid range `{word}`; expected a value such as 1ms..20ms"))?;
+            .ok_or_else(|| anyhow!("invalid range `{word}`; expected a value such as 1ms..20ms"))?;
         let (a, b) = (Nanos::parse(a)?.0, Nanos::parse(b)?.0);
-        if a > b { Err(format!("invalid range `{word}`: start is after end")) } else { Ok((a, b)) }
+        if a > b { Err(anyhow!("invalid range `{word}`: start is after end")) } else { Ok((a, b)) }
     }
 
     fn show(&self) -> String {
@@ -96,10 +97,10 @@ impl Value for (u64, u64) {
 macro_rules! words {
     ($($t:ty: $($word:literal = $value:expr),+;)+) => { $(
         impl Value for $t {
-            fn parse(word: &str) -> Result<Self, String> {
+            fn parse(word: &str) -> anyhow::Result<Self> {
                 match word {
                     $($word => Ok($value),)+
-                    _ => Err(format!("unknown value `{word}`; expected one of {}", [$($word),+].join(", "))),
+                    _ => Err(anyhow::anyhow!("unknown value `{word}`; expected one of {}", [$($word),+].join(", "))),
                 }
             }
             fn show(&self) -> String {
@@ -132,8 +133,8 @@ pub trait Line: Default {
     ///
     /// # Errors
     ///
-    /// Returns a message if a key is unknown or a value is invalid.
-    fn read(&mut self, words: &[&str]) -> Result<(), String>;
+    /// Returns an error if a key is unknown or a value is invalid.
+    fn read(&mut self, words: &[&str]) -> Result<()>;
     /// Formats the line: its keyword, followed by the keys that differ from their defaults.
     fn line(&self) -> String;
 }
@@ -142,8 +143,8 @@ pub trait Line: Default {
 ///
 /// # Errors
 ///
-/// Returns a message if a key is unknown or a value is invalid.
-pub fn parse_fields<L: Line>(words: &[&str]) -> Result<L, String> {
+/// Returns an error if a key is unknown or a value is invalid.
+pub fn parse_fields<L: Line>(words: &[&str]) -> Result<L> {
     let mut line = L::default();
     line.read(words)?;
     Ok(line)
@@ -163,17 +164,17 @@ macro_rules! lines {
         }
 
         impl $crate::scenario::line::Line for $name {
-            fn read(&mut self, words: &[&str]) -> Result<(), String> {
+            fn read(&mut self, words: &[&str]) -> anyhow::Result<()> {
                 for word in words {
                     let (key, value) = word.split_once('=').unwrap_or((word, ""));
                     match key {
                         $(stringify!($field) => {
                             self.$field = $crate::scenario::line::Value::parse(value)
-                                .map_err(|e| format!("{}: {key}: {e}", $word))?;
+                                .map_err(|e| anyhow::anyhow!("{}: {key}: {e}", $word))?;
                         })*
                         _ => {
                             let known_keys = [$(stringify!($field)),*].join(", ");
-                            return Err(format!("{}: unknown key `{key}`; expected one of {}", $word, known_keys));
+                            anyhow::bail!("{}: unknown key `{key}`; expected one of {known_keys}", $word);
                         }
                     }
                 }
@@ -204,7 +205,7 @@ mod tests {
             [(0, "0ns"), (1_500, "1500ns"), (2_000, "2us"), (3_000_000_000, "3s"), (1_500_000_000, "1500ms")]
         {
             assert_eq!(Nanos(ns).show(), text);
-            assert_eq!(Nanos::parse(text), Ok(Nanos(ns)));
+            assert_eq!(Nanos::parse(text).ok(), Some(Nanos(ns)));
         }
         assert!(Nanos::parse("5").is_err() && Nanos::parse("s").is_err() && Nanos::parse("1h").is_err());
     }

@@ -22,6 +22,7 @@ pub mod workload;
 mod wrong_date;
 
 use crate::clock::{MS, SEC, US};
+use anyhow::{Result, anyhow};
 use fault::Fault;
 use line::{Line, lines};
 use script::{DeviceLine, ScriptStep};
@@ -178,7 +179,7 @@ impl Node {
         match self.shard_output_buffer {
             Size::Zero => 8 * 1024,
             Size::Small => 64 * 1024,
-            Size::Large => wukong_api::limits::OUTPUT_BUFFER_TOTAL_MAX,
+            Size::Large => wukong_api::config::limits::OUTPUT_BUFFER_TOTAL_MAX,
         }
     }
 }
@@ -436,8 +437,8 @@ impl Scenario {
     ///
     /// # Errors
     ///
-    /// Returns a message if the text is not a valid scenario. A syntax error includes the line number.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    /// Returns an error if the text is not a valid scenario. A syntax error includes the line number.
+    pub fn parse(text: &str) -> Result<Self> {
         let mut s = Self::default();
         let mut has_magic = false;
         for (index, raw) in text.lines().enumerate() {
@@ -447,7 +448,7 @@ impl Scenario {
             }
             if !has_magic {
                 if line != MAGIC {
-                    return Err(format!("line {}: a scenario must start with `{MAGIC}`", index + 1));
+                    return Err(anyhow!("line {}: a scenario must start with `{MAGIC}`", index + 1));
                 }
                 has_magic = true;
                 continue;
@@ -455,17 +456,17 @@ impl Scenario {
             let mut words = line.split_whitespace();
             let word = words.next().unwrap_or_default();
             let rest: Vec<&str> = words.collect();
-            s.parse_line(word, &rest).map_err(|e| format!("line {}: {e}", index + 1))?;
+            s.parse_line(word, &rest).map_err(|e| anyhow!("line {}: {e}", index + 1))?;
         }
         if !has_magic {
-            return Err(format!("empty scenario: the first line must be `{MAGIC}`"));
+            return Err(anyhow!("empty scenario: the first line must be `{MAGIC}`"));
         }
         s.validate()?;
         s.check_hooks()?;
         Ok(s)
     }
 
-    fn parse_line(&mut self, word: &str, rest: &[&str]) -> Result<(), String> {
+    fn parse_line(&mut self, word: &str, rest: &[&str]) -> Result<()> {
         match word {
             "seed" => self.seed = line::Value::parse(rest.first().copied().unwrap_or_default())?,
             "node" => self.node.read(rest)?,
@@ -481,34 +482,34 @@ impl Scenario {
             "fault" => self.faults.push(Fault::parse(rest)?),
             "device" => self.devices.push(DeviceLine::parse(rest)?),
             "at" => self.steps.push(ScriptStep::parse(rest)?),
-            other => return Err(format!("unknown keyword `{other}`")),
+            other => return Err(anyhow!("unknown keyword `{other}`")),
         }
         Ok(())
     }
 
-    fn validate(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<()> {
         if self.node.shards == 0 || self.node.shards > 16 {
-            return Err("node: shards must be between 1 and 16".into());
+            return Err(anyhow!("node: shards must be between 1 and 16"));
         }
         if !(1..=9).contains(&self.node.nodes) {
-            return Err("node: nodes must be between 1 and 9".into());
+            return Err(anyhow!("node: nodes must be between 1 and 9"));
         }
         if self.node.page_size.0 == Some(0) {
-            return Err("node: page_size must be above 0".into());
+            return Err(anyhow!("node: page_size must be above 0"));
         }
         if self.node.slots == 0 {
-            return Err("node: slots must be above 0".into());
+            return Err(anyhow!("node: slots must be above 0"));
         }
         let populations = self.groups.iter().map(|g| g.population).chain(self.backends.iter().map(|b| b.population));
         if let Some(index) = populations.into_iter().find(|index| *index as usize >= self.populations.len()) {
-            return Err(format!("no population has index {index}; add a `population` line"));
+            return Err(anyhow!("no population has index {index}; add a `population` line"));
         }
         if self.groups.iter().any(|g| g.channel_type < 2) {
-            return Err("groups: channel_type must be between 2 and 255".into());
+            return Err(anyhow!("groups: channel_type must be between 2 and 255"));
         }
         for step in &self.steps {
             if !self.devices.iter().any(|d| d.name == step.device) {
-                return Err(format!("at: no device is named `{}`", step.device));
+                return Err(anyhow!("at: no device is named `{}`", step.device));
             }
         }
         Ok(())
@@ -524,20 +525,18 @@ impl Scenario {
                 let _ = writeln!(out, "{line}");
             }
         }
-        self.populations.iter().for_each(|p| {
-            let _ = writeln!(out, "{}", p.line());
-        });
-        let groups = self.groups.iter().map(Line::line).chain(self.backends.iter().map(Line::line));
-        let hooks = self.feeds.iter().map(Line::line).chain(self.interceptors.iter().map(Line::line));
-        groups.chain(hooks).chain(self.devices.iter().map(DeviceLine::line)).for_each(|line| {
-            let _ = writeln!(out, "{line}");
-        });
-        self.steps.iter().for_each(|s| {
-            let _ = writeln!(out, "{}", s.line());
-        });
-        self.faults.iter().for_each(|f| {
-            let _ = writeln!(out, "{}", f.line());
-        });
+        let lines = (self.populations.iter().map(Line::line))
+            .chain(self.groups.iter().map(Line::line))
+            .chain(self.backends.iter().map(Line::line))
+            .chain(self.feeds.iter().map(Line::line))
+            .chain(self.interceptors.iter().map(Line::line))
+            .chain(self.devices.iter().map(DeviceLine::line))
+            .chain(self.steps.iter().map(ScriptStep::line))
+            .chain(self.faults.iter().map(Fault::line));
+        out.extend(lines.map(|line| {
+            line + "
+"
+        }));
         out
     }
 }
@@ -551,7 +550,7 @@ mod tests {
         for seed in 0..200 {
             let s = plan::generate_on(1, seed, 10_000);
             let text = s.to_text();
-            assert_eq!(Scenario::parse(&text).as_ref(), Ok(&s), "{text}");
+            assert_eq!(Scenario::parse(&text).ok().as_ref(), Some(&s), "{text}");
         }
     }
 
@@ -569,7 +568,7 @@ mod tests {
             ("wukong-scenario 1\ngroups population=0", "no population"),
             ("wukong-scenario 1\npopulation kind=herd", "herd"),
         ] {
-            let e = Scenario::parse(text).unwrap_err();
+            let e = Scenario::parse(text).unwrap_err().to_string();
             assert!(e.contains(message), "{text:?}: {e}");
         }
     }

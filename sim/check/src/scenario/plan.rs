@@ -82,7 +82,7 @@ pub fn generate(seed: u64, events: u64) -> Scenario {
     s
 }
 
-/// Generates a scenario for `nodes` nodes. Unlike with [`generate`], some seeds also delete channels or have hooks.
+/// Generates a scenario for `nodes` nodes. Unlike with [`generate`], some seeds also have hooks.
 #[must_use]
 pub fn generate_on(nodes: u8, seed: u64, events: u64) -> Scenario {
     let mut s = generate_for_nodes(nodes, seed, events);
@@ -96,12 +96,6 @@ pub fn generate_on(nodes: u8, seed: u64, events: u64) -> Scenario {
 fn generate_for_nodes(nodes: u8, seed: u64, events: u64) -> Scenario {
     let mut s = generate(seed, events);
     if nodes == 1 {
-        let mut rng = Rng::fork(seed, "deletions", 0);
-        if rng.chance(40) {
-            let length = s.run.length.0;
-            add_channel_deletes(&mut s.faults, &mut rng, SEC.min(length / 4), length);
-            s.faults.sort_by_key(|f| (f.fields.at, f.kind));
-        }
         return s;
     }
     let mut rng = Rng::fork(seed, "several nodes", u64::from(nodes));
@@ -140,9 +134,6 @@ fn generate_for_nodes(nodes: u8, seed: u64, events: u64) -> Scenario {
             s.faults.push(Fault { kind, fields });
         }
     }
-    if rng.chance(150) {
-        add_channel_deletes(&mut s.faults, &mut rng, 3 * SEC, length);
-    }
     s.faults.sort_by_key(|f| (f.fields.at, f.kind));
     s
 }
@@ -163,18 +154,6 @@ fn large_snapshot(s: &Scenario, rng: &mut Rng) -> Scenario {
         groups: vec![Groups { count: 2, offline: 4_000, uid_padding: 105, ..Groups::default() }],
         faults: vec![Fault { kind: FaultKind::Crash, fields: crash }],
         ..Scenario::default()
-    }
-}
-
-/// Adds faults that delete channels at times between `from` and `to`, in nanoseconds. The next write to a deleted
-/// channel recreates it.
-fn add_channel_deletes(faults: &mut Vec<Fault>, rng: &mut Rng, from: u64, to: u64) {
-    for _ in 0..rng.between(1, 4) {
-        let (at, after) = (Nanos(rng.between(from, to) / US * US), rng.below(16) as u32);
-        faults.push(Fault {
-            kind: FaultKind::DeleteChannel,
-            fields: FaultFields { at, after, ..FaultFields::default() },
-        });
     }
 }
 
@@ -255,9 +234,6 @@ fn leader_churn(mut s: Scenario) -> Scenario {
         let family = if families.is_empty() { 2 } else { *rng.pick(&families) };
         s.faults.push(churn_fault(&mut rng, nodes, family, at / US * US));
         at += rng.around(interval);
-    }
-    if rng.chance(400) {
-        add_channel_deletes(&mut s.faults, &mut rng, 2_500 * MS, length);
     }
     s.faults.sort_by_key(|f| (f.fields.at, f.kind));
     s

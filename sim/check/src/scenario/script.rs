@@ -1,6 +1,7 @@
 //! The `device` and `at` lines of a scenario, which declare named devices and script their actions.
 
 use super::line::{Line, Nanos, Value, lines, parse_fields, words};
+use anyhow::{Context, Result, anyhow};
 
 /// An action of a scripted device. Parameters such as `times` and `to` are fields of [`StepFields`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -46,7 +47,7 @@ words! {
 }
 
 impl Value for String {
-    fn parse(word: &str) -> Result<Self, String> {
+    fn parse(word: &str) -> Result<Self> {
         Ok(word.to_owned())
     }
     fn show(&self) -> String {
@@ -88,9 +89,9 @@ impl DeviceLine {
     ///
     /// # Errors
     ///
-    /// Returns a message if the name is missing or a `key=value` pair is invalid.
-    pub fn parse(words: &[&str]) -> Result<Self, String> {
-        let (name, rest) = words.split_first().ok_or("device: missing name; expected `device NAME key=value ...`")?;
+    /// Returns an error if the name is missing or a `key=value` pair is invalid.
+    pub fn parse(words: &[&str]) -> Result<Self> {
+        let (name, rest) = words.split_first().context("device: missing name; expected `device NAME key=value ...`")?;
         let mut fields: DeviceFields = parse_fields(rest)?;
         if fields.uid.is_empty() {
             (*name).clone_into(&mut fields.uid);
@@ -147,10 +148,10 @@ impl ScriptStep {
     ///
     /// # Errors
     ///
-    /// Returns a message if the time, the device or the action is missing, or if a word is invalid.
-    pub fn parse(words: &[&str]) -> Result<Self, String> {
+    /// Returns an error if the time, the device or the action is missing, or if a word is invalid.
+    pub fn parse(words: &[&str]) -> Result<Self> {
         let [at, device, action, rest @ ..] = words else {
-            return Err("at: incomplete line; expected `at TIME DEVICE ACTION key=value ...`".into());
+            return Err(anyhow!("at: incomplete line; expected `at TIME DEVICE ACTION key=value ...`"));
         };
         Ok(Self {
             at: Nanos::parse(at)?,

@@ -17,7 +17,7 @@ use wukong_check::history::{ConnIx, MANAGER_TOKEN, UserIx};
 use wukong_check::scenario::Population;
 use wukong_check::scenario::script::Action;
 use wukong_client::session::{Login, Session};
-use wukong_core::api::{ApiRequest, ConversationSync, MessageSync};
+use wukong_core::api::{ApiRequest, ConversationSync, MessageSync, SetToken};
 use wukong_proto::jsonrpc::{put_connect, put_disconnect_request, put_ping};
 use wukong_proto::{Connect, Disconnect, Flags, Text, encode_disconnect, encode_ping};
 
@@ -279,7 +279,7 @@ impl<M: SimStateMachine> World<M> {
             }
         }
         let uid = self.history.users[user as usize].clone();
-        self.call(ApiRequest::SetToken { uid, token, device_flag, device_level: level }, false, Vec::new());
+        self.call(ApiRequest::SetToken(SetToken { uid, token, device_flag, device_level: level }), false, Vec::new());
     }
 
     /// Runs the scenario's `step` line with this index. The special index `u32::MAX - conn` unfreezes connection `conn`

@@ -14,7 +14,11 @@ use wukong_check::history::payloads::payload;
 use wukong_check::history::{BACKEND, ChannelIx, Intent, IntentIx, UserIx};
 use wukong_check::rng::Rng;
 use wukong_check::scenario::Backend;
-use wukong_core::api::{ApiRequest, CursorMove, ListChange, MessageSync, SendRequest};
+use wukong_core::api::{
+    ApiRequest, ChangeList, ChangeSystemUids, ConversationChannels, CursorMove, Disband, FindMessages, LastMessage,
+    ListChange, MessageSync, MoveCursor, OnlineStatus, QuitDevices, ReadList, SendBatch, SendRequest, SetChannel,
+    SyncByChannels, SystemUids, UserChannels,
+};
 use wukong_core::ids::{ChannelKey, channel, channel_type as t};
 use wukong_core::store::lists::{ChannelFlags, ListKind};
 use wukong_proto::{Flags, Text};
@@ -139,7 +143,7 @@ impl<M: SimStateMachine> World<M> {
         let Some((channel, key)) = self.random_member_channel(index) else { return };
         let uids = self.random_uids(index);
         let logs = self.logs_of(channel);
-        let build_request = |change| ApiRequest::ChangeList { channel: key.clone(), list, change };
+        let build_request = |change| ApiRequest::ChangeList(ChangeList { channel: key.clone(), list, change });
         let (add, remove) = (build_request(ListChange::Add(uids.clone())), build_request(ListChange::Remove(uids)));
         // For a member list, the request usually removes users and the undo adds them back, so that they miss the
         // messages in between. For a deny or allow list, the request usually adds users.
@@ -180,16 +184,16 @@ impl<M: SimStateMachine> World<M> {
         }
         let logs = self.logs_of(channel);
         self.call(
-            ApiRequest::ChangeList { channel: key, list: ListKind::Members, change: ListChange::Set(uids) },
+            ApiRequest::ChangeList(ChangeList { channel: key, list: ListKind::Members, change: ListChange::Set(uids) }),
             false,
             logs,
         );
     }
 
     fn set_flags_with_undo(&mut self, index: usize, key: ChannelKey, flags: ChannelFlags) {
-        let undo = ApiRequest::SetChannel { channel: key.clone(), flags: ChannelFlags::default() };
+        let undo = ApiRequest::SetChannel(SetChannel { channel: key.clone(), flags: ChannelFlags::default() });
         self.backends[index].undo_stack.push((undo, Vec::new()));
-        self.call(ApiRequest::SetChannel { channel: key, flags }, false, Vec::new());
+        self.call(ApiRequest::SetChannel(SetChannel { channel: key, flags }), false, Vec::new());
     }
 
     fn change_flags(&mut self, index: usize) {
@@ -209,16 +213,17 @@ impl<M: SimStateMachine> World<M> {
     fn disband(&mut self, index: usize) {
         let Some(channel) = self.random_channel(index) else { return };
         let key = self.history.channels[channel as usize].key.clone();
-        let undo = ApiRequest::SetChannel { channel: key.clone(), flags: ChannelFlags::default() };
+        let undo = ApiRequest::SetChannel(SetChannel { channel: key.clone(), flags: ChannelFlags::default() });
         self.backends[index].undo_stack.push((undo, Vec::new()));
-        self.call(ApiRequest::Disband { channel: key }, false, Vec::new());
+        self.call(ApiRequest::Disband(Disband { channel: key }), false, Vec::new());
     }
 
     fn change_user_list(&mut self, index: usize) {
         let (_, uid) = self.random_user(index);
         let uids = self.random_uids(index);
         let list = if self.backends[index].rng.chance(500) { ListKind::Denied } else { ListKind::Allowed };
-        let build_request = |change| ApiRequest::ChangeList { channel: user_channel_key(&uid), list, change };
+        let build_request =
+            |change| ApiRequest::ChangeList(ChangeList { channel: user_channel_key(&uid), list, change });
         let undo = build_request(ListChange::Remove(uids.clone()));
         let change = if self.backends[index].rng.chance(100) { ListChange::Set(uids) } else { ListChange::Add(uids) };
         let request = build_request(change);
@@ -237,9 +242,9 @@ impl<M: SimStateMachine> World<M> {
 
     fn change_system_uids(&mut self, index: usize) {
         let uids = self.random_uids(index);
-        let undo = ApiRequest::ChangeSystemUids { uids: uids.clone(), add: false };
+        let undo = ApiRequest::ChangeSystemUids(ChangeSystemUids { uids: uids.clone(), add: false });
         self.backends[index].undo_stack.push((undo, Vec::new()));
-        self.call(ApiRequest::ChangeSystemUids { uids, add: true }, false, Vec::new());
+        self.call(ApiRequest::ChangeSystemUids(ChangeSystemUids { uids, add: true }), false, Vec::new());
     }
 
     fn move_cursor(&mut self, index: usize) {
@@ -260,8 +265,12 @@ impl<M: SimStateMachine> World<M> {
             _ => CursorMove::Delete,
         };
         let locator = self.channel_locator(user, channel);
-        let request =
-            ApiRequest::MoveCursor { uid, channel_id: locator.channel_id, channel_type: locator.channel_type, to };
+        let request = ApiRequest::MoveCursor(MoveCursor {
+            uid,
+            channel_id: locator.channel_id,
+            channel_type: locator.channel_type,
+            to,
+        });
         self.call(request, false, vec![channel]);
     }
 
@@ -273,19 +282,24 @@ impl<M: SimStateMachine> World<M> {
         match (choice, channel) {
             (0, _) => {
                 let user_channels = self.channels_of(user);
-                self.call(ApiRequest::ConversationChannels { uid }, false, user_channels);
+                self.call(ApiRequest::ConversationChannels(ConversationChannels { uid }), false, user_channels);
             }
             (1, Some(channel)) => {
                 let key = self.history.channels[channel as usize].key.clone();
                 let list = *self.backends[index].rng.pick(&ListKind::ALL);
-                let request = ApiRequest::ReadList { channel: key, list, after: Text::default(), limit: 10_000 };
+                let request =
+                    ApiRequest::ReadList(ReadList { channel: key, list, after: Text::default(), limit: 10_000 });
                 self.call(request, false, Vec::new());
             }
             (2, Some(channel)) => {
                 let locator = self.channel_locator(user, channel);
                 let channels = vec![(locator.channel_id.clone(), locator.channel_type)];
-                self.call(ApiRequest::LastMessage { locator }, false, vec![channel]);
-                self.call(ApiRequest::SyncByChannels { uid, channels, msg_count: 3 }, false, vec![channel]);
+                self.call(ApiRequest::LastMessage(LastMessage { locator }), false, vec![channel]);
+                self.call(
+                    ApiRequest::SyncByChannels(SyncByChannels { uid, channels, msg_count: 3 }),
+                    false,
+                    vec![channel],
+                );
             }
             (3, Some(channel)) => {
                 self.find_messages(user, channel, index);
@@ -293,20 +307,20 @@ impl<M: SimStateMachine> World<M> {
             }
             (6, _) => {
                 let user_channels = self.channels_of(user);
-                self.call(ApiRequest::UserChannels { uid, after: None, limit: 2 }, false, user_channels);
+                self.call(ApiRequest::UserChannels(UserChannels { uid, after: None, limit: 2 }), false, user_channels);
             }
             (7, Some(channel)) => {
                 let key = self.history.channels[channel as usize].key.clone();
                 let list = *self.backends[index].rng.pick(&ListKind::ALL);
-                let request = ApiRequest::ReadList { channel: key, list, after: Text::default(), limit: 100 };
+                let request = ApiRequest::ReadList(ReadList { channel: key, list, after: Text::default(), limit: 100 });
                 self.call(request, false, Vec::new());
             }
             (4, _) => {
                 let uids = self.random_uids(index);
-                self.call(ApiRequest::OnlineStatus { uids }, false, Vec::new());
+                self.call(ApiRequest::OnlineStatus(OnlineStatus { uids }), false, Vec::new());
             }
             _ => {
-                self.call(ApiRequest::SystemUids, false, Vec::new());
+                self.call(ApiRequest::SystemUids(SystemUids), false, Vec::new());
             }
         }
     }
@@ -321,7 +335,7 @@ impl<M: SimStateMachine> World<M> {
         // Every other user looks up only the user's own messages.
         let from_uid = if user % 2 == 1 { locator.login_uid.clone() } else { Text::EMPTY };
         self.call(
-            ApiRequest::FindMessages { locator, seqs, ids: Vec::new(), client_msg_nos, from_uid },
+            ApiRequest::FindMessages(FindMessages { locator, seqs, ids: Vec::new(), client_msg_nos, from_uid }),
             false,
             vec![channel],
         );
@@ -441,7 +455,7 @@ impl<M: SimStateMachine> World<M> {
             self.history.intents[ix as usize].batch = if ix == first { subscribers.len() as u32 } else { 0 };
         }
         let payload = Bytes::from(payload(first, 12));
-        self.call_with_intent(ApiRequest::SendBatch { from_uid: from, subscribers, flags, payload }, first);
+        self.call_with_intent(ApiRequest::SendBatch(SendBatch { from_uid: from, subscribers, flags, payload }), first);
     }
 
     /// Sends a command to an explicit list of random users.
@@ -480,7 +494,7 @@ impl<M: SimStateMachine> World<M> {
     fn quit_devices(&mut self, index: usize) {
         let (user, uid) = self.random_user(index);
         let flag = self.devices.iter().find(|d| d.user == user).map_or(0, |d| d.flag);
-        self.call(ApiRequest::QuitDevices { uid, flags: vec![flag] }, false, Vec::new());
+        self.call(ApiRequest::QuitDevices(QuitDevices { uid, flags: vec![flag] }), false, Vec::new());
         // Issue a new token later, so that the user can log in again.
         let token = Text::from(format!("again {}", self.history.calls.len()));
         self.schedule(SEC, Event::SetToken { index: self.pending_tokens.len() as u32 });
@@ -496,7 +510,11 @@ impl<M: SimStateMachine> World<M> {
 
     /// Clears all flags of `channel`, and retries until the call completes.
     pub(super) fn lift_ban(&mut self, channel: ChannelKey) {
-        self.call_until_done(ApiRequest::SetChannel { channel, flags: ChannelFlags::default() }, Vec::new(), 100 * MS);
+        self.call_until_done(
+            ApiRequest::SetChannel(SetChannel { channel, flags: ChannelFlags::default() }),
+            Vec::new(),
+            100 * MS,
+        );
     }
 
     /// Allows all users to log in again during recovery: lifts all bans on users and person channels, and issues
@@ -504,7 +522,7 @@ impl<M: SimStateMachine> World<M> {
     pub(crate) fn restore_logins(&mut self) {
         let mut banned: Vec<ChannelKey> = Vec::new();
         for call in &self.history.calls {
-            if let ApiRequest::SetChannel { channel, flags } = &call.request
+            if let ApiRequest::SetChannel(SetChannel { channel, flags }) = &call.request
                 && (flags.ban || flags.send_ban)
                 && channel.kind == t::PERSON
                 && !banned.contains(channel)

@@ -9,7 +9,7 @@ use wukong_check::clock::{MS, SEC};
 use wukong_check::history::{ChannelIx, UserIx};
 use wukong_check::rng::Rng;
 use wukong_check::scenario::Groups;
-use wukong_core::api::{ApiRequest, ApiResponse, ListChange};
+use wukong_core::api::{ApiRequest, ApiResponse, ChangeList, ListChange};
 use wukong_core::ids::{ChannelKey, channel, channel_type as t};
 use wukong_core::store::lists::ListKind;
 use wukong_proto::Text;
@@ -85,7 +85,7 @@ impl<M: SimStateMachine> World<M> {
             if !members.is_empty() && g.channel_type != t::AGENT {
                 let change = ListChange::Add(members);
                 let logs = self.logs_of(channel);
-                let request = ApiRequest::ChangeList { channel: key, list: ListKind::Members, change };
+                let request = ApiRequest::ChangeList(ChangeList { channel: key, list: ListKind::Members, change });
                 self.call_until_done(request, logs, rng.between(20, 400) * MS);
             }
             for d in self.devices.iter_mut().filter(|d| d.population == Some(g.population as usize)) {

@@ -9,7 +9,10 @@ use crate::state_machine::SimStateMachine;
 use crate::world::{Phase, World};
 use wukong_check::history::{Call, ChannelIx, UserIx};
 use wukong_core::Input;
-use wukong_core::api::{ApiRequest, ApiResponse, ChannelLocator, ConversationSync, MessageSync};
+use wukong_core::api::{
+    ApiRequest, ApiResponse, ChannelLocator, CommandAck, CommandPage, CommandSync, ConversationSync, ListPage,
+    MessageSync, ReadList, SetToken, UserChannels,
+};
 use wukong_core::ids::{CallId, channel, channel_type, kind};
 use wukong_core::limits::SYNC_MESSAGES_MAX;
 use wukong_proto::Text;
@@ -25,7 +28,7 @@ impl<M: SimStateMachine> World<M> {
         let Some(n) = self.pick_node().filter(|n| self.is_up(*n)) else {
             // A `SetToken` call must be retried, because the devices already use the new token. Other calls are
             // dropped.
-            if let ApiRequest::SetToken { uid, token, device_flag, .. } = request {
+            if let ApiRequest::SetToken(SetToken { uid, token, device_flag, .. }) = request {
                 let user = self.history.intern_user(&uid);
                 self.schedule_set_token(user, device_flag, token);
             }
@@ -174,7 +177,7 @@ impl<M: SimStateMachine> World<M> {
         let logs = self.history.channels_of(user, true);
         let limit = *self.rng.clients.pick(&[1, 2, 5, 200, 200]);
         let limit = if self.phase > Phase::Active { 200 } else { limit };
-        self.call(ApiRequest::CommandSync { uid, limit }, false, logs);
+        self.call(ApiRequest::CommandSync(CommandSync { uid, limit }), false, logs);
     }
 
     /// Requests the next page if `call` read one page of a member, deny or allow list, or of a user's channels, and
@@ -183,14 +186,17 @@ impl<M: SimStateMachine> World<M> {
         let c = &self.history.calls[call];
         let next_request = match (&c.request, &c.response) {
             _ if self.phase == Phase::Recovering => return,
-            (ApiRequest::UserChannels { uid, limit, .. }, Some(ApiResponse::Channels(page)))
+            (ApiRequest::UserChannels(UserChannels { uid, limit, .. }), Some(ApiResponse::Channels(page)))
                 if page.len() == *limit as usize =>
             {
-                ApiRequest::UserChannels { uid: uid.clone(), after: page.last().cloned(), limit: *limit }
+                ApiRequest::UserChannels(UserChannels { uid: uid.clone(), after: page.last().cloned(), limit: *limit })
             }
-            (ApiRequest::ReadList { channel, list, limit, .. }, Some(ApiResponse::List { entries, more: true })) => {
+            (
+                ApiRequest::ReadList(ReadList { channel, list, limit, .. }),
+                Some(ApiResponse::List(ListPage { entries, more: true })),
+            ) => {
                 let after = entries.last().map(|e| e.uid.clone()).unwrap_or_default();
-                ApiRequest::ReadList { channel: channel.clone(), list: *list, after, limit: *limit }
+                ApiRequest::ReadList(ReadList { channel: channel.clone(), list: *list, after, limit: *limit })
             }
             _ => return,
         };
@@ -205,13 +211,16 @@ impl<M: SimStateMachine> World<M> {
         let c = &self.history.calls[call];
         let recovering = self.phase > Phase::Active;
         match (&c.request, &c.response) {
-            (ApiRequest::CommandSync { uid, .. }, Some(ApiResponse::Commands(list, _))) if !list.is_empty() => {
+            (
+                ApiRequest::CommandSync(CommandSync { uid, .. }),
+                Some(ApiResponse::Commands(CommandPage { commands: list, .. })),
+            ) if !list.is_empty() => {
                 let uid: Text = uid.clone();
                 if recovering || self.rng.clients.chance(700) {
-                    self.call(ApiRequest::CommandAck { uid }, false, Vec::new());
+                    self.call(ApiRequest::CommandAck(CommandAck { uid }), false, Vec::new());
                 }
             }
-            (ApiRequest::CommandAck { uid }, Some(ApiResponse::Done)) if recovering => {
+            (ApiRequest::CommandAck(CommandAck { uid }), Some(ApiResponse::Done)) if recovering => {
                 let uid = uid.clone();
                 let user = self.history.intern_user(&uid);
                 self.sync_commands(user);

@@ -6,6 +6,7 @@ use crate::world::net::InputMarker;
 use crate::world::{Event, Phase, World};
 use wukong_check::clock::{MS, SEC};
 use wukong_check::history::{ConnIx, IntentIx, SendDefect, UserIx};
+use wukong_core::api::SetToken;
 use wukong_core::error::Refusal;
 use wukong_core::ids::CallId;
 use wukong_core::ids::channel::person_key;
@@ -149,7 +150,7 @@ impl<M: SimStateMachine> World<M> {
         self.request_next_page(call.0 as usize);
         self.on_operator_response(call.0 as usize);
         let c = &self.history.calls[call.0 as usize];
-        if let (ApiRequest::SetToken { uid, token, device_flag, .. }, Some(ApiResponse::Refused(_)) | None) =
+        if let (ApiRequest::SetToken(SetToken { uid, token, device_flag, .. }), Some(ApiResponse::Refused(_)) | None) =
             (&c.request, &c.response)
         {
             let (uid, token, flag): (Text, Text, u8) = (uid.clone(), token.clone(), *device_flag);

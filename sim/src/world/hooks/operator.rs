@@ -13,7 +13,7 @@ use wukong_check::clock::{MS, SEC};
 use wukong_check::history::hooks::DeadLetterRecord;
 use wukong_check::rng::Rng;
 use wukong_check::scenario::fault::FaultKind;
-use wukong_core::api::hooks::{HookReport, HookRequest};
+use wukong_core::api::hooks::{DropDeadLetter, ListDeadLetters, ReadDeadLetter, ReadHookState, RetryDeadLetter};
 use wukong_core::api::{ApiRequest, ApiResponse};
 use wukong_core::ids::{DeadLetterId, ShardId, SlotId};
 use wukong_core::store::hooks::{DeadLetter, DeadLetterCause};
@@ -59,16 +59,15 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    fn send_hook_request(&mut self, request: HookRequest) {
-        self.operator.calls_in_flight +=
-            usize::from(self.call(ApiRequest::Hooks(request), false, Vec::new()).is_some());
+    fn send_hook_request(&mut self, request: impl Into<ApiRequest>) {
+        self.operator.calls_in_flight += usize::from(self.call(request.into(), false, Vec::new()).is_some());
     }
 
     /// Requests the hook state from every shard of every node, because each shard has its own counters.
     fn query_hook_states(&mut self) {
         for n in 0..self.nodes.len() {
             for shard in (0..self.running_shard_count(n)).map(ShardId) {
-                self.call_at(n, ApiRequest::Hooks(HookRequest::State { shard }), false, Vec::new());
+                self.call_at(n, ApiRequest::ReadHookState(ReadHookState { shard }), false, Vec::new());
                 self.operator.calls_in_flight += 1;
             }
         }
@@ -76,7 +75,7 @@ impl<M: SimStateMachine> World<M> {
 
     fn list_dead_letters(&mut self) {
         (0..self.scenario.node.slots)
-            .for_each(|slot| self.send_hook_request(HookRequest::DeadLetters { slot: SlotId(slot), after: None }));
+            .for_each(|slot| self.send_hook_request(ListDeadLetters { slot: SlotId(slot), after: None }));
     }
 
     /// Moves to the next drain stage if the current one is complete. Returns `true` when draining has finished or timed
@@ -134,13 +133,39 @@ impl<M: SimStateMachine> World<M> {
     /// Handles a finished API call. Ignores calls that the operator did not make.
     pub(crate) fn on_operator_response(&mut self, call: usize) {
         let c = &self.history.calls[call];
-        let ApiRequest::Hooks(request) = &c.request else { return };
+        let request = &c.request;
+        if !matches!(
+            request,
+            ApiRequest::ReadHookState(_)
+                | ApiRequest::ListDeadLetters(_)
+                | ApiRequest::ReadDeadLetter(_)
+                | ApiRequest::RetryDeadLetter(_)
+                | ApiRequest::DropDeadLetter(_)
+        ) {
+            return;
+        }
         self.operator.calls_in_flight -= 1;
         match (request.clone(), c.response.clone()) {
-            (HookRequest::Retry(id) | HookRequest::Drop(id), Some(ApiResponse::Done)) => {
+            (
+                ApiRequest::RetryDeadLetter(RetryDeadLetter { id }) | ApiRequest::DropDeadLetter(DropDeadLetter { id }),
+                Some(ApiResponse::Done),
+            ) => {
                 self.history.hooks.dead_letters.entry(id).and_modify(|record| record.done = true);
             }
-            (request, Some(ApiResponse::Hooks(report))) => self.on_hook_report(&request, *report),
+            (ApiRequest::ListDeadLetters(list), Some(ApiResponse::DeadLetters(page))) => {
+                let Some(last_id) = page.last().map(|(id, _)| *id) else { return };
+                page.into_iter().for_each(|(id, dead_letter)| self.handle_dead_letter(id, dead_letter));
+                self.send_hook_request(ListDeadLetters { after: Some(last_id), ..list });
+            }
+            (ApiRequest::ReadDeadLetter(read), Some(ApiResponse::DeadLetter(items))) => {
+                self.record_dead_letter(read.id, items.dead_letter);
+            }
+            (ApiRequest::ReadHookState(_), Some(ApiResponse::HookState(state))) => {
+                state.feeds.iter().for_each(|f| *self.history.hooks.lost.entry(f.feed).or_default() += f.counts.lost);
+            }
+            (request, Some(response)) if !matches!(response, ApiResponse::Refused(_)) => {
+                self.report_violation("DEAD-LETTER", format!("unexpected response to {request:?}: {response:?}"));
+            }
             (request, response) if self.phase == Phase::Checking => {
                 self.report_violation(
                     "DEAD-LETTER",
@@ -149,25 +174,6 @@ impl<M: SimStateMachine> World<M> {
             }
             // Before the checking phase, faults can make the call fail.
             _ => {}
-        }
-    }
-
-    fn on_hook_report(&mut self, request: &HookRequest, report: HookReport) {
-        match (request, report) {
-            (HookRequest::DeadLetters { slot, .. }, HookReport::DeadLetters(page)) => {
-                let Some(last_id) = page.last().map(|(id, _)| *id) else { return };
-                page.into_iter().for_each(|(id, dead_letter)| self.handle_dead_letter(id, dead_letter));
-                self.send_hook_request(HookRequest::DeadLetters { slot: *slot, after: Some(last_id) });
-            }
-            (HookRequest::DeadLetter(id), HookReport::DeadLetter(dead_letter, _)) => {
-                self.record_dead_letter(*id, dead_letter)
-            }
-            (HookRequest::State { .. }, HookReport::State { feeds, .. }) => {
-                feeds.iter().for_each(|f| *self.history.hooks.lost.entry(f.feed).or_default() += f.counts.lost);
-            }
-            (_, report) => {
-                self.report_violation("DEAD-LETTER", format!("unexpected response to {request:?}: {report:?}"))
-            }
         }
     }
 
@@ -209,16 +215,16 @@ impl<M: SimStateMachine> World<M> {
             self.history.hooks.dead_letters.get_mut(&id).filter(|record| record.retried.is_none() && !record.dropped);
         let Some(record) = unhandled else { return };
         match Rng::fork(self.scenario.seed, "letter", self.history.calls.len() as u64).below(4) {
-            0 => self.send_hook_request(HookRequest::DeadLetter(id)),
+            0 => self.send_hook_request(ReadDeadLetter { id }),
             1 => {
                 record.dropped = true;
                 self.coverage.dead_letter_dropped += 1;
-                self.send_hook_request(HookRequest::Drop(id));
+                self.send_hook_request(DropDeadLetter { id });
             }
             _ => {
                 record.retried = Some(self.now);
                 self.coverage.dead_letter_retried += 1;
-                self.send_hook_request(HookRequest::Retry(id));
+                self.send_hook_request(RetryDeadLetter { id });
             }
         }
     }

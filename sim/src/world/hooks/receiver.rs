@@ -88,8 +88,8 @@ impl<M: SimStateMachine> World<M> {
     }
 
     /// Returns `true` if `actual` is a valid payload for message `id`: either the sender's payload, or one that an
-    /// interceptor produced. On a standalone node, every observation of a message must also show the same payload. In a
-    /// cluster, the payload can change, because a new leader calls the interceptors again for a retried message.
+    /// interceptor produced. The payload can change between observations, because the interceptors are called again for
+    /// a retried message.
     ///
     /// The INV-52 oracle checks later whether the message should have the original payload or the rewritten one.
     pub(crate) fn check_payload(&mut self, id: i64, actual: &Bytes) -> bool {
@@ -99,12 +99,10 @@ impl<M: SimStateMachine> World<M> {
         let hooks = &mut self.history.hooks;
         let new_entry = || PassedMessage { at: self.now, intent, payload: actual.clone() };
         let is_same = !hooks.is_enabled() || hooks.passed.entry(id).or_insert_with(new_entry).payload == *actual;
-        let passed_again = !is_same && self.nodes.len() > 1;
-        if passed_again {
+        if !is_same {
             hooks.passed_again.entry((id, actual.clone())).or_insert_with(new_entry);
         }
-        (is_same || passed_again)
-            && (*actual == payload(intent, bytes)[..] || hooks.rewritten_payloads.contains(actual))
+        *actual == payload(intent, bytes)[..] || hooks.rewritten_payloads.contains(actual)
     }
 
     /// Checks the receiver and the batch size of a `Notify` call. Also checks that each stored message in the call is

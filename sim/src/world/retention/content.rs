@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use wukong_check::rng::Rng;
 use wukong_check::scenario::hooks::Feed as FeedLine;
 use wukong_core::api::hooks::HookItem;
-use wukong_core::api::{ApiRequest, ApiResponse, EventRequest, EventSync};
+use wukong_core::api::{ApiRequest, ApiResponse, EventRequest, EventSync, LanePage};
 use wukong_core::error::Refusal;
 use wukong_core::ids::{Feed, FeedKind};
 use wukong_core::store::hooks::{HookTask, TaskSubject};
@@ -62,7 +62,7 @@ impl ChannelModel {
     }
 
     /// Checks the response to a request for the events of message `id`. The request started at `started_at`.
-    pub fn on_stream_response(
+    pub(crate) fn on_stream_response(
         &mut self,
         coverage: &mut Coverage,
         id: i64,
@@ -77,7 +77,7 @@ impl ChannelModel {
                 }
                 true
             }
-            ApiResponse::Events(lanes, _) => !lanes.is_empty(),
+            ApiResponse::Events(LanePage { lanes, .. }) => !lanes.is_empty(),
             ApiResponse::Refused(Refusal::MessageGone | Refusal::MessageNotFound) => {
                 // A leader can apply a deletion and refuse the request before the model sees the write.
                 let may_be_deleted = self.deleted.contains(seq) || !self.has_no_delete_in_flight();

@@ -19,8 +19,10 @@ use wukong_check::rng::Rng;
 use wukong_check::scenario::Scenario;
 use wukong_check::scenario::retention::CHANNEL_PREFIX;
 use wukong_core::Input;
-use wukong_core::api::retention::{Deletion, RetentionRequest, RetentionResponse, Selection};
-use wukong_core::api::{ApiRequest, ApiResponse, ChannelLocator, ListChange, MessageSync, SendRequest};
+use wukong_core::api::retention::{Deletion, Selection, SetRule, TruncateLog};
+use wukong_core::api::{
+    ApiRequest, ApiResponse, ChangeList, ChannelLocator, FindMessages, ListChange, MessageSync, SendRequest,
+};
 use wukong_core::error::Refusal;
 use wukong_core::ids::{CallId, ChannelKey, channel_type, slot_of};
 use wukong_core::store::Record;
@@ -93,10 +95,6 @@ pub struct RetentionWorkload {
     slots: u16,
 }
 
-fn retention_request(request: RetentionRequest) -> ApiRequest {
-    ApiRequest::Retention(Box::new(request))
-}
-
 impl RetentionWorkload {
     /// Creates the scenario's retention channels with random rules, and queues the calls that set the rules and the
     /// members. The members never log in.
@@ -127,10 +125,10 @@ impl RetentionWorkload {
             let change = ListChange::Add(SENDERS.map(Text::from).into());
             workload.add_job(
                 channel,
-                ApiRequest::ChangeList { channel: key.clone(), list: ListKind::Members, change },
+                ApiRequest::ChangeList(ChangeList { channel: key.clone(), list: ListKind::Members, change }),
                 0,
             );
-            workload.add_job(channel, retention_request(RetentionRequest::SetRule { scope: key, rule: own_rule }), 0);
+            workload.add_job(channel, ApiRequest::from(SetRule { scope: key, rule: own_rule }), 0);
         }
         workload
     }
@@ -142,7 +140,7 @@ impl RetentionWorkload {
 
     fn delete_request(&mut self, channel: usize, selection: Selection) -> ApiRequest {
         self.models[channel].on_delete_requested(&selection);
-        retention_request(RetentionRequest::Delete(Deletion::new(self.models[channel].key.clone(), selection)))
+        ApiRequest::from(Deletion::new(self.models[channel].key.clone(), selection))
     }
 
     /// Builds a request that erases all messages of a channel.
@@ -150,10 +148,7 @@ impl RetentionWorkload {
         let (model, selection) = (&mut self.models[channel], Selection::Range { from: 1, to: u64::MAX });
         model.on_delete_requested(&selection);
         model.has_erasure = true;
-        retention_request(RetentionRequest::Delete(Deletion {
-            erase: true,
-            ..Deletion::new(model.key.clone(), selection)
-        }))
+        ApiRequest::from(Deletion { erase: true, ..Deletion::new(model.key.clone(), selection) })
     }
 
     /// Builds a request that sends a new message or, occasionally, resends a recent one.
@@ -202,11 +197,11 @@ impl RetentionWorkload {
             5 => self.delete_request(channel, Selection::Rule(self.default_rule)),
             6 => {
                 let locator = ChannelLocator { login_uid: uid, channel_id, channel_type };
-                ApiRequest::FindMessages { locator, seqs, ids, client_msg_nos, from_uid: Text::EMPTY }
+                ApiRequest::FindMessages(FindMessages { locator, seqs, ids, client_msg_nos, from_uid: Text::EMPTY })
             }
             7 => {
                 let slot = slot_of(&channel_id, self.slots);
-                retention_request(RetentionRequest::TruncateLog { slot, up_to: u64::MAX })
+                ApiRequest::from(TruncateLog { slot, up_to: u64::MAX })
             }
             _ => ApiRequest::MessageSync(MessageSync {
                 login_uid: uid,
@@ -304,14 +299,11 @@ impl<M: SimStateMachine> World<M> {
             }
             // Only `SetRule` and `ChangeList` respond with `Done`.
             (_, ApiResponse::Done) => model.pending_setup_calls -= 1,
-            (_, ApiResponse::Retention(response)) => match &**response {
-                RetentionResponse::Delete(done) if done.is_done() => model.on_delete_done(done, job.started_at, now)?,
-                RetentionResponse::Delete(next) => {
-                    self.start_job(Job { request: retention_request(RetentionRequest::Delete(next.clone())), ..job });
-                }
-                RetentionResponse::TruncateLog { .. } => {}
-                other => return Err(format!("unexpected response to a deletion: {other:?}")),
-            },
+            (_, ApiResponse::Deletion(done)) if done.is_done() => model.on_delete_done(done, job.started_at, now)?,
+            (_, ApiResponse::Deletion(next)) => {
+                self.start_job(Job { request: ApiRequest::Delete(next.clone()), ..job })
+            }
+            (_, ApiResponse::Truncated(_)) => {}
             // The call failed, so retry it later.
             _ => _ = self.retention.jobs.insert(call.0, Job { retry_at: now + 200 * MS, ..job }),
         }

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use wukong_check::clock::{MS, SEC};
 use wukong_check::oracle::placeholders;
 use wukong_core::api::retention::{Deletion, Selection};
-use wukong_core::api::{ApiRequest, MessagePage, MessageSync, SendResult};
+use wukong_core::api::{ApiRequest, FindMessages, MessagePage, MessageSync, SendResult};
 use wukong_core::ids::ChannelKey;
 use wukong_core::store::retention::{RetentionRule, SeqSet};
 use wukong_proto::Text;
@@ -141,7 +141,7 @@ impl ChannelModel {
     }
 
     /// Checks that a SEND that started at `started_at` was not acknowledged with the seq of an erased message.
-    pub fn check_not_erased(&self, seq: u64, started_at: u64) -> Result<(), String> {
+    pub(crate) fn check_not_erased(&self, seq: u64, started_at: u64) -> Result<(), String> {
         match self.confirmed_erased_at.get(&seq) {
             Some(since) if *since < started_at => Err(format!("a SEND was acknowledged with the erased seq {seq}")),
             _ => Ok(()),
@@ -151,7 +151,7 @@ impl ChannelModel {
     /// Records and checks an acknowledgement. A resend may be stored as a new message only if the original is deleted,
     /// and is erased or may already be pruned. The original may be pruned once it is older than `prune_delay`
     /// nanoseconds, less a tolerance of 10%.
-    pub fn on_acked(
+    pub(crate) fn on_acked(
         &mut self,
         coverage: &mut Coverage,
         msg_no: &Text,
@@ -183,7 +183,7 @@ impl ChannelModel {
 
     /// Records that a delete request has completed, and checks that it deleted every selected message that was
     /// acknowledged before `started_at`.
-    pub fn on_delete_done(&mut self, deletion: &Deletion, started_at: u64, now: u64) -> Result<(), String> {
+    pub(crate) fn on_delete_done(&mut self, deletion: &Deletion, started_at: u64, now: u64) -> Result<(), String> {
         let selection = &deletion.selection;
         if let Some((_, done_at)) =
             self.delete_requests.iter_mut().find(|(requested, done_at)| requested == selection && done_at.is_none())
@@ -209,7 +209,7 @@ impl ChannelModel {
     /// Records that a node has applied the deletion of the seqs in `deleted`. Checks that a delete request, the
     /// retention rule or an expiry justifies each new deletion. If `check_ages` is `false`, the clocks are unreliable,
     /// and every age limit counts as exceeded.
-    pub fn on_deletions_applied(
+    pub(crate) fn on_deletions_applied(
         &mut self,
         coverage: &mut Coverage,
         deleted: &SeqSet,
@@ -270,7 +270,7 @@ impl ChannelModel {
         started_at: u64,
     ) -> Result<(), String> {
         let last_acked = self.acks.iter().rfind(|(_, ack)| ack.at < started_at).map_or(0, |(seq, _)| *seq);
-        placeholders::check_page(q, page, last_acked)?;
+        placeholders::check_page(q, page, last_acked).map_err(|error| error.to_string())?;
         for seq in placeholders::seqs(page) {
             let is_readable = self.acks.get(&seq).map(|ack| &self.sent[ack.index]).is_some_and(|m| {
                 m.expire == 0 && (m.audience.is_empty() || m.from == q.login_uid || m.audience.contains(&q.login_uid))
@@ -288,7 +288,7 @@ impl ChannelModel {
     /// deletion completed before that time. It also must not omit a requested message that was acknowledged before that
     /// time and is visible to the reader, unless the message is deleted or may have expired at `ended_at`. If
     /// `ended_at` is `None`, the clocks are unreliable, and every message with an expiry may have expired.
-    pub fn check_read(
+    pub(crate) fn check_read(
         &self,
         coverage: &mut Coverage,
         request: &ApiRequest,
@@ -312,7 +312,9 @@ impl ChannelModel {
             return Err(format!("read reports all seqs up to {} as deleted, but some are not", page.deleted_to));
         }
         let (reader, requested_seqs, limit): (_, Vec<u64>, _) = match request {
-            ApiRequest::FindMessages { locator, seqs, .. } => (&locator.login_uid, seqs.clone(), usize::MAX),
+            ApiRequest::FindMessages(FindMessages { locator, seqs, .. }) => {
+                (&locator.login_uid, seqs.clone(), usize::MAX)
+            }
             ApiRequest::MessageSync(q) => {
                 let last = self.written_sizes.last_key_value().map_or(0, |(seq, _)| *seq);
                 let last = if q.pull_up && q.end > 0 { last.min(q.end - 1) } else { last };

@@ -6,13 +6,13 @@
 
 use super::reader::{Clocks, take};
 use crate::link::FrameError;
+use crate::link::limits;
 use crate::shard_msg::{Delivery, ShardMsg};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use postcard::ser_flavors::{Flavor, Size};
 use serde::Serialize;
 use wukong_base::ids::ChannelKey;
-use wukong_base::limits;
 use wukong_store::Record;
 
 /// The back references of one message, in order. Each is a pair: the placeholder's index among the message's

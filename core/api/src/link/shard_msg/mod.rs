@@ -17,6 +17,7 @@ pub use codec::{Batch, decode};
 pub use reader::Clocks;
 
 use super::Output;
+use crate::link::limits;
 use crate::shard_msg::{ShardMsg, WorkClass};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -24,7 +25,6 @@ use serde::Serialize;
 use shard_link::{FrameHeader, ShardLink};
 use wukong_base::counters;
 use wukong_base::ids::{LinkClass, NodeId, PeerProcess, ShardAddr, ShardId};
-use wukong_base::limits;
 use wukong_base::time::Instant;
 
 // A burst must not overflow the send queue, because that would reset the link. The queue must therefore hold the sum
@@ -163,11 +163,6 @@ impl ShardLinks {
         self.peers.iter().find(|peer| peer.process.node() == node).map(|peer| peer.link_id)
     }
 
-    /// Discards all partly received batches. Only a mutant (a deliberate bug for testing) calls this.
-    pub fn discard_fragments(&mut self) {
-        self.peers.iter_mut().flat_map(|peer| &mut peer.links).for_each(|link| link.reassembly.clear());
-    }
-
     fn find(&self, to: ShardAddr) -> Option<(&Peer, &ShardLink)> {
         let peer = self.peers.iter().find(|peer| peer.process.is_same_process(to))?;
         Some((peer, peer.links.get(usize::from(to.id().0))?))
@@ -276,19 +271,19 @@ impl ShardLinks {
 counters! {
     /// Counters for the shard messages that a shard has exchanged with other nodes since it started.
     ShardLinkCounters:
-    /// Messages queued for other nodes.
+    /// Shard messages queued for other nodes.
     remote_msgs_out,
-    /// Messages dropped because no link to the target process was open.
+    /// Shard messages dropped because no link to the target process was open.
     remote_msgs_dropped,
     /// Chat messages that were not encoded again, because their batch already contained them for other recipients.
     remote_msgs_bodies_shared,
-    /// Frames sent.
+    /// Frames of shard messages sent to other nodes.
     remote_msgs_frames_out,
     /// Frames sent whose batch continued in the next frame.
     remote_msgs_fragments_out,
-    /// Bytes of frames sent.
+    /// Bytes of frames of shard messages sent to other nodes.
     remote_msgs_bytes_out,
-    /// Frames received.
+    /// Frames of shard messages received from other nodes.
     remote_msgs_frames_in,
     /// Frames dropped because they belonged to a closed link.
     remote_msgs_frames_stale,

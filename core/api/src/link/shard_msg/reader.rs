@@ -4,11 +4,11 @@
 //! Converting in the deserializer ensures that no field is missed. Primitive values are delegated to postcard. Compound
 //! values are handled here, so that their nested values also pass through this deserializer.
 
+use crate::link::limits;
 use postcard::de_flavors::Slice;
 use postcard::{Error, Result};
 use serde::de::{DeserializeSeed, EnumAccess, IntoDeserializer, MapAccess, SeqAccess, VariantAccess, Visitor};
 use serde::{Deserialize, Deserializer};
-use wukong_base::limits;
 use wukong_base::time::Instant;
 
 /// The monotonic clock readings of both nodes for one frame. The default leaves timestamps unchanged.

@@ -6,6 +6,7 @@
 
 use super::codec::{Batch, append};
 use super::{ShardLinkCounters, ShardLinkFault};
+use crate::link::limits;
 use crate::shard_msg::{ShardMsg, WorkClass};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -13,7 +14,6 @@ use bytes::Bytes;
 use core::mem::take;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{LinkClass, ShardAddr};
-use wukong_base::limits;
 use wukong_base::time::Instant;
 use wukong_proto::peer::{FRAME_FORMAT, FRAME_HEADER_BYTES};
 

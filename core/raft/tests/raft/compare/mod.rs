@@ -7,7 +7,6 @@
 //! cargo test -p wukong-raft compare::                                     # 1,000 accepted scripts
 //! COMPARE_SCRIPTS=10000 cargo test -p wukong-raft compare:: -- --nocapture
 //! COMPARE_SEED=17 cargo test -p wukong-raft compare:: -- --nocapture      # prints and runs one script
-//! cargo test -p wukong-raft comparison_detects_mutants                    # tests the comparison itself
 //! ```
 //!
 //! Elections never race: at most one node campaigns per round, and time advances only as the script specifies. A result
@@ -31,7 +30,6 @@ use raft_rs::RaftRs;
 use script::{Rng, Round, Script};
 use std::panic::catch_unwind;
 use world::{DeliveryOrder, ProposalOutcome, Trace, run_script};
-use wukong_base::mutants::RaftMutant;
 
 /// The number of delivery orders to try with raft-rs when the results differ. The difference is reported only if none
 /// of them reproduces our result.
@@ -102,7 +100,7 @@ fn order(seed: u64, order_index: u64) -> DeliveryOrder {
 
 /// Runs the script of `seed` on both implementations. If their results differ, tries raft-rs with up to `order_count`
 /// delivery orders. Returns a description of the difference as the error if none of them reproduces our result.
-fn compare(seed: u64, mutant: Option<RaftMutant>, order_count: u64, stats: &mut Stats) -> Result<(), String> {
+fn compare(seed: u64, order_count: u64, stats: &mut Stats) -> Result<(), String> {
     let script = Script::new(seed);
     let run_raft_rs = |order_index| run_script(RaftRs::new(script.nodes), &script, order(seed, order_index));
     let (Ok(first), Ok(second)) = (run_raft_rs(0), run_raft_rs(1)) else {
@@ -124,7 +122,7 @@ fn compare(seed: u64, mutant: Option<RaftMutant>, order_count: u64, stats: &mut 
     }
     let mut truncated = true;
     for order_index in 0..2 {
-        let ours = catch_unwind(|| run_script(OurRaft::new(script.nodes, mutant), &script, order(seed, order_index)));
+        let ours = catch_unwind(|| run_script(OurRaft::new(script.nodes), &script, order(seed, order_index)));
         let Ok(Ok(ours)) = ours else {
             return Err(format!(
                 "seed {seed}, delivery order {order_index}: our implementation panics or never becomes idle in\n{}",
@@ -176,7 +174,7 @@ fn behavior_matches_raft_rs() {
         if single_seed.is_some() {
             println!("{}", format_rounds(&Script::new(seed).rounds));
         }
-        if let Err(difference) = compare(seed, None, MESSAGE_ORDERS, &mut stats) {
+        if let Err(difference) = compare(seed, MESSAGE_ORDERS, &mut stats) {
             differences.push(difference);
         }
         if stats.accepted == script_count || differences.len() == 10 {
@@ -192,34 +190,4 @@ fn behavior_matches_raft_rs() {
         );
         assert!(stats.with_truncation * 10 >= script_count, "too few scripts truncate a log");
     }
-}
-
-/// Checks that the comparison detects mutants (deliberate bugs) in our implementation.
-///
-/// The list omits two kinds of mutants that the comparison cannot detect. Some have an effect only while messages or
-/// writes are in flight. Others are hidden by pre-vote when only one node campaigns.
-#[cfg(feature = "mutants")]
-#[test]
-fn comparison_detects_mutants() {
-    use RaftMutant::*;
-    let mutants = [
-        AckBeforeLogMatch,
-        CommitByCount,
-        ElectionByIndex,
-        EpochStale,
-        HwUnvalidated,
-        LostEpoch,
-        NoCheckQuorum,
-        PreVoteRefusalIgnored,
-        SameEpochRestart,
-        SingleRoundRepair,
-        WaiterByIndex,
-    ];
-    let survives = |mutant: &RaftMutant| {
-        let first = (0..3_000).find(|seed| compare(*seed, Some(*mutant), 50, &mut Stats::default()).is_err());
-        println!("{mutant:?}: {first:?}");
-        first.is_none()
-    };
-    let survivors: Vec<RaftMutant> = mutants.into_iter().filter(survives).collect();
-    assert!(survivors.is_empty(), "mutants not detected: {survivors:?}");
 }

@@ -5,7 +5,6 @@ use bytes::Bytes;
 use core::time::Duration;
 use std::sync::Arc;
 use wukong_base::ids::{Epoch, Incarnation, NodeId, Position, StoreId};
-use wukong_base::mutants::RaftMutant;
 use wukong_base::time::Instant;
 use wukong_raft::Log;
 use wukong_raft::config::{Config, Replica};
@@ -108,7 +107,7 @@ pub struct OurRaft {
 }
 
 impl OurRaft {
-    pub fn new(nodes: usize, mutant: Option<RaftMutant>) -> Self {
+    pub fn new(nodes: usize) -> Self {
         let members = Arc::new(Config::with_voters((0..nodes).map(replica).collect()));
         let timing = Timing {
             election_timeout: ELECTION_TIMEOUT,
@@ -125,10 +124,8 @@ impl OurRaft {
                 mode: Mode::Elected,
                 timing,
                 bounds: Bounds::default(),
-                lease: false,
                 preferred: false,
                 seed: n as u64,
-                mutant,
             };
             let (disk, now) = (Disk::default(), Instant(0));
             Node { group: RaftGroup::new(config.clone(), disk.stored_state(&members), now), config, disk, now }

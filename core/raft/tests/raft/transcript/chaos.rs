@@ -10,7 +10,6 @@ use super::file::Transcript;
 use super::names::{name, replica};
 use super::slot;
 use super::world::World;
-use wukong_base::mutants::RaftMutant;
 use wukong_raft::config::Replica;
 use wukong_raft::group::Role;
 
@@ -35,12 +34,11 @@ impl Rng {
 }
 
 /// Runs one random script on an elected group. On a violation, returns a report with the script.
-pub fn run_elected(seed: u64, mutant: Option<RaftMutant>) -> Result<(), String> {
+pub fn run_elected(seed: u64) -> Result<(), String> {
     let mut rng = Rng(seed);
-    let mut world = World::with_mutant(mutant);
-    let lease = rng.choose(&["on", "off"]);
+    let mut world = World::default();
     let tail = rng.choose(&["0", "200", "100000"]);
-    let first = format!("cluster voters=A,B,C learners=D lease={lease} seed={seed} tail={tail} fetch=100 catch-up=2");
+    let first = format!("cluster voters=A,B,C learners=D seed={seed} tail={tail} fetch=100 catch-up=2");
     let script = vec![first, "join E".to_owned()];
     for line in script.clone() {
         command::run(&mut world, &line);
@@ -175,7 +173,7 @@ pub fn random_command(rng: &mut Rng, world: &World, step: usize) -> String {
             };
             format!("config {} {change} {target}", leader(rng))
         }
-        93..96 => format!("{} {} r{step}", rng.choose(&["read", "lease-read"]), leader(rng)),
+        93..96 => format!("read {} r{step}", leader(rng)),
         96..98 if !up.is_empty() => format!("snapshot {} size=9 keep={}", rng.choose(&up), rng.below(3)),
         98 if !stopped.is_empty() && !corrupt => {
             format!("disk {} corrupt keep={}", rng.choose(&stopped), rng.below(4))

@@ -5,7 +5,7 @@
 //!
 //! Setup:
 //!
-//! - `cluster voters=A,B,C [learners=D] [mode=assigned] [lease=on] [preferred=A] [seed=1]` creates a new cluster.
+//! - `cluster voters=A,B,C [learners=D] [mode=assigned] [preferred=A] [seed=1]` creates a new cluster.
 //!   `tail=`, `fetch=`, `uncommitted=`, `unsynced=`, `reads=` and `catch-up=` override its size limits (`Bounds`).
 //! - `join E` adds a replica with an empty disk.
 //! - `node A log=1x2,3x1 [epoch=5] [vote=B] [hw=1] [corrupt]` restarts A from the given state. In this example, the log
@@ -39,7 +39,7 @@
 //! Requests:
 //!
 //! - `propose A x [y ..]` proposes one batch.
-//! - `read|lease-read A r1` starts a read with the label `r1`, and `transfer A B` transfers leadership from A to B.
+//! - `read A r1` starts a read with the label `r1`, and `transfer A B` transfers leadership from A to B.
 //! - `snapshot A [size=] [keep=]` takes a snapshot, and `peer-up A B` tells A that B is reachable again.
 //! - `config A add-learner|remove-learner|promote|remove D` and `config A replace B,C,D` change the membership.
 //! - `fence A epoch=2`, `handover A B` and `assign A epoch=2 leader=B voters=.. [out=] [learners=] [version=]
@@ -148,12 +148,11 @@ pub fn run(world: &mut World, line: &str) {
 
 fn cmd_cluster(world: &mut World, args: &Args) {
     let list = |key| args.key(key).map(replicas).unwrap_or_default();
-    let (out, mutant) = (std::mem::take(&mut world.out), world.mutant);
-    *world = World::with_mutant(mutant);
+    let out = std::mem::take(&mut world.out);
+    *world = World::default();
     world.out = out;
     let s = &mut world.settings;
     s.assigned = args.key("mode") == Some("assigned");
-    s.lease = args.key("lease") == Some("on");
     s.seed = args.number("seed").unwrap_or(1);
     s.preferred = list("preferred");
     let bounds = &mut s.bounds;
@@ -327,10 +326,10 @@ fn parse_input(world: &mut World, r: Replica, verb: &str, args: &Args) -> Input 
                 batch: batch.into_iter().map(|w| w.repeat(args.number("times").unwrap_or(1) as usize).into()).collect(),
             }
         }
-        "read" | "lease-read" => {
+        "read" => {
             let ctx = world.register_label(args.at(2));
             world.invariants.on_read_request(ctx);
-            if verb == "read" { Input::Read { ctx } } else { Input::LeaseRead { ctx } }
+            Input::Read { ctx }
         }
         "transfer" => {
             let ctx = world.register_label(&format!("transfer-{}", args.at(2)));

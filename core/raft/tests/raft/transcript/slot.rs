@@ -10,7 +10,6 @@ use super::command;
 use super::names::{name, names, replica};
 use super::world::World;
 use wukong_base::ids::Position;
-use wukong_base::mutants::RaftMutant;
 use wukong_raft::config::{Config, Replica};
 use wukong_raft::group::{Report, Role};
 use wukong_raft::message::Message;
@@ -25,9 +24,9 @@ struct Slot {
 }
 
 /// Runs one random script on an assigned group. On a violation, returns a report with the script.
-pub fn run_assigned(seed: u64, mutant: Option<RaftMutant>) -> Result<(), String> {
+pub fn run_assigned(seed: u64) -> Result<(), String> {
     let mut rng = Rng(seed);
-    let mut run = Run { world: World::with_mutant(mutant), script: Vec::new(), slot: Slot::new() };
+    let mut run = Run { world: World::default(), script: Vec::new(), slot: Slot::new() };
     let tail = rng.choose(&["0", "200", "100000"]);
     run.command(format!("cluster mode=assigned voters=A,B,C seed={seed} tail={tail} fetch=100"))?;
     run.command("join D".to_owned())?;
@@ -86,7 +85,7 @@ impl Run {
             }
             let line = random_command(rng, &self.world, step);
             // Assigned groups do not use these commands.
-            if ["config", "transfer", "lease-read", "snapshot"].iter().any(|verb| line.starts_with(verb)) {
+            if ["config", "transfer", "snapshot"].iter().any(|verb| line.starts_with(verb)) {
                 continue;
             }
             apply_command(rng, &mut self.world, &line);

@@ -8,7 +8,6 @@ use super::print;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use wukong_base::ids::Incarnation;
-use wukong_base::mutants::RaftMutant;
 use wukong_base::time::Instant;
 use wukong_raft::config::{Config, Replica};
 use wukong_raft::group::{Bounds, GroupConfig, Input, Mode, Ops, Output, RaftGroup, Report, Role, Timing};
@@ -65,8 +64,6 @@ pub struct World {
     pub show_messages: bool,
     pub show_timestamps: bool,
     pub settings: Settings,
-    /// The mutant to enable. It stays enabled across `cluster` commands.
-    pub mutant: Option<RaftMutant>,
     /// Messages that replicas sent to an address outside the cluster. That address is normally the slot leader, which
     /// chooses the group's leader in `mode=assigned`.
     pub slot_messages: Vec<Envelope>,
@@ -83,7 +80,6 @@ pub struct World {
 pub struct Settings {
     pub config: Arc<Config>,
     pub assigned: bool,
-    pub lease: bool,
     pub seed: u64,
     pub timing: Timing,
     pub bounds: Bounds,
@@ -91,10 +87,6 @@ pub struct Settings {
 }
 
 impl World {
-    pub fn with_mutant(mutant: Option<RaftMutant>) -> Self {
-        Self { mutant, ..Self::default() }
-    }
-
     pub fn add(&mut self, me: Replica) {
         let disk = Disk::empty(Arc::clone(&self.settings.config));
         self.nodes.push(Node {
@@ -123,10 +115,8 @@ impl World {
             mode: if s.assigned { Mode::Assigned } else { Mode::Elected },
             timing: s.timing,
             bounds: s.bounds,
-            lease: s.lease,
             preferred: s.preferred.contains(&me),
             seed: 0,
-            mutant: self.mutant,
         };
         let (now, seed) = (self.now, s.seed);
         let node = self.node_mut(me);

@@ -11,7 +11,7 @@
 
 mod reduce;
 
-use super::command::{ApplyResult, Outcome, ReadRows};
+use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::hooks::StreamHookParams;
 use crate::events::{Lane, LaneStatus, MessageEvents, StreamSession, get_delta_ids, put_delta_ids};
 use crate::hooks::{get_vec, put_vec};
@@ -204,9 +204,8 @@ impl LaneChange {
     }
 }
 
-impl EventCommand {
-    /// Returns the command's type number on disk.
-    pub(super) const fn kind(&self) -> u16 {
+impl SlotCommand for EventCommand {
+    fn kind(&self) -> u16 {
         match self {
             Self::Append(e) if e.target.is_some() => 90,
             Self::Append(e) if e.hook_params.is_some() => 69,
@@ -216,7 +215,7 @@ impl EventCommand {
         }
     }
 
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
+    fn put(&self, out: &mut Vec<u8>) {
         match self {
             Self::Append(e) => e.put(out),
             Self::Register { channel, client_msg_no, session } => {
@@ -231,12 +230,12 @@ impl EventCommand {
         }
     }
 
-    pub(super) fn get(kind: u16, r: &mut RowReader) -> Result<Self, CorruptRow> {
+    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
         let purged_key = |r: &mut RowReader| {
             let key = Bytes::from(r.bytes16()?);
             if matches!(key.first(), Some(&(table::EVENTS | table::STREAM))) { Ok(key) } else { Err(CorruptRow) }
         };
-        Ok(match kind {
+        Ok(Some(match kind {
             43 | 69 | 90 => Self::Append(Box::new(AppendEvent::get(kind, r)?)),
             68 => Self::Register {
                 channel: get_channel(r)?,
@@ -244,11 +243,11 @@ impl EventCommand {
                 session: StreamSession::decode_body(r)?,
             },
             91 => Self::Purge { keys: get_vec(r, purged_key)?, up_to_generation: r.u64()? },
-            _ => return Err(CorruptRow),
-        })
+            _ => return Ok(None),
+        }))
     }
 
-    pub(super) fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
+    fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {
             Self::Append(e) => e.read_keys(slot),
             Self::Register { channel, client_msg_no, .. } => vec![keys::stream(slot, channel, client_msg_no)],
@@ -258,7 +257,7 @@ impl EventCommand {
         }
     }
 
-    pub(super) fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+    fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         match self {
             Self::Append(e) => e.apply(slot, index, rows),
             Self::Register { session, .. } => {

@@ -5,8 +5,8 @@
 
 use super::{AppendEvent, EventResult, LaneChange, LaneContent};
 use crate::events::{AppliedEvent, Lane, LaneStatus, MessageEvents, delta_id, is_private};
+use crate::limits;
 use alloc::vec::Vec;
-use wukong_base::limits;
 use wukong_proto::Text;
 
 /// When a finish event closes a lane, it records this event type in that lane.

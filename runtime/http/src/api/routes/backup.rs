@@ -1,21 +1,23 @@
 //! Routes that `wukongim backup` uses to open, read and close a storage snapshot (docs/operations/backup.md).
 
-use super::super::conn_limiter::ConnPermit;
-use super::{Api, HandlerResult, HttpError, RouteTable, cluster, response};
+use super::cluster;
+use super::prelude::*;
+use crate::api::ConnPermit;
 use crate::auth::{Token, is_direct_loopback};
-use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use axum::response::IntoResponse;
-use bytes::Bytes;
-use serde::Deserialize;
+use axum::response::{IntoResponse, Response};
 use std::sync::Arc;
-use wukong_backup as backup;
-use wukong_backup::{BackupRpc, BackupSnapshots, ReadRequest, SnapshotRequest};
+use wukong_api::ids::NodeId;
+use wukong_backup::{self as backup, BackupRpc, BackupSnapshots, ReadRequest, SnapshotInfo, SnapshotRequest};
 use wukong_net::rpc::Base64Bytes;
 
-pub(super) fn routes(table: RouteTable) -> RouteTable {
-    table.post("/backup/begin", begin).post("/backup/read", read).post("/backup/end", end)
+pub(super) fn routes() -> Vec<Route> {
+    routes! { "Backup":
+        begin_backup,
+        read_backup.example(r#"{"snapshot":"5f0c1e9a7b3d4c2e","node_id":1001,"ranges":"AA=="}"#),
+        end_backup.example(r#"{"snapshot":"5f0c1e9a7b3d4c2e"}"#),
+    }
 }
 
 pub(super) fn snapshots(api: &Api) -> Result<&BackupSnapshots, HttpError> {
@@ -38,27 +40,47 @@ fn authorize<'a>(api: &'a Api, request: &Parts) -> Result<&'a BackupSnapshots, H
     snapshots(api)
 }
 
-fn parse_body<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, HttpError> {
-    // The error can quote the body, so truncate it to 200 characters.
-    serde_json::from_slice(body).map_err(|e| HttpError::new(format!("invalid request body: {:.200}", e.to_string())))
-}
-
 /// Returns a 503 error, which makes `wukongim backup` retry the request.
-fn unavailable(reason: impl Into<String>) -> HttpError {
+fn unavailable(reason: impl ToString) -> HttpError {
     HttpError::with_code(StatusCode::SERVICE_UNAVAILABLE, reason)
 }
 
-/// Handles `POST /backup/begin`: opens a snapshot.
-async fn begin(State(api): State<Arc<Api>>, request: Parts) -> HandlerResult {
-    Ok(response::raw(
-        &backup::begin_snapshot(authorize(&api, &request)?, api.cluster.as_ref()).await.map_err(unavailable)?,
-    ))
+/// Opens a snapshot of the current data on all nodes. Used by `wukongim backup`.
+///
+/// Without a manager token, only local requests are accepted.
+#[utoipa::path(post, path = "/backup/begin")]
+async fn begin_backup(api: ApiState, request: Parts) -> HandlerResult<SnapshotInfo> {
+    Ok(Json::new(&backup::begin_snapshot(authorize(&api, &request)?, api.cluster.as_ref()).await.map_err(unavailable)?))
 }
 
-/// Handles `POST /backup/read`: reads one page of a snapshot from the requested node.
-async fn read(State(api): State<Arc<Api>>, request: Parts, body: Bytes) -> HandlerResult {
-    let (snapshots, read_request) = (authorize(&api, &request)?, parse_body::<ReadRequest>(&body)?);
-    let page = match cluster::remote_node(&api, read_request.node_id.0.into())? {
+#[derive(Deserialize, ToSchema)]
+struct ReadBackupRequest {
+    /// The snapshot ID that `/backup/begin` returned.
+    snapshot: Required,
+    /// The ID of the node to read from.
+    #[schema(minimum = 1, maximum = 65535)]
+    node_id: u64,
+    /// The ranges to read, encoded as Base64. The format can change between server versions.
+    #[schema(value_type = String, format = Byte, min_length = 1)]
+    ranges: Base64,
+}
+
+/// Reads rows from an open snapshot. Used by `wukongim backup`.
+#[utoipa::path(post, path = "/backup/read", responses(
+    (status = 200, description = "OK", content_type = "application/octet-stream"),
+))]
+async fn read_backup(
+    api: ApiState,
+    request: Parts,
+    body: Result<Body<ReadBackupRequest>, HttpError>,
+) -> Result<Response, HttpError> {
+    let (snapshots, Body(body)) = (authorize(&api, &request)?, body?);
+    let (Ok(node_id @ 1..), false) = (u16::try_from(body.node_id), body.ranges.0.is_empty()) else {
+        return Err(HttpError::new("ranges and a node_id from 1 to 65535 are required"));
+    };
+    let (snapshot, ranges) = (body.snapshot.0.to_string(), Base64Bytes::encode(&body.ranges.0));
+    let read_request = ReadRequest { snapshot, node_id: NodeId(node_id), ranges };
+    let page = match cluster::remote_node(&api, body.node_id)? {
         None => snapshots.handle(SnapshotRequest::Read(read_request)).await.map_err(HttpError::new)?,
         Some((cluster, node)) => {
             let page = cluster.call::<Base64Bytes>(node, &BackupRpc::Backup(SnapshotRequest::Read(read_request))).await;
@@ -70,13 +92,15 @@ async fn read(State(api): State<Arc<Api>>, request: Parts, body: Bytes) -> Handl
     Ok(page.into_response())
 }
 
-/// Handles `POST /backup/end`: closes a snapshot.
-async fn end(State(api): State<Arc<Api>>, request: Parts, body: Bytes) -> HandlerResult {
-    #[derive(Deserialize)]
-    struct EndRequest {
-        snapshot: String,
-    }
-    backup::end_snapshot(authorize(&api, &request)?, api.cluster.as_ref(), &parse_body::<EndRequest>(&body)?.snapshot)
-        .await;
-    Ok(response::ok())
+#[derive(Deserialize, ToSchema)]
+struct EndBackupRequest {
+    /// The snapshot ID that `/backup/begin` returned.
+    snapshot: Required,
+}
+
+/// Closes a snapshot. Used by `wukongim backup`.
+#[utoipa::path(post, path = "/backup/end")]
+async fn end_backup(api: ApiState, request: Parts, body: Result<Body<EndBackupRequest>, HttpError>) -> HandlerResult {
+    backup::end_snapshot(authorize(&api, &request)?, api.cluster.as_ref(), &body?.0.snapshot.0).await;
+    Ok(ok())
 }

@@ -1,23 +1,13 @@
 //! The `/bench/v1` routes, which load generators use to create users and channels in batches (http-api 18.4). They are
 //! served only if `bench.apiEnable` is set.
 
-use super::channels::parse_flags;
-use super::node::ShardTotals;
-use super::users::parse_set_token;
-use super::{
-    Api, ChannelParam, Fields, HandlerResult, HttpError, LazyObject, RouteTable, response, unexpected_response,
-    without_blanks,
-};
-use axum::extract::State;
-use axum::response::Response;
-use bytes::Bytes;
-use serde_json::{Value, json};
-use std::collections::VecDeque;
-use std::sync::Arc;
-use tokio::sync::oneshot;
-use wukong_api::api::{ApiRequest, ApiResponse, ListChange};
-use wukong_api::error::Refusal;
-use wukong_api::limits;
+use super::channels::{ChannelSettings, Uids};
+use super::cluster::ClientAddresses;
+use super::prelude::*;
+use super::users::SetTokenRequest;
+use crate::api::metrics::ShardTotals;
+use std::collections::{BTreeMap, VecDeque};
+use wukong_api::api::{ChangeList, ListChange, RequestSpec, SetChannel, SetToken};
 use wukong_api::store::lists::ListKind;
 
 const VERSION: &str = "bench/v1";
@@ -31,176 +21,240 @@ const PAYLOAD_BYTES_MAX: usize = 10 * 1024 * 1024;
 /// share a disk sync.
 const IN_FLIGHT_MAX: usize = 256;
 
-pub(super) fn routes(table: RouteTable) -> RouteTable {
-    table
-        .get("/bench/v1/capabilities", capabilities)
-        .get("/bench/v1/capacity-target", capacity_target)
-        .get("/bench/v1/snapshot", snapshot)
-        .post("/bench/v1/users/tokens", set_tokens)
-        .post("/bench/v1/channels", create_channels)
-        .post("/bench/v1/channels/subscribers", subscribers_add)
-        .post("/bench/v1/channels/subscribers/remove", subscribers_remove)
+pub(super) fn routes() -> Vec<Route> {
+    let members = r#"{"run_id":"r","batch_id":"b","items":[{"channel_id":"g","channel_type":2,"subscribers":["u"]}]}"#;
+    routes! { "Benchmarks":
+        bench_capabilities, bench_capacity_target, bench_snapshot,
+        bench_set_tokens.example(r#"{"run_id":"r","batch_id":"b","users":[{"uid":"u","token":"t"}]}"#),
+        bench_create_channels
+            .example(r#"{"run_id":"r","batch_id":"b","channels":[{"channel_id":"g","channel_type":2}]}"#),
+        bench_add_subscribers.example(members), bench_remove_subscribers.example(members),
+    }
 }
 
-/// Handles `GET /bench/v1/capabilities`: lists the supported features and limits.
-pub async fn capabilities() -> Response {
-    let types = ["person", "group"];
-    response::raw(&json!({
-        "enabled": true,
-        "version": VERSION,
-        "supports": {
-            "users_tokens_batch": true,
-            "channels_batch": true,
-            "channel_subscribers_batch": true,
-            "channel_subscriber_removals_batch": true,
-            "snapshot": true,
-            "presence_snapshot": false,
-            "channel_runtime_snapshot": false,
-            "channel_runtime_probe": false,
-            "channel_runtime_evict": false,
-            "channel_runtime_faults": false,
-            "channel_runtime_activate": false,
-            "terminal_fence_prepare": false,
-            "channel_types": types,
-        },
-        // Older load generators read `channel_types` from the top level.
-        "channel_types": types,
-        "limits": {"max_batch_size": BATCH_MAX, "max_payload_bytes": PAYLOAD_BYTES_MAX},
-    }))
+#[derive(Serialize, ToSchema)]
+struct BenchCapabilities {
+    enabled: bool,
+    version: &'static str,
+    supports: BenchFeatures,
+    /// A copy of `supports.channel_types`, for older load generators.
+    channel_types: Vec<&'static str>,
+    limits: BenchLimits,
 }
 
-/// Handles `GET /bench/v1/capacity-target`: returns the addresses that clients connect to.
-pub async fn capacity_target(State(api): State<Arc<Api>>) -> Response {
-    response::raw(&json!({"version": VERSION, "gateway": api.addresses}))
+#[derive(Default, Serialize, ToSchema)]
+struct BenchFeatures {
+    users_tokens_batch: bool,
+    channels_batch: bool,
+    channel_subscribers_batch: bool,
+    channel_subscriber_removals_batch: bool,
+    snapshot: bool,
+    presence_snapshot: bool,
+    channel_runtime_snapshot: bool,
+    channel_runtime_probe: bool,
+    channel_runtime_evict: bool,
+    channel_runtime_faults: bool,
+    channel_runtime_activate: bool,
+    terminal_fence_prepare: bool,
+    channel_types: Vec<&'static str>,
 }
 
-/// Handles `GET /bench/v1/snapshot`: returns this node's counters and gauges, summed over its shards.
-pub async fn snapshot(State(api): State<Arc<Api>>) -> Response {
-    response::raw(&json!({"version": VERSION, "counts": ShardTotals::collect(&api).await.into_value()}))
+#[derive(Serialize, ToSchema)]
+struct BenchLimits {
+    max_batch_size: usize,
+    max_payload_bytes: usize,
 }
 
-/// The body of a batch request.
-struct Batch<'a> {
+/// Lists the supported features and limits.
+#[utoipa::path(get, path = "/bench/v1/capabilities")]
+async fn bench_capabilities() -> Json<BenchCapabilities> {
+    let channel_types = vec!["person", "group"];
+    let supports = BenchFeatures {
+        users_tokens_batch: true,
+        channels_batch: true,
+        channel_subscribers_batch: true,
+        channel_subscriber_removals_batch: true,
+        snapshot: true,
+        channel_types: channel_types.clone(),
+        ..BenchFeatures::default()
+    };
+    let limits = BenchLimits { max_batch_size: BATCH_MAX, max_payload_bytes: PAYLOAD_BYTES_MAX };
+    Json::new(&BenchCapabilities { enabled: true, version: VERSION, supports, channel_types, limits })
+}
+
+#[derive(Serialize, ToSchema)]
+struct BenchTarget {
+    version: &'static str,
+    gateway: ClientAddresses,
+}
+
+/// Returns the addresses that clients connect to.
+#[utoipa::path(get, path = "/bench/v1/capacity-target")]
+async fn bench_capacity_target(api: ApiState) -> Json<BenchTarget> {
+    Json::new(&BenchTarget { version: VERSION, gateway: api.addresses.clone().into() })
+}
+
+#[derive(Serialize, ToSchema)]
+struct BenchSnapshot {
+    version: &'static str,
+    #[schema(value_type = BTreeMap<String, u64>)]
+    counts: BTreeMap<&'static str, u64>,
+}
+
+/// Returns this node's counters and gauges, summed over its shards.
+#[utoipa::path(get, path = "/bench/v1/snapshot")]
+async fn bench_snapshot(api: ApiState) -> Json<BenchSnapshot> {
+    Json::new(&BenchSnapshot { version: VERSION, counts: ShardTotals::collect(&api).await.by_name })
+}
+
+/// The identifiers of a batch, which the response repeats.
+#[derive(Deserialize, ToSchema)]
+struct BatchId {
+    run_id: Required,
+    batch_id: Required,
+}
+
+#[derive(Serialize, ToSchema)]
+struct BenchAccepted {
     run_id: String,
     batch_id: String,
-    items: Vec<LazyObject<'a>>,
+    /// The number of items.
+    accepted: usize,
+    /// The number of subscribers in all items. Present only for the routes that change subscribers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    accepted_subscribers: Option<usize>,
 }
 
-impl<'a> Batch<'a> {
-    /// Parses a batch. The items are read from the field `name`, or from `items` if that field is missing or empty.
-    fn parse(body: &'a [u8], name: &str) -> Result<Self, HttpError> {
-        let fields = Fields::parse(body)?;
-        let (run_id, batch_id) = (fields.required("run_id")?, fields.required("batch_id")?);
-        let mut items = fields.objects(name, BATCH_MAX)?;
-        if items.is_empty() {
-            items = fields.objects("items", BATCH_MAX)?;
-        }
-        if items.is_empty() {
-            return Err(HttpError::new("the batch is empty"));
-        }
-        Ok(Self { run_id, batch_id, items })
-    }
-
-    /// Converts each item to a shard request with `build`.
-    fn build_requests(
-        &self,
-        build: impl Fn(&Fields<'a>) -> Result<ApiRequest, HttpError>,
-    ) -> Result<Vec<ApiRequest>, HttpError> {
-        self.items.iter().map(|item| build(&item.fields()?)).collect()
-    }
-
-    fn accepted_json(&self) -> Value {
-        json!({"run_id": self.run_id, "batch_id": self.batch_id, "accepted": self.items.len()})
+impl BatchId {
+    /// Returns the response for a batch of `accepted` items. Fails if the batch is empty.
+    fn accept(self, accepted: usize, accepted_subscribers: Option<usize>) -> HandlerResult<BenchAccepted> {
+        let (run_id, batch_id) = (self.run_id.0.to_string(), self.batch_id.0.to_string());
+        let response =
+            (accepted > 0).then(|| Json::new(&BenchAccepted { run_id, batch_id, accepted, accepted_subscribers }));
+        response.ok_or_else(|| HttpError::new("the batch is empty; add items to it"))
     }
 }
 
 /// Executes the requests, at most `IN_FLIGHT_MAX` at a time. Stops at the first error and returns it. Requests that
 /// were already submitted may still take effect.
-async fn call_all(api: &Api, requests: Vec<ApiRequest>) -> Result<(), HttpError> {
-    let mut in_flight: VecDeque<oneshot::Receiver<ApiResponse>> = VecDeque::new();
+async fn call_all(api: &Api, requests: Vec<impl RequestSpec<Response = ()>>) -> Result<(), HttpError> {
+    let mut in_flight = VecDeque::new();
     let mut requests = requests.into_iter().peekable();
     while requests.peek().is_some() || !in_flight.is_empty() {
         if in_flight.len() < IN_FLIGHT_MAX
             && let Some(request) = requests.next()
         {
-            in_flight.push_back(api.core.call(request)?);
+            in_flight.push_back(api.core.request(request, super::SHARD_TIMEOUT));
             continue;
         }
         let Some(oldest) = in_flight.pop_front() else { break };
-        match tokio::time::timeout(limits::CALL_TIMEOUT + super::CALL_TIMEOUT_MARGIN, oldest).await {
-            Ok(Ok(ApiResponse::Done)) => {}
-            Ok(Ok(ApiResponse::Refused(refusal))) => return Err(refusal.into()),
-            Ok(Ok(_)) => return Err(unexpected_response()),
-            // The shard dropped the call, which means that the node is shutting down.
-            Ok(Err(_)) => return Err(Refusal::Busy.into()),
-            Err(_) => return Err(Refusal::Timeout.into()),
-        }
+        oldest.await?;
     }
     Ok(())
 }
 
-/// Handles `POST /bench/v1/users/tokens`: sets the tokens of a batch of users.
-pub async fn set_tokens(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    let batch = Batch::parse(&body, "users")?;
-    call_all(&api, batch.build_requests(parse_set_token)?).await?;
-    Ok(response::raw(&batch.accepted_json()))
+type Users = List<SetTokenRequest, BATCH_MAX>;
+
+#[derive(Deserialize, ToSchema)]
+struct BenchTokensRequest {
+    #[serde(rename = "..id")]
+    id: BatchId,
+    /// Needed without `items`.
+    users: Users,
+    /// Used if `users` is empty.
+    items: Users,
 }
 
-/// Handles `POST /bench/v1/channels`: creates or updates a batch of channels.
-pub async fn create_channels(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    let batch = Batch::parse(&body, "channels")?;
-    let requests = batch.build_requests(|fields| {
-        let channel = ChannelParam::from_fields(fields)?.require_type()?.reject_reserved_chars()?.into_key();
-        Ok(ApiRequest::SetChannel { channel, flags: parse_flags(fields)? })
-    })?;
-    call_all(&api, requests).await?;
-    Ok(response::raw(&batch.accepted_json()))
+/// Sets the tokens of a batch of users.
+#[utoipa::path(post, path = "/bench/v1/users/tokens")]
+async fn bench_set_tokens(api: ApiState, Body(body): Body<BenchTokensRequest>) -> HandlerResult<BenchAccepted> {
+    let users = if body.users.0.is_empty() { body.items.0 } else { body.users.0 };
+    let response = body.id.accept(users.len(), None)?;
+    call_all(&api, users.into_iter().map(SetToken::from).collect()).await.map(|()| response)
 }
 
-/// Handles `POST /bench/v1/channels/subscribers`: adds members to a batch of channels.
-pub async fn subscribers_add(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    change_members(&api, &body, ListChange::Add).await
+type Channels = List<ChannelSettings, BATCH_MAX>;
+
+#[derive(Deserialize, ToSchema)]
+struct BenchChannelsRequest {
+    #[serde(rename = "..id")]
+    id: BatchId,
+    /// Needed without `items`.
+    channels: Channels,
+    /// Used if `channels` is empty.
+    items: Channels,
 }
 
-/// Handles `POST /bench/v1/channels/subscribers/remove`: removes members from a batch of channels.
-pub async fn subscribers_remove(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    change_members(&api, &body, ListChange::Remove).await
+/// Creates or updates a batch of channels.
+#[utoipa::path(post, path = "/bench/v1/channels")]
+async fn bench_create_channels(api: ApiState, Body(body): Body<BenchChannelsRequest>) -> HandlerResult<BenchAccepted> {
+    let channels = if body.channels.0.is_empty() { body.items.0 } else { body.channels.0 };
+    let (response, mut requests) = (body.id.accept(channels.len(), None)?, Vec::new());
+    for settings in channels {
+        let (channel, flags) = settings.split()?;
+        requests.push(SetChannel { channel: channel.reject_reserved_chars()?.into_key(), flags });
+    }
+    call_all(&api, requests).await.map(|()| response)
+}
+
+/// The items are parsed one by one, so that the limit on all their subscribers also limits the memory.
+type MemberChanges = List<Lazy<BenchMembers>, BATCH_MAX>;
+
+#[derive(Deserialize, ToSchema)]
+struct BenchSubscribersRequest {
+    #[serde(rename = "..id")]
+    id: BatchId,
+    #[schema(value_type = Vec<BenchMembers>, min_items = 1, max_items = 10000)]
+    items: MemberChanges,
+}
+
+#[derive(Deserialize, ToSchema)]
+struct BenchMembers {
+    #[serde(rename = "..channel")]
+    channel: ChannelParam,
+    subscribers: Uids,
+    /// Not supported. Must be false.
+    reset: bool,
+}
+
+/// Adds members to a batch of channels.
+#[utoipa::path(post, path = "/bench/v1/channels/subscribers")]
+async fn bench_add_subscribers(api: ApiState, body: Body<BenchSubscribersRequest>) -> HandlerResult<BenchAccepted> {
+    change_members(&api, body.0, ListChange::Add).await
+}
+
+/// Removes members from a batch of channels.
+#[utoipa::path(post, path = "/bench/v1/channels/subscribers/remove")]
+async fn bench_remove_subscribers(api: ApiState, body: Body<BenchSubscribersRequest>) -> HandlerResult<BenchAccepted> {
+    change_members(&api, body.0, ListChange::Remove).await
 }
 
 async fn change_members(
     api: &Api,
-    body: &[u8],
-    make_change: fn(Vec<wukong_proto::Text>) -> ListChange,
-) -> HandlerResult {
-    let batch = Batch::parse(body, "items")?;
-    let mut changes = Vec::new();
-    let mut accepted = 0;
-    for item in &batch.items {
-        let fields = item.fields()?;
-        if fields.boolean("reset")? {
+    body: BenchSubscribersRequest,
+    make_change: fn(Vec<Text>) -> ListChange,
+) -> HandlerResult<BenchAccepted> {
+    let (mut changes, mut accepted) = (Vec::new(), 0);
+    for item in &body.items.0 {
+        let item = item.parse("items[]")?;
+        if item.reset {
             return Err(HttpError::new(
                 "reset is not supported on this route; add the subscribers to a new channel instead",
             ));
         }
-        let channel = ChannelParam::from_fields(&fields)?
-            .require_type()?
-            .reject_reserved_chars()?
-            .reject_person_channel()?
-            .into_key();
-        let uids = without_blanks(fields.texts("subscribers", limits::LIST_CHANGE_MAX)?);
+        let channel = item.channel.require_type()?.reject_reserved_chars()?.reject_person_channel()?.into_key();
+        let uids = item.subscribers.without_blanks();
         accepted += uids.len();
         if accepted > SUBSCRIBERS_MAX {
             return Err(HttpError::new(format!(
                 "the batch has more than {SUBSCRIBERS_MAX} subscribers; split it into smaller batches"
             )));
         }
-        if uids.is_empty() {
-            continue;
+        if !uids.is_empty() {
+            changes.push(ChangeList { channel, list: ListKind::Members, change: make_change(uids) });
         }
-        changes.push(ApiRequest::ChangeList { channel, list: ListKind::Members, change: make_change(uids) });
     }
-    call_all(api, changes).await?;
-    let mut result = batch.accepted_json();
-    result["accepted_subscribers"] = json!(accepted);
-    Ok(response::raw(&result))
+    let response = body.id.accept(body.items.0.len(), Some(accepted))?;
+    call_all(api, changes).await.map(|()| response)
 }

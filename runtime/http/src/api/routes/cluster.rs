@@ -1,36 +1,28 @@
-//! Routes for client address discovery (http-api 10), health probes, cluster status and leadership transfer
+//! Routes for client address discovery (http-api 10), cluster status and leadership transfer
 //! (docs/operations/cluster.md).
 
-use super::super::input::parse_text_list;
-use super::{Api, Fields, HandlerResult, HttpError, Params, RouteTable, call_expect_done, clock, node, response};
-use crate::metrics::Metric;
-use axum::extract::State;
-use axum::http::{StatusCode, Uri};
-use axum::response::Response;
-use bytes::Bytes;
-use serde_json::{Value, json};
+use super::channels::Uids;
+use super::clock::{self, ClockReport};
+use super::prelude::*;
+use super::probes::check_readiness;
+use crate::api::metrics::ShardTotals;
+use crate::auth::Resource;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use tokio::task::JoinSet;
-use wukong_api::api::ApiRequest;
+use wukong_api::api::TransferSlot;
 use wukong_api::error::Refusal;
 use wukong_api::ids::{NodeId, SlotId, slot_of};
-use wukong_api::limits;
 use wukong_api::status::ClusterReport;
 use wukong_net::cluster::{Addresses, Cluster, ClusterRpc, ProcessInfo};
 use wukong_util::limits::SLOTS;
 use wukong_util::time_format::format_duration;
 
-pub(super) fn routes(table: RouteTable) -> RouteTable {
-    table
-        .get("/route", route)
-        .post("/route/batch", route_batch)
-        .get("/health", health)
-        .get("/healthz", healthz)
-        .get("/readyz", readyz)
-        .get("/cluster/status", status)
-        .post("/cluster/transfer", transfer)
-        .post("/cluster/confirm_clock", clock::confirm)
+pub(super) fn routes() -> Vec<Route> {
+    routes! { "Cluster":
+        get_route, get_routes.example(r#"["ann"]"#),
+        get_cluster_status.console(&[Read(Resource::Cluster)]),
+        transfer_slot.example(r#"{"slot":17,"node_id":1001}"#).console(&[Write(Resource::Cluster)]),
+    }
 }
 
 /// Resolves a node id from a request. Returns the cluster and the node if `id` is another node, `None` if `id` is 0 or
@@ -49,7 +41,7 @@ pub(super) fn remote_node(api: &Api, id: u64) -> Result<Option<(&Cluster, NodeId
 
 /// Returns the id of each slot's leader node, indexed by slot, with 0 for a slot without a leader. The leaders come
 /// from a local shard. Returns `None` if that shard does not respond.
-pub(super) async fn slot_leaders(api: &Api) -> Option<Vec<u64>> {
+pub(in crate::api) async fn slot_leaders(api: &Api) -> Option<Vec<u64>> {
     let Some(cluster) = &api.cluster else { return Some(vec![api.node_id; usize::from(SLOTS)]) };
     Some(cluster.routes().await?.iter().map(|route| route.leader.node().0.into()).collect())
 }
@@ -59,6 +51,38 @@ async fn node_addresses(api: &Api, id: u64) -> Result<Addresses, HttpError> {
     cluster.addresses(node).await.ok_or_else(|| HttpError::new(format!("node {node} is unreachable")))
 }
 
+/// The addresses at which clients connect to a node.
+#[derive(Default, Serialize, Deserialize, ToSchema)]
+pub(super) struct ClientAddresses {
+    /// The address for TCP clients, as `host:port`.
+    tcp_addr: String,
+    /// The URL for WebSocket clients.
+    ws_addr: String,
+    /// The URL for WebSocket clients that use TLS. Empty if the node has none.
+    wss_addr: String,
+}
+
+impl From<Addresses> for ClientAddresses {
+    fn from(Addresses { tcp_addr, ws_addr, wss_addr, .. }: Addresses) -> Self {
+        Self { tcp_addr, ws_addr, wss_addr }
+    }
+}
+
+#[derive(Deserialize, ToSchema)]
+struct RouteQuery {
+    /// 1: return the TCP address for the internal network.
+    intranet: u8,
+    /// Return the addresses of this node. The names `nodeId` and `nodeID` are also accepted.
+    #[schema(minimum = 1)]
+    node_id: Option<u64>,
+    #[serde(rename = "nodeId")]
+    #[schema(ignore)]
+    node_id_camel: Option<u64>,
+    #[serde(rename = "nodeID")]
+    #[schema(ignore)]
+    node_id_upper: Option<u64>,
+}
+
 /// Groups `uids` by the node that they should connect to, and returns each group with that node's addresses. The result
 /// has at least one group.
 ///
@@ -66,18 +90,17 @@ async fn node_addresses(api: &Api, id: u64) -> Result<Addresses, HttpError> {
 /// its slot. If that leader is unknown or unreachable, the local node is used, because any node can serve any user.
 async fn group_uids_by_node<'a>(
     api: &Api,
-    params: &Params,
+    query: RouteQuery,
     uids: Vec<&'a str>,
-) -> Result<Vec<(Addresses, Vec<&'a str>)>, HttpError> {
-    let select_addresses = |addresses: Addresses| match params.get("intranet") {
-        Some("1") => Addresses { tcp_addr: addresses.intranet_tcp_addr, ..Addresses::default() },
-        _ => addresses,
+) -> Result<Vec<(ClientAddresses, Vec<&'a str>)>, HttpError> {
+    let select_addresses = |addresses: Addresses| match query.intranet {
+        1 => ClientAddresses { tcp_addr: addresses.intranet_tcp_addr, ..ClientAddresses::default() },
+        _ => addresses.into(),
     };
-    if let Some(node_id_param) = ["node_id", "nodeId", "nodeID"].iter().find_map(|name| params.get(name)) {
-        let id = node_id_param.parse().ok().filter(|id| *id != 0);
-        let id = id.ok_or_else(|| {
-            HttpError::new(format!("node_id must be a positive integer; this is node {}", api.node_id))
-        })?;
+    if let Some(id) = query.node_id.or(query.node_id_camel).or(query.node_id_upper) {
+        if id == 0 {
+            return Err(HttpError::new(format!("node_id must be a positive integer; this is node {}", api.node_id)));
+        }
         return Ok(vec![(select_addresses(node_addresses(api, id).await?), uids)]);
     }
     if uids.is_empty() || api.cluster.is_none() {
@@ -95,82 +118,38 @@ async fn group_uids_by_node<'a>(
     Ok(groups)
 }
 
-/// Handles `GET /route`: returns the addresses that a client should connect to.
-async fn route(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
-    let params = Params::from_uri(&uri);
-    let uid = params.get("uid").filter(|uid| !uid.is_empty());
-    Ok(response::raw(&group_uids_by_node(&api, &params, Vec::from_iter(uid)).await?[0].0))
+#[derive(Deserialize, ToSchema)]
+struct UserRouteQuery {
+    /// In a cluster, return the addresses of the best node for this user.
+    uid: String,
+    #[serde(rename = "..route")]
+    route: RouteQuery,
 }
 
-/// Handles `POST /route/batch`: groups a list of uids by the addresses that they should connect to.
-async fn route_batch(State(api): State<Arc<Api>>, uri: Uri, body: Bytes) -> HandlerResult {
-    let texts = parse_text_list(&body, limits::LIST_CHANGE_MAX)?;
-    let uids = texts.iter().map(|uid| uid.as_str()).collect();
-    let groups = group_uids_by_node(&api, &Params::from_uri(&uri), uids).await?.into_iter().map(|(addresses, uids)| {
-        let mut group = json!(addresses);
-        group["uids"] = uids.into();
-        group
-    });
-    Ok(response::raw(&groups.collect::<Vec<_>>()))
+/// Returns the addresses that a client should connect to.
+#[utoipa::path(get, path = "/route")]
+async fn get_route(api: ApiState, Query(query): Query<UserRouteQuery>) -> HandlerResult<ClientAddresses> {
+    let uids = Vec::from_iter(Some(query.uid.as_str()).filter(|uid| !uid.is_empty()));
+    Ok(Json::new(&group_uids_by_node(&api, query.route, uids).await?[0].0))
 }
 
-/// Checks whether this node is ready to serve requests. If it is ready, returns `(name, message)` warnings about the
-/// cluster. If it is not ready, returns the reason as `Err`.
-///
-/// Slots without a leader cause only a warning, because other nodes could not serve those slots either. If no slot has
-/// a leader, the node is not ready.
-pub(super) async fn check_readiness(api: &Api) -> Result<Vec<(&'static str, String)>, String> {
-    if let Some(reason) =
-        api.cluster.as_ref().and_then(|cluster| cluster.no_majority_error()).or_else(|| api.core.not_ready_reason())
-    {
-        return Err(reason);
-    }
-    let Some(cluster) = &api.cluster else { return Ok(Vec::new()) };
-    let slots_warning = match cluster.count_leaderless_slots().await.ok_or("a shard is not responding")? {
-        0 => None,
-        n if n < usize::from(SLOTS) => Some(("slots", format!("{n} of {SLOTS} slots have no leader"))),
-        _ => return Err("no slot has a leader".to_owned()),
-    };
-    let unlinked = cluster.unlinked_nodes();
-    let links_warning = (!unlinked.is_empty()).then(|| ("links", format!("no link to nodes {unlinked:?}")));
-    Ok(links_warning.into_iter().chain(slots_warning).collect())
+/// Users who should connect to the same addresses.
+#[derive(Serialize, ToSchema)]
+struct RouteGroup<'a> {
+    #[serde(flatten)]
+    addresses: ClientAddresses,
+    uids: Vec<&'a str>,
 }
 
-/// Builds the `/health` response of a node that is not ready (HTTP 500).
-pub fn unhealthy_response(reason: &str) -> Response {
-    response::json(StatusCode::INTERNAL_SERVER_ERROR, &json!({"status": "error", "message": reason}))
-}
-
-/// Builds the `/readyz` response of a node that is not ready (HTTP 503).
-pub fn not_ready_response(reason: &str) -> Response {
-    response::json(StatusCode::SERVICE_UNAVAILABLE, &json!({"ready": false, "reason": reason}))
-}
-
-/// Handles `GET /health`: the readiness probe in upstream's format.
-async fn health(State(api): State<Arc<Api>>) -> Response {
-    check_readiness(&api)
-        .await
-        .map_or_else(|reason| unhealthy_response(&reason), |_| response::raw(&json!({"status": "ok"})))
-}
-
-/// Handles `GET /healthz`: the liveness probe, which always succeeds.
-async fn healthz() -> Response {
-    response::raw(&json!({"status": "ok"}))
-}
-
-/// Handles `GET /readyz`: reports whether clients should be sent to this node.
-///
-/// A node that rejects messages because its disk is full can still serve other requests, so it stays ready and reports
-/// a warning.
-async fn readyz(State(api): State<Arc<Api>>) -> Response {
-    match check_readiness(&api).await {
-        Ok(warnings) => {
-            let mut body = json!({"ready": true});
-            (api.health_warnings)().into_iter().chain(warnings).for_each(|(name, text)| body[name] = text.into());
-            response::raw(&body)
-        }
-        Err(reason) => not_ready_response(&reason),
-    }
+/// Groups a list of uids by the addresses that they should connect to.
+#[utoipa::path(post, path = "/route/batch")]
+async fn get_routes(
+    api: ApiState,
+    Query(query): Query<RouteQuery>,
+    Body(uids): Body<Uids>,
+) -> HandlerResult<Array<RouteGroup<'static>>> {
+    let groups = group_uids_by_node(&api, query, uids.0.iter().map(Text::as_str).collect()).await?.into_iter();
+    Ok(Json::borrowed(&Array(groups.map(|(addresses, uids)| RouteGroup { addresses, uids }).collect())))
 }
 
 /// Returns this node's addresses and status. `/cluster/status` uses them, and other nodes request them by RPC.
@@ -181,49 +160,123 @@ pub(super) async fn process_info(api: &Api) -> ProcessInfo {
         api_addr: api.cluster.as_ref().map(|cluster| cluster.api_addr.clone()).unwrap_or_default(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         uptime: format_duration(api.started_at.elapsed()),
-        connections: node::ShardTotals::collect(api).await.get("connections"),
+        connections: ShardTotals::collect(api).await.core.connections,
         clock: clock::status(api).await,
         error: check_readiness(api).await.err().unwrap_or_default(),
     }
 }
 
-fn node_json(id: u64, peer_addr: &str, info: Result<ProcessInfo, String>) -> Value {
-    let (state, mut row) = match info {
-        Ok(info) => {
-            let mut row = json!(info);
-            row["clock"] = clock::status_json(info.clock);
-            (if info.error.is_empty() { "ready" } else { "not ready" }, row)
-        }
-        Err(reason) => ("unreachable", json!({"error": reason})),
-    };
-    (row["id"], row["state"], row["peer_addr"]) = (id.into(), state.into(), peer_addr.into());
-    row
+#[derive(Serialize, ToSchema)]
+struct NodeStatus {
+    id: u64,
+    /// `ready`, `not ready` or `unreachable`.
+    state: &'static str,
+    /// The address for other nodes. Empty on a standalone node.
+    peer_addr: String,
+    slots_led: usize,
+    /// The reason why the node is not ready or unreachable.
+    error: String,
+    #[serde(flatten)]
+    details: Option<NodeDetails>,
 }
 
-/// Converts the status of the cluster slot (the Raft group that stores the cluster state) to JSON.
-fn cluster_slot_json(report: ClusterReport) -> Value {
-    let stored = report.stored.map(|mut state| {
-        // The stored settings contain a fingerprint of the manager token (the secret that protects the HTTP API). Hide
-        // the fingerprint, because an attacker could use it to test guesses of the token. The caller already has the
-        // token and does not need the fingerprint.
-        state.settings.remove("managerToken");
-        let members =
-            state.identity.members.iter().map(|member| json!({"id": member.node.0, "peer_addr": member.addr}));
-        json!({
-            "members": members.collect::<Value>(),
-            "feature_level": state.level,
-            "settings_revision": state.revision,
-            "settings": state.settings,
-        })
-    });
-    let voters: Value = report.voters.iter().map(|node| node.0).collect();
-    json!({"leader_id": report.leader.map_or(0, |node| node.0), "voters": voters, "stored": stored})
+/// The fields of a node that has responded.
+#[derive(Serialize, ToSchema)]
+struct NodeDetails {
+    #[serde(flatten)]
+    addresses: ClientAddresses,
+    intranet_tcp_addr: String,
+    api_addr: String,
+    version: String,
+    uptime: String,
+    connections: u64,
+    clock: ClockReport,
 }
 
-/// Handles `GET /cluster/status`: returns this node's view of the cluster.
+impl NodeStatus {
+    fn new(id: u64, peer_addr: String, info: Result<ProcessInfo, String>) -> Self {
+        let (state, error, details) = match info {
+            Ok(ProcessInfo { addresses, intranet_tcp_addr, api_addr, version, uptime, connections, clock, error }) => {
+                let (addresses, clock) = (addresses.into(), clock.into());
+                let details =
+                    NodeDetails { addresses, intranet_tcp_addr, api_addr, version, uptime, connections, clock };
+                (if error.is_empty() { "ready" } else { "not ready" }, error, Some(details))
+            }
+            Err(reason) => ("unreachable", reason, None),
+        };
+        Self { id, state, peer_addr, slots_led: 0, error, details }
+    }
+}
+
+/// The status of the Raft group that stores the cluster state.
+#[derive(Serialize, ToSchema)]
+struct ClusterSlot {
+    /// 0 if the leader is unknown.
+    leader_id: u16,
+    voters: Vec<u16>,
+    /// Null if this node has not applied a state yet.
+    #[schema(required)]
+    stored: Option<StoredClusterState>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct StoredClusterState {
+    members: Vec<ClusterMember>,
+    feature_level: u16,
+    settings_revision: u64,
+    /// The settings that must be equal on all nodes.
+    settings: BTreeMap<String, String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct ClusterMember {
+    id: u16,
+    peer_addr: String,
+}
+
+impl From<ClusterReport> for ClusterSlot {
+    fn from(report: ClusterReport) -> Self {
+        let stored = report.stored.map(|mut state| {
+            // The stored settings contain a fingerprint of the manager token (the secret that protects the HTTP API).
+            // Hide the fingerprint, because an attacker could use it to test guesses of the token.
+            state.settings.remove("managerToken");
+            let members = state.identity.members.into_iter().map(|m| ClusterMember { id: m.node.0, peer_addr: m.addr });
+            let (members, feature_level, settings_revision) = (members.collect(), state.level, state.revision);
+            StoredClusterState { members, feature_level, settings_revision, settings: state.settings }
+        });
+        let voters = report.voters.iter().map(|node| node.0).collect();
+        Self { leader_id: report.leader.map_or(0, |node| node.0), voters, stored }
+    }
+}
+
+#[derive(Serialize, ToSchema)]
+struct SlotLeader {
+    id: usize,
+    /// 0 if the slot has no leader.
+    leader_id: u64,
+}
+
+#[derive(Serialize, ToSchema)]
+struct ClusterStatus {
+    /// Empty on a standalone node.
+    cluster_id: String,
+    /// The node that responds.
+    node_id: u64,
+    /// True if all nodes are ready and all slots have a leader.
+    healthy: bool,
+    nodes: Vec<NodeStatus>,
+    slots: Vec<SlotLeader>,
+    /// Absent on a standalone node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    cluster_slot: Option<ClusterSlot>,
+}
+
+/// Returns this node's view of the cluster: the nodes and the slot leaders.
 ///
 /// The route works without a quorum, because operators need it most when quorum is lost.
-async fn status(State(api): State<Arc<Api>>) -> HandlerResult {
+#[utoipa::path(get, path = "/cluster/status")]
+async fn get_cluster_status(api: ApiState) -> HandlerResult<ClusterStatus> {
     let mut tasks = JoinSet::new();
     if let Some(cluster) = &api.cluster {
         for peer in cluster.peers.status() {
@@ -235,56 +288,47 @@ async fn status(State(api): State<Arc<Api>>) -> HandlerResult {
                         Err(peer.last_error.unwrap_or_else(|| "the node has not connected to this node".to_owned()))
                     }
                 };
-                node_json(peer.node.0.into(), &peer.addr, info)
+                NodeStatus::new(peer.node.0.into(), peer.addr, info)
             });
         }
     }
     let (cluster, mut nodes) = (api.cluster.as_deref(), tasks.join_all().await);
-    nodes.push(node_json(api.node_id, cluster.map_or("", |c| &c.info.member.addr), Ok(process_info(&api).await)));
-    nodes.sort_by_key(|row| row["id"].as_u64());
+    let peer_addr = cluster.map(|cluster| cluster.info.member.addr.clone()).unwrap_or_default();
+    nodes.push(NodeStatus::new(api.node_id, peer_addr, Ok(process_info(&api).await)));
+    nodes.sort_by_key(|node| node.id);
     let leaders = slot_leaders(&api).await.ok_or(Refusal::Busy)?;
-    for row in &mut nodes {
-        row["slots_led"] = leaders.iter().filter(|id| row["id"] == **id).count().into();
-    }
-    let mut status = json!({
-        "cluster_id": cluster.map(|c| format!("{:032x}", c.id)).unwrap_or_default(),
-        "node_id": api.node_id,
-        "healthy": !leaders.contains(&0) && nodes.iter().all(|row| row["state"] == "ready"),
-        "nodes": nodes,
-        "slots": leaders.iter().enumerate()
-            .map(|(id, leader)| json!({"id": id, "leader_id": leader}))
-            .collect::<Value>(),
-    });
-    if let Some(cluster) = cluster {
-        status["cluster_slot"] = cluster_slot_json(cluster.cluster_report().await.ok_or(Refusal::Busy)?);
-    }
-    Ok(response::raw(&status))
+    nodes.iter_mut().for_each(|node| node.slots_led = leaders.iter().filter(|id| **id == node.id).count());
+    Ok(Json::new(&ClusterStatus {
+        cluster_id: cluster.map(|cluster| format!("{:032x}", cluster.id)).unwrap_or_default(),
+        node_id: api.node_id,
+        healthy: !leaders.contains(&0) && nodes.iter().all(|node| node.state == "ready"),
+        nodes,
+        slots: leaders.into_iter().enumerate().map(|(id, leader_id)| SlotLeader { id, leader_id }).collect(),
+        cluster_slot: match cluster {
+            Some(cluster) => Some(cluster.cluster_report().await.ok_or(Refusal::Busy)?.into()),
+            None => None,
+        },
+    }))
 }
 
-/// Handles `POST /cluster/transfer`: transfers the leadership of a slot to the given node.
-async fn transfer(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    let fields = Fields::parse(&body)?;
-    let slot = u16::try_from(fields.u64("slot")?).ok().filter(|slot| fields.has("slot") && *slot < SLOTS);
+#[derive(Deserialize, ToSchema)]
+struct TransferSlotRequest {
+    /// The slot number, from 0 to 63.
+    #[schema(required, maximum = 63)]
+    slot: Option<u64>,
+    /// The ID of the new leader. The node must have a replica of the slot.
+    #[schema(minimum = 1, maximum = 65535)]
+    node_id: u64,
+}
+
+/// Transfers the leadership of a slot to another node.
+#[utoipa::path(post, path = "/cluster/transfer")]
+async fn transfer_slot(api: ApiState, Body(body): Body<TransferSlotRequest>) -> HandlerResult {
+    let slot = body.slot.and_then(|slot| u16::try_from(slot).ok()).filter(|slot| *slot < SLOTS);
     let slot = slot.ok_or_else(|| HttpError::new(format!("slot is required and must be from 0 to {}", SLOTS - 1)))?;
-    let to = u16::try_from(fields.u64("node_id")?).ok().filter(|id| *id != 0);
+    let to = u16::try_from(body.node_id).ok().filter(|id| *id != 0);
     let to = to.ok_or_else(|| HttpError::new("node_id is required and must be the id of the slot's new leader"))?;
     // Only checks that the node exists.
     remote_node(&api, to.into())?;
-    call_expect_done(&api, ApiRequest::TransferSlot { slot: SlotId(slot), to: NodeId(to) }).await?;
-    Ok(response::ok())
-}
-
-/// Returns the cluster gauges. A standalone node has none.
-pub(super) async fn metrics(api: &Api) -> Vec<Metric> {
-    let Some((cluster, leaders)) = api.cluster.as_ref().zip(slot_leaders(api).await) else { return Vec::new() };
-    let gauge = |name: &str, help, value: usize| {
-        Metric::gauge(format!("wukongim_cluster_{name}"), help).with_value("", value as f64)
-    };
-    let count_led_by = |node| leaders.iter().filter(|id| **id == node).count();
-    vec![
-        gauge("nodes", "Nodes in the cluster.", cluster.peers.status().len() + 1),
-        gauge("nodes_unlinked", "Cluster nodes to which this node has no link.", cluster.unlinked_nodes().len()),
-        gauge("slots_led", "Slots that this node leads.", count_led_by(api.node_id)),
-        gauge("slots_leaderless", "Slots that have no leader reachable from this node.", count_led_by(0)),
-    ]
+    call_ok(&api, TransferSlot { slot: SlotId(slot), to: NodeId(to) }).await
 }

@@ -1,60 +1,74 @@
 //! Routes that list a user's conversations and move the user's read cursors (http-api 7). A conversation is a user's
 //! view of one channel, with its unread count and recent messages.
 
-use super::super::streaming;
-use super::{
-    Api, ChannelParam, Fields, HandlerResult, HttpError, LazyObject, RouteTable, call_expect_done, call_shard,
-    response, unexpected_response,
+use super::prelude::*;
+use super::{ChannelRef, UserParam};
+use crate::api::streaming;
+use wukong_api::api::{
+    Conversation, ConversationChannels, ConversationSync, CursorMove, MoveCursor, RequestSpec, SyncByChannels,
 };
-use axum::extract::State;
-use bytes::Bytes;
-use serde::Serialize;
-use std::sync::Arc;
-use wukong_api::api::{ApiRequest, ApiResponse, ConversationSync, CursorMove};
-use wukong_api::ids::ChannelKey;
 use wukong_api::limits;
 use wukong_hooks::message::ConversationItem;
-use wukong_proto::Text;
 
 /// The default number of messages per channel for `/conversation/syncByChannels`.
 const MSG_COUNT_DEFAULT: i64 = 15;
 
-pub(super) fn routes(table: RouteTable) -> RouteTable {
-    table
-        .post("/conversation/sync", sync)
-        .post("/conversation/syncByChannels", sync_by_channels)
-        .post("/conversation/channels", channels)
-        .post("/conversations/clearUnread", clear_unread)
-        .post("/conversations/setUnread", set_unread)
-        .post("/conversations/delete", delete)
-}
-
-async fn fetch_conversations(api: &Api, request: ApiRequest) -> HandlerResult {
-    match streaming::call_with_reservation(api, request).await? {
-        (ApiResponse::Conversations(rows), reservation) => Ok(streaming::json_list(
-            "[",
-            rows.into_iter().map(|row| streaming::encode(&ConversationItem::from(&row))),
-            "]",
-            reservation,
-        )),
-        _ => Err(unexpected_response()),
+pub(super) fn routes() -> Vec<Route> {
+    routes! { "Conversations":
+        sync_conversations.example(r#"{"uid":"ann","msg_count":1}"#),
+        sync_conversations_by_channels
+            .example(r#"{"uid":"ann","channels":[{"channel_id":"group1","channel_type":2}]}"#),
+        list_conversation_channels.example(r#"{"uid":"ann"}"#),
+        clear_unread.example(r#"{"channel_id":"group1","channel_type":2,"uid":"ann"}"#),
+        set_unread.example(r#"{"channel_id":"group1","channel_type":2,"uid":"ann","unread":1}"#),
+        delete_conversation.example(r#"{"channel_id":"group1","channel_type":2,"uid":"bob"}"#),
     }
 }
 
-/// Handles `POST /conversation/sync`: returns a user's conversations with their recent messages.
-pub async fn sync(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    let fields = Fields::parse(&body)?;
+type Conversations = HandlerResult<Array<ConversationItem<'static>>>;
+
+async fn fetch_conversations(api: &Api, request: impl RequestSpec<Response = Vec<Conversation>>) -> Conversations {
+    let (rows, reservation) = streaming::call_with_reservation(api, request).await?;
+    let items = rows.into_iter().map(|row| streaming::encode(&ConversationItem::from(&row)));
+    Ok(streaming::json_list(&Array(Vec::new()), items, reservation))
+}
+
+#[derive(Deserialize, ToSchema)]
+struct SyncConversationsRequest {
+    /// The user's uid.
+    uid: Required,
+    /// A positive value requests an incremental sync, which returns only the messages after the user's read position or
+    /// after the seqs in `last_msg_seqs`.
+    version: LargeInteger,
+    /// The last message that the client has in each channel, as `id:type:seq` entries joined by `|`.
+    last_msg_seqs: String,
+    /// The maximum number of messages per conversation. If omitted, the response is empty.
+    msg_count: i64,
+    /// 1: return only conversations with unread messages.
+    only_unread: u8,
+    /// The channel types to omit.
+    #[schema(value_type = Vec<u8>)]
+    exclude_channel_types: Base64,
+    /// The page number, starting at 1.
+    page: i64,
+    /// The number of conversations per page.
+    page_size: i64,
+}
+
+/// Returns a user's conversations with their newest messages and unread counts, most recent first.
+#[utoipa::path(post, path = "/conversation/sync")]
+async fn sync_conversations(api: ApiState, Body(body): Body<SyncConversationsRequest>) -> Conversations {
     let request = ConversationSync {
-        uid: Text::from(fields.required("uid")?),
-        version: fields.large_i64("version")?,
-        last_seqs: parse_last_seqs(&fields.text("last_msg_seqs")?),
-        msg_count: fields.i64("msg_count")?,
-        only_unread: fields.u8("only_unread")? == 1,
-        exclude_types: fields.bytes("exclude_channel_types")?,
-        page: fields.i64("page")?,
-        page_size: fields.i64("page_size")?,
+        uid: body.uid.0,
+        version: body.version.0,
+        last_seqs: parse_last_seqs(&body.last_msg_seqs),
+        msg_count: body.msg_count,
+        only_unread: body.only_unread == 1,
+        exclude_types: body.exclude_channel_types.0,
+        page: body.page,
+        page_size: body.page_size,
     };
-    fetch_conversations(&api, ApiRequest::ConversationSync(request)).await
+    fetch_conversations(&api, request).await
 }
 
 /// Parses `last_msg_seqs`, a list of `channel_id:channel_type:seq` entries separated by `|`. The channel id may contain
@@ -68,73 +82,91 @@ fn parse_last_seqs(text: &str) -> Vec<(Text, u8, u64)> {
     text.split('|').filter_map(parse_entry).collect()
 }
 
-/// Handles `POST /conversation/syncByChannels`: returns a user's conversations for the given channels.
-pub async fn sync_by_channels(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    let fields = Fields::parse(&body)?;
-    let uid = Text::from(fields.required("uid")?);
-    let objects = fields.objects("channels", limits::CONVERSATIONS_MAX as usize)?;
-    if objects.is_empty() {
+#[derive(Deserialize, ToSchema)]
+struct SyncByChannelsRequest {
+    /// The user's uid.
+    uid: Required,
+    /// The channels whose conversations are returned.
+    #[schema(value_type = Vec<ChannelParam>, min_items = 1, max_items = 1000)]
+    channels: ChannelList,
+    /// The maximum number of messages per conversation. Default: 15.
+    msg_count: i64,
+}
+
+type ChannelList = List<ChannelParam, { limits::CONVERSATIONS_MAX as usize }>;
+
+/// Returns a user's conversations for the given channels.
+#[utoipa::path(post, path = "/conversation/syncByChannels")]
+async fn sync_conversations_by_channels(api: ApiState, Body(body): Body<SyncByChannelsRequest>) -> Conversations {
+    if body.channels.0.is_empty() {
         return Err(HttpError::new("channels is required"));
     }
-    let parse_channel =
-        |object: LazyObject<'_>| ChannelParam::from_fields(&object.fields()?).map(|channel| (channel.id, channel.kind));
-    let channels = objects.into_iter().map(parse_channel).collect::<Result<_, _>>()?;
-    let msg_count = match fields.i64("msg_count")? {
-        ..=0 => MSG_COUNT_DEFAULT,
-        count => count,
-    };
-    fetch_conversations(&api, ApiRequest::SyncByChannels { uid, channels, msg_count }).await
+    let channels = body.channels.0.into_iter().map(|channel| (channel.channel_id.0, channel.channel_type)).collect();
+    let msg_count = if body.msg_count > 0 { body.msg_count } else { MSG_COUNT_DEFAULT };
+    fetch_conversations(&api, SyncByChannels { uid: body.uid.0, channels, msg_count }).await
 }
 
-/// An element of the `/conversation/channels` response.
-#[derive(Serialize)]
-struct ChannelJson<'a> {
-    channel_id: &'a str,
-    channel_type: u8,
+/// Lists the channels of a user's conversations, with IDs in stored form.
+#[utoipa::path(post, path = "/conversation/channels")]
+async fn list_conversation_channels(api: ApiState, Body(body): Body<UserParam>) -> HandlerResult<Array<ChannelRef>> {
+    let keys = call_shard(&api, ConversationChannels { uid: body.uid.0 }).await?.into_iter();
+    Ok(Json::new(&Array(
+        keys.map(|key| ChannelRef { channel_id: key.id.to_string(), channel_type: key.kind }).collect(),
+    )))
 }
 
-impl<'a> From<&'a ChannelKey> for ChannelJson<'a> {
-    fn from(channel: &'a ChannelKey) -> Self {
-        Self { channel_id: channel.id.as_str(), channel_type: channel.kind }
+/// One conversation of a user.
+#[derive(Deserialize, ToSchema)]
+struct ConversationParam {
+    /// The user's uid.
+    uid: Required,
+    #[serde(rename = "..channel")]
+    channel: ChannelParam,
+}
+
+impl ConversationParam {
+    async fn move_cursor(self, api: &Api, to: CursorMove) -> HandlerResult {
+        let ChannelParam { channel_id, channel_type } = self.channel.require_type()?;
+        call_ok(api, MoveCursor { uid: self.uid.0, channel_id: channel_id.0, channel_type, to }).await
     }
 }
 
-/// Handles `POST /conversation/channels`: lists the channels in which a user has a conversation.
-pub async fn channels(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    let uid = Text::from(Fields::parse(&body)?.required("uid")?);
-    match call_shard(&api, ApiRequest::ConversationChannels { uid }).await? {
-        ApiResponse::Channels(list) => Ok(response::raw(&list.iter().map(ChannelJson::from).collect::<Vec<_>>())),
-        _ => Err(unexpected_response()),
-    }
+/// Marks all messages of a conversation as read.
+#[utoipa::path(post, path = "/conversations/clearUnread")]
+async fn clear_unread(api: ApiState, Body(body): Body<ConversationParam>) -> HandlerResult {
+    body.move_cursor(&api, CursorMove::Clear).await
 }
 
-async fn move_cursor(api: &Api, fields: &Fields<'_>, to: CursorMove) -> HandlerResult {
-    let uid = Text::from(fields.required("uid")?);
-    let channel = ChannelParam::from_fields(fields)?.require_type()?;
-    let request = ApiRequest::MoveCursor { uid, channel_id: channel.id, channel_type: channel.kind, to };
-    call_expect_done(api, request).await.map(super::ok_response)
+#[derive(Deserialize, ToSchema)]
+struct SetUnreadRequest {
+    #[serde(rename = "..conversation")]
+    conversation: ConversationParam,
+    /// The number of unread messages.
+    #[schema(minimum = 0)]
+    unread: i64,
+    /// The seq of the last read message. If present, `unread` is ignored.
+    readed_to_msg_seq: Option<u64>,
 }
 
-/// Handles `POST /conversations/clearUnread`: marks a conversation as read.
-pub async fn clear_unread(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    move_cursor(&api, &Fields::parse(&body)?, CursorMove::Clear).await
+/// Sets the unread count or the read position of a conversation.
+#[utoipa::path(post, path = "/conversations/setUnread")]
+async fn set_unread(api: ApiState, Body(body): Body<SetUnreadRequest>) -> HandlerResult {
+    let to = body.readed_to_msg_seq.map(CursorMove::ReadTo).or(body.unread.try_into().ok().map(CursorMove::Unread));
+    body.conversation.move_cursor(&api, to.ok_or_else(|| HttpError::new("unread must not be negative"))?).await
 }
 
-/// Handles `POST /conversations/setUnread`: sets the unread count or the read position of a conversation.
-pub async fn set_unread(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    let fields = Fields::parse(&body)?;
-    if fields.has("readed_to_msg_seq") {
-        return move_cursor(&api, &fields, CursorMove::ReadTo(fields.u64("readed_to_msg_seq")?)).await;
-    }
-    let unread = u64::try_from(fields.i64("unread")?).map_err(|_| HttpError::new("unread must not be negative"))?;
-    move_cursor(&api, &fields, CursorMove::Unread(unread)).await
+#[derive(Deserialize, ToSchema)]
+struct DeleteConversationRequest {
+    #[serde(rename = "..conversation")]
+    conversation: ConversationParam,
+    /// Hide only the messages up to this seq. The default is the last seq.
+    deleted_to_msg_seq: Option<u64>,
 }
 
-/// Handles `POST /conversations/delete`: removes a conversation from a user's list.
-pub async fn delete(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    let fields = Fields::parse(&body)?;
-    let seq = fields.has("deleted_to_msg_seq").then(|| fields.u64("deleted_to_msg_seq")).transpose()?;
-    move_cursor(&api, &fields, seq.map_or(CursorMove::Delete, CursorMove::DeleteTo)).await
+/// Hides a conversation until its next message.
+#[utoipa::path(post, path = "/conversations/delete")]
+async fn delete_conversation(api: ApiState, Body(body): Body<DeleteConversationRequest>) -> HandlerResult {
+    body.conversation.move_cursor(&api, body.deleted_to_msg_seq.map_or(CursorMove::Delete, CursorMove::DeleteTo)).await
 }
 
 #[cfg(test)]

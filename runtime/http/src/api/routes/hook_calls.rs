@@ -1,54 +1,68 @@
 //! Routes that list recent calls to hook receivers and send test events to webhooks (docs/guide/hooks.md). A hook
 //! receiver is a webhook, a plugin or the search index.
 
+use super::prelude::*;
 use super::rpc::ApiRpc;
-use super::{Api, Fields, HandlerResult, RouteTable, response};
-use axum::extract::State;
-use bytes::Bytes;
-use serde_json::{Value, json};
-use std::sync::Arc;
 use wukong_hooks::CallRecord;
 
-pub(super) fn routes(table: RouteTable) -> RouteTable {
-    table.get("/hooks/calls", list).post("/hooks/test", test_webhooks)
+pub(super) fn routes() -> Vec<Route> {
+    routes! { "Hooks": list_hook_calls.console(&[Read(Hooks)]), test_webhooks.console(&[Write(Hooks)]) }
 }
 
-fn call_json(api: &Api, call: &CallRecord) -> Value {
-    json!({
-        "node_id": api.node_id,
-        "at_ms": call.at_ms,
-        "receiver": (api.hooks.receiver_name)(call.receiver),
-        "event": call.event,
-        "items": call.item_count,
-        "took_us": call.duration.as_micros() as u64,
-        "outcome": call.outcome,
-        "error": call.error.as_str(),
-    })
+/// A completed call to a receiver.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(super) struct HookCall {
+    node_id: u64,
+    /// The time at which the call ended, in Unix milliseconds.
+    at_ms: u64,
+    receiver: String,
+    event: String,
+    items: usize,
+    /// The duration of the call, in microseconds.
+    took_us: u64,
+    /// `accepted`, `allowed`, `denied`, `failed` or `timeout`.
+    outcome: String,
+    error: String,
 }
 
-/// Returns this node's recent hook calls as JSON.
-pub(super) fn local_calls(api: &Api) -> Vec<Value> {
-    api.hooks.hub.iter().flat_map(|hub| hub.recent_calls()).map(|call| call_json(api, &call)).collect()
+fn describe_call(api: &Api, call: CallRecord) -> HookCall {
+    HookCall {
+        node_id: api.node_id,
+        at_ms: call.at_ms,
+        receiver: (api.hooks.receiver_name)(call.receiver),
+        event: call.event.to_owned(),
+        items: call.item_count,
+        took_us: call.duration.as_micros() as u64,
+        outcome: call.outcome.to_owned(),
+        error: call.error.to_string(),
+    }
 }
 
-/// Handles `GET /hooks/calls`: lists the recent hook calls of all nodes, newest first. Nodes that do not respond are
-/// silently skipped, because `GET /hooks` already warns about such nodes.
-async fn list(State(api): State<Arc<Api>>) -> HandlerResult {
+/// Returns this node's recent hook calls.
+pub(super) fn local_calls(api: &Api) -> Vec<HookCall> {
+    api.hooks.hub.iter().flat_map(|hub| hub.recent_calls()).map(|call| describe_call(api, call)).collect()
+}
+
+/// Returns the last 20 calls from each node to each receiver, newest first.
+///
+/// Nodes that do not respond are skipped. `GET /hooks` warns about such nodes.
+#[utoipa::path(get, path = "/hooks/calls")]
+async fn list_hook_calls(api: ApiState) -> Json<Array<HookCall>> {
     let mut calls = local_calls(&api);
     if let Some(cluster) = &api.cluster {
-        calls
-            .extend(cluster.call_linked_nodes::<Vec<Value>>(ApiRpc::HookCalls).await.into_values().flatten().flatten());
+        let responses = cluster.call_linked_nodes::<Vec<HookCall>>(ApiRpc::HookCalls).await;
+        calls.extend(responses.into_values().flatten().flatten());
     }
-    calls.sort_by_key(|call| std::cmp::Reverse(call["at_ms"].as_u64()));
-    Ok(response::raw(&calls))
+    calls.sort_by_key(|call| std::cmp::Reverse(call.at_ms));
+    Json::new(&Array(calls))
 }
 
-/// Handles `POST /hooks/test`: sends a test event to each webhook and returns the results.
-async fn test_webhooks(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    Fields::reject_dry_run(&body)?;
+/// Sends one `webhook.test` event with the body `[]` from this node to each webhook, and returns the results.
+#[utoipa::path(post, path = "/hooks/test")]
+async fn test_webhooks(api: ApiState, _: NoBody) -> Json<Array<HookCall>> {
     let calls = match &api.hooks.hub {
         Some(hub) => hub.test_webhooks().await,
         None => Vec::new(),
     };
-    Ok(response::raw(&calls.iter().map(|call| call_json(&api, call)).collect::<Value>()))
+    Json::new(&Array(calls.into_iter().map(|call| describe_call(&api, call)).collect()))
 }

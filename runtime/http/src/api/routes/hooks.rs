@@ -1,39 +1,20 @@
-//! Routes that report the state of hook receivers and manage their dead letters (docs/guide/hooks.md).
+//! Routes that report the state of hook receivers (docs/guide/hooks.md).
 //!
 //! - A *receiver* is a target of hook calls: a webhook, a plugin or the search index.
 //! - A *feed* is the stream of events of one kind for one receiver. An *item* is one event of a feed.
 //! - An *interceptor* is a receiver that checks each message before the server accepts the message.
-//! - A *dead letter* holds items that the server has stopped retrying. It is kept until an operator retries or drops
-//!   it.
 
+use super::prelude::*;
 use super::rpc::ApiRpc;
-use super::{Api, Fields, HandlerResult, HttpError, Params, RouteTable, call_shard, response, unexpected_response};
-use crate::metrics::Metric;
-use axum::extract::State;
-use axum::http::Uri;
-use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinSet;
-use wukong_api::api::hooks::{FeedState, HookItem, HookReport, HookRequest, InterceptorState};
-use wukong_api::api::{ApiRequest, ApiResponse};
-use wukong_api::error::Refusal;
-use wukong_api::ids::{DeadLetterId, Receiver, ShardId, SlotId};
-use wukong_api::store::hooks::{DeadLetter, DeadLetterCause, TaskSubject};
+use wukong_api::api::hooks::{FeedState, HookItem, HookState, InterceptorState, ReadHookState};
+use wukong_api::ids::{Receiver, ShardId};
 use wukong_hooks::Hub;
 use wukong_net::rpc::RpcError;
-use wukong_util::time_format::rfc3339;
 
-/// The default number of dead letters per page. A bulk retry or drop also uses this page size, and processes all
-/// entries of a page concurrently.
-const PAGE_SIZE_DEFAULT: usize = 100;
-const PAGE_SIZE_MAX: usize = 1_000;
-/// The maximum number of pages of dead letters that one retry or drop request with `"all": true` processes.
-const BULK_PAGES_MAX: usize = 100;
 /// How often the node checks that all nodes have the same hook receivers.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -67,38 +48,23 @@ impl Default for HookContext {
     }
 }
 
-pub(super) fn routes(table: RouteTable) -> RouteTable {
-    table
-        .get("/hooks", status)
-        .get("/hooks/dead_letters", list_dead_letters)
-        .get("/hooks/dead_letter", get_dead_letter)
-        .post("/hooks/retry", |State(api), body| retry_or_drop(api, body, HookRequest::Retry))
-        .post("/hooks/drop", |State(api), body| retry_or_drop(api, body, HookRequest::Drop))
-}
-
-async fn query_hooks(api: &Api, request: HookRequest) -> Result<HookReport, HttpError> {
-    match call_shard(api, ApiRequest::Hooks(request)).await? {
-        ApiResponse::Hooks(report) => Ok(*report),
-        _ => Err(unexpected_response()),
-    }
+pub(super) fn routes() -> Vec<Route> {
+    routes! { "Hooks": get_hook_status.console(&[Read(Hooks)]) }
 }
 
 /// The states of feeds and interceptors, summed over shards or nodes. Each state is paired with its receiver's name.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct ReceiverStates {
-    feeds: Vec<(String, FeedState)>,
-    interceptors: Vec<(String, InterceptorState)>,
+pub(in crate::api) struct ReceiverStates {
+    pub feeds: Vec<(String, FeedState)>,
+    pub interceptors: Vec<(String, InterceptorState)>,
 }
 
 impl ReceiverStates {
     /// Sums the states of all shards of this node. Fails if a shard does not respond.
-    pub(super) async fn collect_local(api: &Api) -> Result<Self, HttpError> {
+    pub async fn collect_local(api: &Api) -> Result<Self, HttpError> {
         let (mut sum, receiver_name) = (Self::default(), &api.hooks.receiver_name);
         for shard in (0..api.hooks.shard_count).map(ShardId) {
-            let HookReport::State { feeds, interceptors } = query_hooks(api, HookRequest::State { shard }).await?
-            else {
-                return Err(unexpected_response());
-            };
+            let HookState { feeds, interceptors } = call_shard(api, ReadHookState { shard }).await?;
             sum.add(Self {
                 feeds: feeds.into_iter().map(|f| (receiver_name(f.feed.to), f)).collect(),
                 interceptors: interceptors.into_iter().map(|state| (receiver_name(state.receiver), state)).collect(),
@@ -209,218 +175,73 @@ fn add_interceptor(sum: &mut InterceptorState, state: &InterceptorState) {
     }
 }
 
-/// Handles `GET /hooks`: returns the state of all feeds and interceptors, summed over the cluster.
-async fn status(State(api): State<Arc<Api>>) -> HandlerResult {
-    let (ReceiverStates { feeds, interceptors }, warnings) = ReceiverStates::collect_cluster(&api).await?;
-    let feeds = feeds.iter().map(|(name, f)| {
-        json!({
-            "receiver": name, "event": f.feed.kind.event(), "waiting": f.pending, "more": f.more,
-            "calls": f.counts.calls, "failed_calls": f.counts.failed_calls, "accepted": f.counts.accepted,
-            "dead": f.counts.dead_lettered, "lost": f.counts.lost, "error": f.error.as_str(),
-        })
-    });
-    let interceptors = interceptors.iter().map(|(name, state)| {
-        json!({
-            "receiver": name, "breaker_open": state.breaker_open, "allowed": state.allowed, "denied": state.denied,
-            "unanswered": state.unanswered, "error": state.error.as_str(),
-        })
-    });
-    let mut result = json!({"feeds": feeds.collect::<Value>(), "interceptors": interceptors.collect::<Value>()});
-    if !warnings.is_empty() {
-        result["warnings"] = warnings.into();
-    }
-    Ok(response::raw(&result))
+/// The delivery of one type of events to one receiver.
+#[derive(Serialize, ToSchema)]
+struct FeedStatus {
+    /// The name of the receiver, such as a webhook or a plugin.
+    receiver: String,
+    /// The event type, such as `msg.notify`.
+    event: &'static str,
+    /// The number of events that are pending delivery.
+    waiting: u64,
+    /// True if more events may be pending on disk.
+    more: bool,
+    calls: u64,
+    failed_calls: u64,
+    /// The number of events that the receiver accepted.
+    accepted: u64,
+    /// The number of events that became dead letters.
+    dead: u64,
+    /// The number of events that were abandoned without a dead letter.
+    lost: u64,
+    /// The error of the last call. Empty if the call succeeded.
+    error: String,
 }
 
-/// Returns this node's feed and interceptor metrics.
+/// A hook that allows or denies requests, with the number of requests for each outcome.
+#[derive(Serialize, ToSchema)]
+struct InterceptorStatus {
+    /// The name of the receiver, such as a webhook or a plugin.
+    receiver: String,
+    /// True if the circuit breaker is open. The interceptor is then called only occasionally.
+    breaker_open: bool,
+    allowed: u64,
+    denied: u64,
+    unanswered: u64,
+    /// The error of the last call. Empty if the call succeeded.
+    error: String,
+}
+
+#[derive(Serialize, ToSchema)]
+struct HookStatus {
+    feeds: Vec<FeedStatus>,
+    interceptors: Vec<InterceptorStatus>,
+    /// Warnings about nodes that are not included in the counts or that lack a receiver.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
+}
+
+/// Returns the status of event delivery and of interceptors, summed over all nodes.
 ///
-/// Returns no metrics if a shard does not respond, because a partial sum would look like a counter reset.
-pub(super) async fn metrics(api: &Api) -> Vec<Metric> {
-    let Ok(ReceiverStates { feeds, interceptors }) = ReceiverStates::collect_local(api).await else {
-        return Vec::new();
-    };
-    let label =
-        |receiver| format!("receiver=\"{}\"", (api.hooks.receiver_name)(receiver).replace(['"', '\\', '\n'], "_"));
-    let per_feed = |metric: Metric, value: fn(&FeedState) -> u64| {
-        let labels = |f: &FeedState| format!("{},event=\"{}\"", label(f.feed.to), f.feed.kind.event());
-        feeds.iter().fold(metric, |metric, (_, f)| metric.with_value(&labels(f), value(f) as f64))
-    };
-    let per_interceptor = |metric: Metric, value: fn(&InterceptorState) -> u64| {
-        interceptors
-            .iter()
-            .fold(metric, |metric, (_, state)| metric.with_value(&label(state.receiver), value(state) as f64))
-    };
-    let counter = |name: &str, help| Metric::counter(format_args!("wukongim_{name}"), help);
-    let gauge = |name: &str, help| Metric::gauge(format!("wukongim_{name}"), help);
-    vec![
-        per_feed(gauge("feed_waiting", "Items pending delivery to the receiver (a lower bound)."), |f| f.pending),
-        per_feed(gauge("feed_failing", "1 if the last call to the receiver failed, otherwise 0."), |f| {
-            u64::from(!f.error.is_empty())
-        }),
-        per_feed(counter("feed_calls", "Calls made to the receiver."), |f| f.counts.calls),
-        per_feed(counter("feed_failed_calls", "Failed calls to the receiver."), |f| f.counts.failed_calls),
-        per_feed(counter("feed_accepted", "Items that the receiver accepted."), |f| f.counts.accepted),
-        per_feed(counter("feed_dead_lettered", "Items that became dead letters."), |f| f.counts.dead_lettered),
-        per_feed(counter("feed_lost", "Items dropped without becoming dead letters."), |f| f.counts.lost),
-        per_interceptor(
-            gauge("interceptor_breaker_open", "1 if the interceptor's circuit breaker is open, otherwise 0."),
-            |state| state.breaker_open.into(),
-        ),
-        per_interceptor(counter("interceptor_allowed", "Checks that the interceptor allowed."), |state| state.allowed),
-        per_interceptor(counter("interceptor_denied", "Checks that the interceptor denied."), |state| state.denied),
-        per_interceptor(counter("interceptor_unanswered", "Checks whose call failed or was skipped."), |state| {
-            state.unanswered
-        }),
-    ]
-}
-
-fn parse_dead_letter_id(api: &Api, text: &str) -> Result<DeadLetterId, HttpError> {
-    let id: DeadLetterId = text.parse().map_err(HttpError::new)?;
-    let unknown = || HttpError::new("dead letter not found; run `wukongim hooks list` to see the ids");
-    if id.slot.0 < api.hooks.slot_count { Ok(id) } else { Err(unknown()) }
-}
-
-/// Parses a dead letter id that is optional, such as a pagination cursor. Returns `None` if `text` is empty.
-fn parse_optional_id(api: &Api, text: &str) -> Result<Option<DeadLetterId>, HttpError> {
-    (!text.is_empty()).then(|| parse_dead_letter_id(api, text)).transpose()
-}
-
-fn format_cursor(next: Option<DeadLetterId>) -> String {
-    next.map(|id| id.to_string()).unwrap_or_default()
-}
-
-/// A page of dead letters, ordered by id.
-struct DeadLetterPage<T> {
-    dead_letters: Vec<T>,
-    /// The cursor for the next page, or `None` if the end was reached. The next page may be empty.
-    next: Option<DeadLetterId>,
-}
-
-/// Reads up to `limit` dead letters that follow `after`, slot by slot. Dead letters can be large, so the page holds
-/// only the value that `map` returns for each of them.
-async fn read_page<T>(
-    api: &Api,
-    mut after: Option<DeadLetterId>,
-    limit: usize,
-    map: impl Fn(DeadLetterId, &DeadLetter) -> T,
-) -> Result<DeadLetterPage<T>, HttpError> {
-    let (mut slot, mut dead_letters) = (after.map_or(0, |id| id.slot.0), Vec::new());
-    while slot < api.hooks.slot_count && dead_letters.len() < limit {
-        let HookReport::DeadLetters(mut entries) =
-            query_hooks(api, HookRequest::DeadLetters { slot: SlotId(slot), after }).await?
-        else {
-            return Err(unexpected_response());
-        };
-        entries.truncate(limit - dead_letters.len());
-        after = entries.last().map(|(id, _)| *id);
-        // An empty response means that this slot has no more dead letters.
-        slot += u16::from(entries.is_empty());
-        dead_letters.extend(entries.iter().map(|(id, dead_letter)| map(*id, dead_letter)));
-    }
-    Ok(DeadLetterPage { dead_letters, next: after })
-}
-
-fn dead_letter_json(api: &Api, id: DeadLetterId, dead_letter: &DeadLetter) -> Value {
-    let task = &dead_letter.task;
-    let subject = match &task.subject {
-        TaskSubject::Log { channel, .. } => json!({
-            "channel_id": channel.id.as_str(),
-            "channel_type": channel.kind,
-            "first_seq": task.delivered_to + 1,
-            "last_seq": task.pending_to,
-        }),
-        TaskSubject::Status { uid, .. } => json!({"uid": uid.as_str()}),
-        TaskSubject::Stream(stream) => json!({
-            "channel_id": stream.channel.id.as_str(),
-            "channel_type": stream.channel.kind,
-            "client_msg_no": stream.client_msg_no.as_str(),
-        }),
-    };
-    let cause = match dead_letter.cause {
-        DeadLetterCause::Rejected => "rejected",
-        DeadLetterCause::MaxRetryAge => "max_retry_age",
-        DeadLetterCause::Unreadable => "unreadable",
-    };
-    json!({
-        "id": id.to_string(),
-        "receiver": (api.hooks.receiver_name)(task.feed.to),
-        "event": task.feed.kind.event(),
-        "subject": subject,
-        "count": task.pending_to.saturating_sub(task.delivered_to),
-        "cause": cause,
-        "at": rfc3339(dead_letter.at_ms),
-        "error": dead_letter.error.as_str(),
-    })
-}
-
-/// Handles `GET /hooks/dead_letters`: returns one page of dead letters.
-async fn list_dead_letters(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
-    let params = Params::from_uri(&uri);
-    let limit = match params.number("limit") {
-        0 => PAGE_SIZE_DEFAULT,
-        n => PAGE_SIZE_MAX.min(n),
-    };
-    let page = read_page(&api, parse_optional_id(&api, params.text("after"))?, limit, |id, dead_letter| {
-        dead_letter_json(&api, id, dead_letter)
-    })
-    .await?;
-    Ok(response::raw(&json!({"items": page.dead_letters, "next": format_cursor(page.next)})))
-}
-
-/// Handles `GET /hooks/dead_letter`: returns one dead letter. For each item that can still be read, the response
-/// includes the body that would be sent to the receiver.
-async fn get_dead_letter(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
-    let id = parse_dead_letter_id(&api, Params::from_uri(&uri).required("id")?)?;
-    let HookReport::DeadLetter(dead_letter, items) = query_hooks(&api, HookRequest::DeadLetter(id)).await? else {
-        return Err(unexpected_response());
-    };
-    let item_body = |item| serde_json::from_slice::<Value>(&(api.hooks.encode_body)(item).ok()?).ok();
-    let mut result = dead_letter_json(&api, id, &dead_letter);
-    result["bodies"] = items.iter().filter_map(item_body).collect();
-    Ok(response::raw(&result))
-}
-
-/// Handles `POST /hooks/retry` and `POST /hooks/drop`, for one dead letter (`id`) or for all of them (`"all": true`).
-async fn retry_or_drop(api: Arc<Api>, body: Bytes, make_request: fn(DeadLetterId) -> HookRequest) -> HandlerResult {
-    // A misspelled or invented filter must not be ignored, because `"all": true` would then drop all dead letters.
-    let fields = Fields::parse_strict(&body, &[&["id", "all", "after"]])?;
-    let (count, next) = match (parse_optional_id(&api, &fields.text("id")?)?, fields.boolean("all")?) {
-        (Some(id), false) => call_shard(&api, ApiRequest::Hooks(make_request(id))).await.map(|_| (1, None))?,
-        (None, true) => retry_or_drop_all(&api, parse_optional_id(&api, &fields.text("after")?)?, make_request).await?,
-        _ => return Err(HttpError::new("specify either the id of a dead letter or all: true")),
-    };
-    Ok(response::raw(&json!({"status": 200, "count": count, "next": format_cursor(next)})))
-}
-
-/// Retries or drops up to `BULK_PAGES_MAX` pages of dead letters that follow `after`.
-///
-/// Returns the number of dead letters processed and the cursor to continue from, if any.
-async fn retry_or_drop_all(
-    api: &Arc<Api>,
-    mut after: Option<DeadLetterId>,
-    make_request: fn(DeadLetterId) -> HookRequest,
-) -> Result<(usize, Option<DeadLetterId>), HttpError> {
-    let mut count = 0;
-    for _ in 0..BULK_PAGES_MAX {
-        let page = read_page(api, after, PAGE_SIZE_DEFAULT, |id, _| id).await?;
-        // Run the calls concurrently, so that they share a disk sync.
-        let mut tasks = JoinSet::new();
-        for id in page.dead_letters {
-            let api = api.clone();
-            tasks.spawn(async move { call_shard(&api, ApiRequest::Hooks(make_request(id))).await });
-        }
-        for response in tasks.join_all().await {
-            match response {
-                Ok(_) => count += 1,
-                // Another request has already retried or dropped this dead letter.
-                Err(Refusal::Invalid(_)) => {}
-                Err(refusal) => return Err(refusal.into()),
-            }
-        }
-        after = page.next;
-        if after.is_none() {
-            break;
-        }
-    }
-    Ok((count, after))
+/// A node's counters reset when it restarts.
+#[utoipa::path(get, path = "/hooks")]
+async fn get_hook_status(api: ApiState) -> HandlerResult<HookStatus> {
+    let (states, warnings) = ReceiverStates::collect_cluster(&api).await?;
+    let feeds = states.feeds.into_iter().map(|(receiver, state)| FeedStatus {
+        receiver,
+        event: state.feed.kind.event(),
+        waiting: state.pending,
+        more: state.more,
+        calls: state.counts.calls,
+        failed_calls: state.counts.failed_calls,
+        accepted: state.counts.accepted,
+        dead: state.counts.dead_lettered,
+        lost: state.counts.lost,
+        error: state.error.to_string(),
+    });
+    let interceptors = states.interceptors.into_iter().map(|(receiver, state)| {
+        let InterceptorState { breaker_open, allowed, denied, unanswered, error, .. } = state;
+        InterceptorStatus { receiver, breaker_open, allowed, denied, unanswered, error: error.to_string() }
+    });
+    Ok(Json::new(&HookStatus { feeds: feeds.collect(), interceptors: interceptors.collect(), warnings }))
 }

@@ -1,49 +1,93 @@
 //! The route that imports messages from another server (http-api 21.6).
 
-use super::{Api, ChannelParam, Fields, HandlerResult, HttpError, RouteTable, call_expect_done, sends};
-use axum::extract::State;
-use bytes::Bytes;
-use std::sync::Arc;
-use wukong_api::api::ApiRequest;
+use super::prelude::*;
+use super::sends::FlagsParam;
+use wukong_api::api::Import;
 use wukong_api::ids::channel::stored_key_for_read;
 use wukong_api::limits;
 use wukong_api::store::Record;
 use wukong_api::store::record::Extras;
-use wukong_proto::{Setting, Text};
+use wukong_proto::Setting;
 
-pub(super) fn routes(table: RouteTable) -> RouteTable {
-    table.post("/message/import", import)
+pub(super) fn routes() -> Vec<Route> {
+    routes! { "Messages":
+        import_messages.example(
+            r#"{"channel_id":"old1","channel_type":2,"messages":
+                [{"message_seq":1,"message_id":4711,"timestamp":1700000000,"from_uid":"ann","payload":"aGVsbG8="}]}"#
+        ),
+    }
 }
 
-/// Handles `POST /message/import`: appends messages to a channel and preserves their seqs, ids and timestamps.
-async fn import(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    let fields = Fields::parse(&body)?;
-    let channel_param = ChannelParam::from_fields(&fields)?.require_type()?;
-    let channel = stored_key_for_read("", &channel_param.id, channel_param.kind).map_err(|_| {
+type ImportedMessages = List<ImportedMessage, { limits::IMPORT_MESSAGES_MAX }>;
+type Audience = Texts<{ limits::AUDIENCE_MAX }>;
+
+#[derive(Deserialize, ToSchema)]
+struct ImportRequest {
+    #[serde(rename = "..channel")]
+    channel: ChannelParam,
+    /// The messages, in the format that `/channel/messagesync` returns.
+    #[schema(value_type = Vec<ImportedMessage>, min_items = 1, max_items = 500)]
+    messages: ImportedMessages,
+}
+
+/// A message from another server. Its ID must be unique. If it has none, a new ID is generated.
+#[derive(Deserialize, ToSchema)]
+struct ImportedMessage {
+    /// The seq of the message. It must be the channel's next seq.
+    #[schema(minimum = 1)]
+    message_seq: u64,
+    #[serde(rename = "..id")]
+    id: MessageIdParam,
+    /// The time of the message, in Unix seconds.
+    #[schema(required)]
+    timestamp: Option<u32>,
+    #[serde(rename = "..flags")]
+    flags: FlagsParam,
+    /// The setting bits of the message.
+    setting: u8,
+    /// The number of seconds after `timestamp` at which the message expires. 0 means never.
+    expire: u32,
+    /// The sender's uid. Empty means the system account.
+    from_uid: String,
+    /// The sender's identifier for the message.
+    client_msg_no: String,
+    /// The topic of the message.
+    topic: String,
+    payload: Base64,
+    /// The audience: only these users and the sender see the message.
+    subscribers: Audience,
+}
+
+/// Imports messages from another server, preserving their seqs, IDs and timestamps.
+///
+/// Does not check permissions or send notifications. The ID of a person channel must have both uids, as in `a@b`. After
+/// an error, call `/channel/max_message_seq` and continue after that seq.
+#[utoipa::path(post, path = "/message/import")]
+async fn import_messages(api: ApiState, Body(body): Body<ImportRequest>) -> HandlerResult {
+    let key = body.channel.require_type()?.into_key();
+    let channel = stored_key_for_read("", &key.id, key.kind).map_err(|_| {
         HttpError::new("invalid channel_id; the id of a person channel must contain both uids, as in a@b")
     })?;
-    let messages = fields.objects("messages", limits::IMPORT_MESSAGES_MAX)?;
-    let messages = messages.into_iter().map(|message| parse_record(&message.fields()?)).collect::<Result<_, _>>()?;
-    call_expect_done(&api, ApiRequest::Import { channel, messages }).await.map(super::ok_response)
+    let messages = body.messages.0.into_iter().map(into_record).collect::<Result<_, _>>()?;
+    call_ok(&api, Import { channel, messages }).await
 }
 
-fn parse_record(fields: &Fields) -> Result<Record, HttpError> {
-    if !fields.has("timestamp") || fields.message_id("message_id")? < 0 {
+fn into_record(message: ImportedMessage) -> Result<Record, HttpError> {
+    let (Some(timestamp), message_id @ 0..) = (message.timestamp, message.id.get()?) else {
         return Err(HttpError::new("each message needs a timestamp, and its message_id must not be negative"));
-    }
+    };
     Ok(Record {
-        seq: fields.u64("message_seq")?,
-        message_id: fields.message_id("message_id")?,
-        timestamp_ms: u64::from(fields.u32("timestamp")?) * 1000,
-        flags: sends::parse_flags(fields)?,
-        setting: Setting(fields.u8("setting")?),
-        expire: fields.u32("expire")?,
-        from_uid: Text::from(fields.text("from_uid")?),
-        client_msg_no: Text::from(fields.text("client_msg_no")?),
-        topic: Text::from(fields.text("topic")?),
-        payload: fields.bytes("payload")?.into(),
-        extras: Extras { audience: fields.texts("subscribers", limits::AUDIENCE_MAX)?, ..Extras::default() }
-            .into_non_empty(),
+        seq: message.message_seq,
+        message_id,
+        timestamp_ms: u64::from(timestamp) * 1000,
+        flags: message.flags.into(),
+        setting: Setting(message.setting),
+        expire: message.expire,
+        from_uid: message.from_uid.into(),
+        client_msg_no: message.client_msg_no.into(),
+        topic: message.topic.into(),
+        payload: message.payload.0.into(),
+        extras: Extras { audience: message.subscribers.0, ..Extras::default() }.into_non_empty(),
         ..Record::default()
     })
 }

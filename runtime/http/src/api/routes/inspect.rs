@@ -2,32 +2,34 @@
 //! (docs/operations/console.md).
 
 use super::cluster::{remote_node, slot_leaders};
-use super::lookups::{CURSOR_SEPARATOR, channel_from_query};
+use super::lookups::{format_cursor, parse_cursor};
+use super::prelude::*;
 use super::rpc::ApiRpc;
-use super::{Api, HandlerResult, HttpError, Params, RouteTable, response, unexpected_response};
+use super::{UserParam, page_size};
 use crate::inspect::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX, PARAM_BYTES_MAX};
-use crate::inspect::{EntityKey, InspectRequest, Inspector, ListPage, ListQuery, LocateResult, MessageQuery};
-use axum::extract::State;
+use crate::inspect::{
+    ChannelSummary, Device, EntityKey, InspectRequest, Inspector, ListMembership, ListPage, ListQuery, LocateResult,
+    MessageQuery, ReadPosition, UserSummary,
+};
 use axum::http::Uri;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use wukong_api::error::Refusal;
 use wukong_api::ids::access;
 use wukong_api::ids::channel::peer;
-use wukong_api::ids::{SlotId, channel_type, slot_of};
+use wukong_api::ids::{NodeId, SlotId, channel_type, slot_of};
 use wukong_api::status::SlotReport;
 use wukong_util::limits::SLOTS;
 
-pub(super) fn routes(table: RouteTable) -> RouteTable {
-    table
-        .get("/channels", |State(api), uri| list(api, uri, InspectRequest::Channels))
-        .get("/users", |State(api), uri| list(api, uri, InspectRequest::Users))
-        .get("/user/devices", devices)
-        .get("/user/membership", membership)
-        .get("/message/locate", locate)
-        .get("/cluster/slots", slots)
+pub(super) fn routes() -> Vec<Route> {
+    routes! { "Inspection":
+        list_channels.example("prefix=group").console(&[Read(Channels)]),
+        list_users.example("prefix=a").console(&[Read(Users)]),
+        list_devices.example("uid=ann").console(&[Read(Users)]),
+        get_membership.example("uid=ann&channel_id=group1&channel_type=2").console(&[Read(Users)]),
+        locate_message.example("id=n1").console(&[Read(Messages)]),
+        list_slots.console(&[Read(Cluster)]),
+    }
 }
 
 pub(super) fn inspector(api: &Api) -> Result<&Inspector, Refusal> {
@@ -54,7 +56,7 @@ async fn inspect<T: DeserializeOwned>(
             Some((cluster, node)) => cluster.call(node, &ApiRpc::Inspect(slots, inspection.clone())).await?,
             None => inspector(api)?.handle(slots, inspection.clone()).await?,
         };
-        responses.push(serde_json::from_value(response).map_err(|_| unexpected_response())?);
+        responses.push(serde_json::from_value(response).map_err(HttpError::new)?);
     }
     Ok(responses)
 }
@@ -64,70 +66,106 @@ async fn inspect_all_slots<T: DeserializeOwned>(api: &Api, inspection: InspectRe
 }
 
 /// Sends `inspection` to the leader of the slot that `id` hashes to.
-async fn inspect_slot_of(api: &Api, id: &str, inspection: InspectRequest) -> Result<Value, HttpError> {
-    inspect(api, vec![slot_of(id, SLOTS)], inspection).await?.pop().ok_or_else(unexpected_response)
+async fn inspect_slot_of<T: DeserializeOwned>(api: &Api, id: &str, inspection: InspectRequest) -> Result<T, HttpError> {
+    inspect(api, vec![slot_of(id, SLOTS)], inspection).await?.pop().ok_or_else(|| Refusal::Busy.into())
 }
 
-/// Parses the query string. Rejects values that are too long to be part of a storage key.
-fn parse_params(uri: &Uri) -> Result<Params, HttpError> {
-    match Params::from_uri(uri).into_pairs().iter().find(|(_, value)| value.len() > PARAM_BYTES_MAX) {
-        Some((name, _)) => Err(HttpError::new(format!("{name} must be at most {PARAM_BYTES_MAX} bytes"))),
-        None => Ok(Params::from_uri(uri)),
-    }
+/// Rejects query parameters that are too long to be part of a storage key.
+fn check_lengths(uri: &Uri) -> Result<(), HttpError> {
+    let too_long = query_params(uri).into_iter().find(|(_, value)| value.len() > PARAM_BYTES_MAX);
+    too_long.map_or(Ok(()), |(name, _)| Err(HttpError::new(format!("{name} must be at most {PARAM_BYTES_MAX} bytes"))))
 }
 
-/// Handles `GET /channels` and `GET /users`: returns one page, merged from all slots.
-async fn list(api: Arc<Api>, uri: Uri, make_inspection: fn(ListQuery) -> InspectRequest) -> HandlerResult {
-    let params = parse_params(&uri)?;
-    let limit = match params.number("limit") {
-        0 => PAGE_SIZE_DEFAULT,
-        n => PAGE_SIZE_MAX.min(n),
-    };
-    let after = params
-        .text("after")
-        .split_once(CURSOR_SEPARATOR)
-        .and_then(|(kind, id)| Some(EntityKey::new(id, kind.parse().ok()?)));
-    if after.is_none() && !params.text("after").is_empty() {
-        return Err(HttpError::new("after must be the `next` value of the previous page"));
-    }
-    let pages =
-        inspect_all_slots(&api, make_inspection(ListQuery { prefix: params.text("prefix").to_owned(), after, limit }))
-            .await?;
+#[derive(Deserialize, ToSchema)]
+struct PrefixQuery {
+    /// Return only IDs that start with this prefix.
+    prefix: String,
+    /// The page size. Default: 100, maximum: 500.
+    limit: usize,
+    /// The `next` value of the previous page.
+    after: String,
+}
+
+/// Returns one page of channels or users, merged from all slots.
+async fn list<T: Serialize + DeserializeOwned>(
+    api: &Api,
+    query: PrefixQuery,
+    make_inspection: fn(ListQuery) -> InspectRequest,
+) -> HandlerResult<Paged<T>> {
+    let limit = page_size(query.limit, PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX);
+    let after = parse_cursor(&query.after)?.map(|(id, kind)| EntityKey::new(id, kind));
+    let pages = inspect_all_slots(api, make_inspection(ListQuery { prefix: query.prefix, after, limit })).await?;
     let ListPage { entries, next } = ListPage::merge(pages, limit);
-    let next = next.map(|name| format!("{}{CURSOR_SEPARATOR}{}", name.kind, name.id)).unwrap_or_default();
-    Ok(response::raw(&json!({"items": entries.into_iter().map(|(_, entry)| entry).collect::<Value>(), "next": next})))
+    let next = next.map(|key| format_cursor(&key.id, key.kind)).unwrap_or_default();
+    Ok(Json::new(&Paged { items: entries.into_iter().map(|(_, entry)| entry).collect(), next }))
 }
 
-/// Handles `GET /user/devices`: lists a user's devices.
-async fn devices(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
-    let params = parse_params(&uri)?;
-    let uid = params.required("uid")?;
-    Ok(response::raw(&inspect_slot_of(&api, uid, InspectRequest::Devices(uid.to_owned())).await?))
+/// Lists all channels in pages, shorter IDs first. The result can be up to one second out of date.
+#[utoipa::path(get, path = "/channels")]
+async fn list_channels(api: ApiState, uri: Uri, query: Query<PrefixQuery>) -> HandlerResult<Paged<ChannelSummary>> {
+    check_lengths(&uri)?;
+    list(&api, query.0, InspectRequest::Channels).await
 }
 
-/// Handles `GET /user/membership`: reports whether a user is on a channel's member, deny and allow lists, and returns
-/// the user's read position in the channel.
-async fn membership(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
-    let params = parse_params(&uri)?;
-    let (uid, channel) = (params.required("uid")?, channel_from_query(&params)?);
+/// Lists the users who have a device or a channel, shorter uids first. The result can be up to one second out of date.
+#[utoipa::path(get, path = "/users")]
+async fn list_users(api: ApiState, uri: Uri, query: Query<PrefixQuery>) -> HandlerResult<Paged<UserSummary>> {
+    check_lengths(&uri)?;
+    list(&api, query.0, InspectRequest::Users).await
+}
+
+/// Lists a user's registered devices. The result can be up to one second out of date.
+#[utoipa::path(get, path = "/user/devices")]
+async fn list_devices(api: ApiState, uri: Uri, Query(query): Query<UserParam>) -> HandlerResult<Array<Device>> {
+    check_lengths(&uri)?;
+    Ok(Json::new(&Array(inspect_slot_of(&api, &query.uid.0, InspectRequest::Devices(query.uid.0.to_string())).await?)))
+}
+
+#[derive(Deserialize, ToSchema)]
+struct MembershipQuery {
+    /// The user's uid.
+    uid: Required,
+    #[serde(rename = "..channel")]
+    channel: ChannelParam,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Membership {
+    #[serde(flatten)]
+    lists: ListMembership,
+    /// Null if the user was never in the channel.
+    #[schema(required)]
+    position: Option<ReadPosition>,
+}
+
+/// Returns the lists of a channel that contain a user, and the user's read position.
+///
+/// For a person channel, the lists are those of the other user. The result can be up to one second out of date.
+#[utoipa::path(get, path = "/user/membership")]
+async fn get_membership(api: ApiState, uri: Uri, Query(query): Query<MembershipQuery>) -> HandlerResult<Membership> {
+    check_lengths(&uri)?;
+    let (uid, channel) = (query.uid.0.as_str(), query.channel.require_type()?.into_key());
     let key = access::resolve(uid, &channel.id, channel.kind).map_err(HttpError::new)?;
-    // A person channel (a chat between two users) has no lists of its own. Instead, the deny and allow lists of the
-    // other user apply to `uid`.
     let lists_owner = peer(&key.id, uid).filter(|_| key.kind == channel_type::PERSON).unwrap_or(key.id.as_str());
     let lists = InspectRequest::Lists { uid: uid.to_owned(), channel: EntityKey::new(lists_owner, key.kind) };
-    let Value::Object(mut result) = inspect_slot_of(&api, lists_owner, lists).await? else {
-        return Err(unexpected_response());
-    };
+    let lists = inspect_slot_of(&api, lists_owner, lists).await?;
     let position = InspectRequest::Position { uid: uid.to_owned(), channel: EntityKey::new(&key.id, key.kind) };
-    result.insert("position".to_owned(), inspect_slot_of(&api, uid, position).await?);
-    Ok(response::raw(&result))
+    Ok(Json::new(&Membership { lists, position: inspect_slot_of(&api, uid, position).await? }))
 }
 
-/// Handles `GET /message/locate`: finds the channel and seq of a message. The `id` parameter is first tried as a
-/// message id and, if nothing matches, as a `client_msg_no`.
-async fn locate(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
-    let params = parse_params(&uri)?;
-    let id = params.required("id")?;
+#[derive(Deserialize, ToSchema)]
+struct LocateQuery {
+    /// A message ID or a `client_msg_no`. The value is tried as a message ID first.
+    id: Required,
+}
+
+/// Finds the channel that contains a message.
+///
+/// Intended for operators, because a lookup by `client_msg_no` searches every channel.
+#[utoipa::path(get, path = "/message/locate")]
+async fn locate_message(api: ApiState, uri: Uri, Query(query): Query<LocateQuery>) -> HandlerResult<LocateResult> {
+    check_lengths(&uri)?;
+    let id = query.id.0.as_str();
     let mut results: Vec<LocateResult> = match id.parse() {
         Ok(id) => inspect_all_slots(&api, InspectRequest::Message(MessageQuery::Id(id))).await?,
         Err(_) => Vec::new(),
@@ -136,12 +174,28 @@ async fn locate(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
         results = inspect_all_slots(&api, InspectRequest::Message(MessageQuery::ClientMsgNo(id.to_owned()))).await?;
     }
     let complete = results.iter().all(|result| result.complete);
-    Ok(response::raw(&LocateResult { items: results.into_iter().flat_map(|result| result.items).collect(), complete }))
+    Ok(Json::new(&LocateResult { items: results.into_iter().flat_map(|result| result.items).collect(), complete }))
 }
 
-/// Handles `GET /cluster/slots`: returns the state of each slot as reported by its leader. A slot is omitted if its
-/// leader does not respond.
-async fn slots(State(api): State<Arc<Api>>) -> HandlerResult {
+#[derive(Serialize, ToSchema)]
+struct SlotStatus {
+    id: u16,
+    leader_id: u16,
+    epoch: u64,
+    /// The index of the last committed entry in the slot's own log.
+    committed: u64,
+    #[schema(value_type = Vec<u16>)]
+    voters: Vec<NodeId>,
+    /// The voters that are unresponsive or lag far behind in the slot's log.
+    #[schema(value_type = Vec<u16>)]
+    behind: Vec<NodeId>,
+    /// The ID of the node to which leadership is being transferred, or 0.
+    moving_to: u16,
+}
+
+/// Returns the status of each slot as reported by its leader. A slot is omitted if its leader does not respond.
+#[utoipa::path(get, path = "/cluster/slots")]
+async fn list_slots(api: ApiState) -> HandlerResult<Array<SlotStatus>> {
     let mut reports = inspector(&api)?.slot_reports().await?;
     if let Some(cluster) = &api.cluster {
         reports.extend(
@@ -151,11 +205,9 @@ async fn slots(State(api): State<Arc<Api>>) -> HandlerResult {
     // Two nodes may report the same slot just after a leader change. Keep the report with the highest epoch.
     reports.sort_by_key(|report| (report.slot, std::cmp::Reverse(report.epoch)));
     reports.dedup_by_key(|report| report.slot);
-    let slot_json = |r: &SlotReport| {
-        json!({
-            "id": r.slot, "leader_id": r.leader, "epoch": r.epoch, "committed": r.committed, "voters": r.voters,
-            "behind": r.behind, "moving_to": r.moving_to.map_or(0, |node| node.0),
-        })
-    };
-    Ok(response::raw(&reports.iter().map(slot_json).collect::<Value>()))
+    let slots = reports.into_iter().map(|SlotReport { slot, leader, epoch, committed, voters, behind, moving_to }| {
+        let moving_to = moving_to.map_or(0, |node| node.0);
+        SlotStatus { id: slot.0, leader_id: leader.0, epoch: epoch.0, committed, voters, behind, moving_to }
+    });
+    Ok(Json::new(&Array(slots.collect())))
 }

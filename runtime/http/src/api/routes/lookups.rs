@@ -1,154 +1,243 @@
 //! Read-only routes that return a channel's flags and its member, deny and allow lists, and a user's channels (http-api
-//! 21.1 to 21.3). Upstream WuKongIM does not have these routes.
+//! 6.9, 21.1 to 21.3).
+//!
+//! To read a user's own lists and flags, the caller passes the uid as `channel_id` and 1 as `channel_type`.
 
-use super::super::streaming::{self, ResponseReservation};
-use super::channels::{ENTRY_BYTES, ListEntryJson};
-use super::{Api, HandlerResult, HttpError, Params, RouteTable, call_shard, response, unexpected_response};
-use axum::extract::State;
-use axum::http::Uri;
-use axum::response::Response;
-use serde::Serialize;
-use serde_json::json;
-use std::sync::Arc;
-use wukong_api::api::{ApiRequest, ApiResponse};
-use wukong_api::ids::channel::split;
+use super::prelude::*;
+use super::{ChannelRef, page_size};
+use crate::api::streaming::{self, ResponseReservation};
+use wukong_api::api::{self, ListPage, ReadChannel, ReadList, UserChannels};
+use wukong_api::ids::channel::{split, temp_channel_id};
 use wukong_api::ids::{ChannelKey, channel_type};
 use wukong_api::limits;
 use wukong_api::store::lists::ListKind;
-use wukong_proto::Text;
 use wukong_util::time_format::rfc3339;
 
 /// The default number of items per page.
-const PAGE_SIZE_DEFAULT: u32 = 100;
-/// Separates the channel type from the channel id in a pagination cursor.
-pub(super) const CURSOR_SEPARATOR: char = '-';
+const PAGE_SIZE_DEFAULT: usize = 100;
+/// The maximum number of entries in a list that is returned without pagination.
+const FULL_LIST_ENTRIES_MAX: usize = 1_000_000;
+/// The number of bytes to reserve for one list entry in the memory budget for responses. It allows for a uid of the
+/// maximum length.
+const ENTRY_BYTES: usize = 200;
 
-pub(super) fn routes(table: RouteTable) -> RouteTable {
-    table
-        .get("/channel/info", info)
-        .get("/channel/subscribers", subscribers)
-        .get("/channel/blacklist", blacklist)
-        .get("/user/channels", user_channels)
-}
-
-/// Parses `channel_id` and `channel_type` from the query. To read a user's own lists and flags, the caller passes the
-/// uid as `channel_id` and 1 (person channel) as `channel_type`.
-pub(super) fn channel_from_query(params: &Params) -> Result<ChannelKey, HttpError> {
-    let (id, kind) = (params.required("channel_id")?, params.required("channel_type")?);
-    match kind.parse() {
-        Ok(kind) if kind > 0 => Ok(ChannelKey { id: Text::from(id), kind }),
-        _ => Err(HttpError::new(format!("channel_type must be an integer from 1 to 255, got '{kind}'"))),
+pub(super) fn routes() -> Vec<Route> {
+    let page = "channel_id=group1&channel_type=2&limit=10";
+    routes! { "Channels":
+        get_channel.example("channel_id=group1&channel_type=2").console(&[Read(Channels)]),
+        list_subscribers.example(page).console(&[Read(Channels)]),
+        list_blacklist.example(page).console(&[Read(Channels)]),
+        list_whitelist.example(page).console(&[Read(Channels)]),
+        list_user_channels.example("uid=ann").console(&[Read(Users)]),
     }
 }
 
-fn page_size(params: &Params) -> u32 {
-    match params.number::<u64>("limit") {
-        0 => PAGE_SIZE_DEFAULT,
-        limit => u32::try_from(limit).unwrap_or(u32::MAX).min(limits::LIST_PAGE_MAX),
+/// Returns the cursor for the page that follows the given channel.
+pub(super) fn format_cursor(id: &str, kind: u8) -> String {
+    format!("{kind}-{id}")
+}
+
+/// Returns the channel id and type in a cursor, or `None` if the cursor is empty.
+pub(super) fn parse_cursor(after: &str) -> Result<Option<(&str, u8)>, HttpError> {
+    match after.split_once('-').and_then(|(kind, id)| Some((id, kind.parse().ok()?))) {
+        None if !after.is_empty() => Err(HttpError::new("after must be the `next` value of the previous page")),
+        cursor => Ok(cursor),
     }
 }
 
-/// Handles `GET /channel/info`: returns a channel's flags, list sizes and timestamps.
-pub async fn info(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
-    let channel = channel_from_query(&Params::from_uri(&uri))?;
-    let ApiResponse::Channel(record) = call_shard(&api, ApiRequest::ReadChannel { channel: channel.clone() }).await?
-    else {
-        return Err(unexpected_response());
-    };
-    let exists = u8::from(record.is_some());
-    let record = record.unwrap_or_default();
-    let (flags, count) = (record.flags, |list| record.list(list).count);
+/// A channel's flags, each 0 or 1 and named as in `POST /channel`, and the sizes of its lists.
+#[derive(Serialize, ToSchema)]
+struct ChannelInfo {
+    channel_id: String,
+    channel_type: u8,
+    /// 0: the channel was never created. Users can send to each other without creating a person channel.
+    exists: u8,
+    large: u8,
+    ban: u8,
+    disband: u8,
+    send_ban: u8,
+    allow_stranger: u8,
+    whitelist_only: u8,
+    /// The number of members.
+    subscriber_count: u64,
+    /// The number of users on the deny list.
+    blacklist_count: u64,
+    /// The number of users on the allow list.
+    whitelist_count: u64,
+    /// The time of creation in RFC 3339 format. Empty if it is unknown.
+    created_at: String,
+    /// The time of the last change in RFC 3339 format. Empty if it is unknown.
+    updated_at: String,
+}
+
+/// Returns a channel's flags and the sizes of its member, deny and allow lists.
+#[utoipa::path(get, path = "/channel/info")]
+async fn get_channel(api: ApiState, Query(query): Query<ChannelParam>) -> HandlerResult<ChannelInfo> {
+    let channel = query.require_type()?.into_key();
+    let record = call_shard(&api, ReadChannel { channel: channel.clone() }).await?;
+    let (exists, record) = (record.is_some(), record.unwrap_or_default());
     let format_time = |ms| if ms == 0 { String::new() } else { rfc3339(ms) };
-    Ok(response::raw(&json!({
-        "channel_id": channel.id.as_str(),
-        "channel_type": channel.kind,
-        "exists": exists,
-        "large": u8::from(flags.large),
-        "ban": u8::from(flags.ban),
-        "disband": u8::from(flags.disband),
-        "send_ban": u8::from(flags.send_ban),
-        "allow_stranger": u8::from(flags.allow_stranger),
-        "whitelist_only": u8::from(flags.whitelist_only),
-        "subscriber_count": count(ListKind::Members),
-        "blacklist_count": count(ListKind::Denied),
-        "whitelist_count": count(ListKind::Allowed),
-        "created_at": format_time(record.created_ms),
-        "updated_at": format_time(record.updated_ms),
-    })))
+    Ok(Json::new(&ChannelInfo {
+        channel_id: channel.id.to_string(),
+        channel_type: channel.kind,
+        exists: exists.into(),
+        large: record.flags.large.into(),
+        ban: record.flags.ban.into(),
+        disband: record.flags.disband.into(),
+        send_ban: record.flags.send_ban.into(),
+        allow_stranger: record.flags.allow_stranger.into(),
+        whitelist_only: record.flags.whitelist_only.into(),
+        subscriber_count: record.list(ListKind::Members).count,
+        blacklist_count: record.list(ListKind::Denied).count,
+        whitelist_count: record.list(ListKind::Allowed).count,
+        created_at: format_time(record.created_ms),
+        updated_at: format_time(record.updated_ms),
+    }))
 }
 
 /// Builds a response with one page of items. `next` is the cursor for the next page, and is empty on the last page.
 fn page_response<T: Serialize>(
     items: impl ExactSizeIterator<Item = T> + Send + 'static,
-    next: &str,
+    next: String,
     mut reservation: ResponseReservation,
-) -> Response {
+) -> Json<Paged<T>> {
     reservation.shrink_to(items.len() * ENTRY_BYTES);
-    let prefix = format!("{{\"next\":{},\"items\":[", json!(next));
-    streaming::json_list(prefix, items.map(|item| streaming::encode(&item)), "]}", reservation)
+    streaming::json_list(&Paged { next, items: Vec::new() }, items.map(|item| streaming::encode(&item)), reservation)
 }
 
-/// Returns one page of a channel's member, deny or allow list, ordered by uid.
-pub(super) async fn list_page(api: &Api, params: &Params, list: ListKind) -> HandlerResult {
-    let (channel, after, limit) = (channel_from_query(params)?, Text::from(params.text("after")), page_size(params));
-    let reservation = api.response_budget.reserve(limit as usize * ENTRY_BYTES).await?;
-    match call_shard(api, ApiRequest::ReadList { channel, list, after, limit }).await? {
-        ApiResponse::List { entries, more } => {
-            let next = entries.last().filter(|_| more).map_or_else(String::new, |e| e.uid.as_str().to_owned());
-            Ok(page_response(entries.into_iter().map(ListEntryJson::from), &next, reservation))
-        }
-        _ => Err(unexpected_response()),
+#[derive(Deserialize, ToSchema)]
+struct PageQuery {
+    /// The page size. Default: 100, maximum: 10,000.
+    limit: Option<usize>,
+    /// The `next` value of the previous page.
+    after: String,
+}
+
+impl PageQuery {
+    fn size(&self) -> u32 {
+        page_size(self.limit.unwrap_or(0), PAGE_SIZE_DEFAULT, limits::LIST_PAGE_MAX as usize) as u32
     }
 }
 
-/// Handles `GET /channel/subscribers`: returns one page of the members.
-pub async fn subscribers(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
-    list_page(&api, &Params::from_uri(&uri), ListKind::Members).await
+#[derive(Deserialize, ToSchema)]
+struct ListEntriesQuery {
+    #[serde(rename = "..channel")]
+    channel: ChannelParam,
+    #[serde(rename = "..page")]
+    page: PageQuery,
 }
 
-/// Handles `GET /channel/blacklist`: returns one page of the deny list.
-pub async fn blacklist(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
-    list_page(&api, &Params::from_uri(&uri), ListKind::Denied).await
+/// An entry of a member, deny or allow list.
+#[derive(Serialize, ToSchema)]
+struct ListEntry {
+    /// The FNV-1a hash of the uid, which upstream uses as the row id. It can exceed `int64`, so use `id_str`.
+    #[schema(value_type = f64)]
+    id: u64,
+    /// `id` as a decimal string.
+    id_str: String,
+    uid: String,
+    /// The time at which the user was added, in RFC 3339 format.
+    created_at: String,
+    /// Equal to `created_at`.
+    updated_at: String,
 }
 
-#[derive(Serialize)]
-struct ChannelJson {
-    channel_id: String,
-    channel_type: u8,
+impl From<api::ListEntry> for ListEntry {
+    fn from(entry: api::ListEntry) -> Self {
+        // For a single uid, `temp_channel_id` returns the FNV-1a hash of that uid as a decimal string.
+        let id_str = temp_channel_id(std::slice::from_ref(&entry.uid)).to_string();
+        let (id, timestamp) = (id_str.parse().unwrap_or_default(), rfc3339(entry.since_ms));
+        Self { id, id_str, uid: entry.uid.to_string(), created_at: timestamp.clone(), updated_at: timestamp }
+    }
+}
+
+/// Returns one page of a channel's member, deny or allow list, ordered by uid.
+async fn list_page(api: &Api, query: ListEntriesQuery, list: ListKind) -> HandlerResult<Paged<ListEntry>> {
+    let (channel, limit, after) =
+        (query.channel.require_type()?.into_key(), query.page.size(), query.page.after.into());
+    let reservation = api.response_budget.reserve(limit as usize * ENTRY_BYTES).await?;
+    let ListPage { entries, more } = call_shard(api, ReadList { channel, list, after, limit }).await?;
+    let next = entries.last().filter(|_| more).map(|entry| entry.uid.to_string()).unwrap_or_default();
+    Ok(page_response(entries.into_iter().map(ListEntry::from), next, reservation))
+}
+
+/// Lists the members of a group in pages.
+#[utoipa::path(get, path = "/channel/subscribers")]
+async fn list_subscribers(api: ApiState, Query(query): Query<ListEntriesQuery>) -> HandlerResult<Paged<ListEntry>> {
+    list_page(&api, query, ListKind::Members).await
+}
+
+/// Lists a deny list in pages. Users on the deny list of a channel or user cannot send to that channel or user.
+#[utoipa::path(get, path = "/channel/blacklist")]
+async fn list_blacklist(api: ApiState, Query(query): Query<ListEntriesQuery>) -> HandlerResult<Paged<ListEntry>> {
+    list_page(&api, query, ListKind::Denied).await
+}
+
+/// Lists an allow list, which restricts sending to a channel or user to the listed users.
+///
+/// With `limit`, returns one page. Without it, returns the whole list as an array.
+#[utoipa::path(get, path = "/channel/whitelist")]
+async fn list_whitelist(
+    api: ApiState,
+    Query(query): Query<ListEntriesQuery>,
+) -> Result<Either<Paged<ListEntry>, Array<ListEntry>>, HttpError> {
+    if query.page.limit.is_some() {
+        return list_page(&api, query, ListKind::Allowed).await.map(Either::Left);
+    }
+    let (channel, limit, mut all) = (query.channel.into_key(), limits::LIST_PAGE_MAX, Vec::<api::ListEntry>::new());
+    let mut reservation = api.response_budget.reserve(limit as usize * ENTRY_BYTES).await?;
+    loop {
+        let after = all.last().map(|entry| entry.uid.clone()).unwrap_or_default();
+        let page =
+            call_shard(&api, ReadList { channel: channel.clone(), list: ListKind::Allowed, after, limit }).await?;
+        let (is_first_page, is_last_page) = (all.is_empty(), !page.more || page.entries.is_empty());
+        all.extend(page.entries);
+        if is_last_page {
+            reservation.shrink_to(all.len() * ENTRY_BYTES);
+            let entries = all.into_iter().map(|entry| streaming::encode(&ListEntry::from(entry)));
+            return Ok(Either::Right(streaming::json_list(&Array(Vec::new()), entries, reservation)));
+        }
+        // The first reservation covered only one page. The list is longer, so reserve memory for the maximum size.
+        if is_first_page {
+            reservation = api.response_budget.reserve(FULL_LIST_ENTRIES_MAX * ENTRY_BYTES).await?;
+        }
+        if all.len() >= FULL_LIST_ENTRIES_MAX {
+            return Err(HttpError::new(format!(
+                "the list has more than {FULL_LIST_ENTRIES_MAX} entries; use limit and after to read it in pages"
+            )));
+        }
+    }
 }
 
 /// Returns the channel as the user `uid` sees it. A person channel (a chat between two users) is stored with the id
 /// `a@b`, but each user sees the other user's uid as the channel id.
-fn channel_for_viewer(uid: &str, channel: &ChannelKey) -> ChannelJson {
+fn channel_for_viewer(uid: &str, channel: &ChannelKey) -> ChannelRef {
     let id = match split(&channel.id).filter(|_| channel.kind == channel_type::PERSON) {
         Some((a, b)) if a == uid => b,
         Some((a, _)) => a,
         None => channel.id.as_str(),
     };
-    ChannelJson { channel_id: id.to_owned(), channel_type: channel.kind }
+    ChannelRef { channel_id: id.to_owned(), channel_type: channel.kind }
 }
 
-/// Handles `GET /user/channels`: returns one page of the channels that a user belongs to.
-pub async fn user_channels(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
-    let params = Params::from_uri(&uri);
-    let (uid, limit) = (params.required("uid")?, page_size(&params));
-    let after = match params.text("after") {
-        "" => None,
-        after => {
-            let parts = after.split_once(CURSOR_SEPARATOR).and_then(|(kind, id)| Some((kind.parse().ok()?, id)));
-            let (kind, id) =
-                parts.ok_or_else(|| HttpError::new("after must be the `next` value of the previous page"))?;
-            Some(ChannelKey { id: Text::from(id), kind })
-        }
-    };
+#[derive(Deserialize, ToSchema)]
+struct UserChannelsQuery {
+    /// The user's uid.
+    uid: Required,
+    #[serde(rename = "..page")]
+    page: PageQuery,
+}
+
+/// Lists the channels that a user belongs to, in pages. The ID of a person channel is the other user's uid.
+#[utoipa::path(get, path = "/user/channels")]
+async fn list_user_channels(api: ApiState, Query(query): Query<UserChannelsQuery>) -> HandlerResult<Paged<ChannelRef>> {
+    let (uid, limit) = (query.uid.0, query.page.size());
+    let after = parse_cursor(&query.page.after)?.map(|(id, kind)| ChannelKey { id: id.into(), kind });
     let reservation = api.response_budget.reserve(limit as usize * ENTRY_BYTES).await?;
     // Request one extra item to detect whether there is another page.
-    let request = ApiRequest::UserChannels { uid: Text::from(uid), after, limit: limit + 1 };
-    let ApiResponse::Channels(mut list) = call_shard(&api, request).await? else { return Err(unexpected_response()) };
+    let mut list = call_shard(&api, UserChannels { uid: uid.clone(), after, limit: limit + 1 }).await?;
     let more = list.len() > limit as usize;
     list.truncate(limit as usize);
-    let next =
-        list.last().filter(|_| more).map_or_else(String::new, |c| format!("{}{CURSOR_SEPARATOR}{}", c.kind, c.id));
-    let uid = uid.to_owned();
-    Ok(page_response(list.into_iter().map(move |channel| channel_for_viewer(&uid, &channel)), &next, reservation))
+    let next = list.last().filter(|_| more).map(|channel| format_cursor(&channel.id, channel.kind)).unwrap_or_default();
+    Ok(page_response(list.into_iter().map(move |channel| channel_for_viewer(&uid, &channel)), next, reservation))
 }

@@ -1,11 +1,15 @@
-//! The route table (http-api 3) and the helpers shared by the handlers. Each submodule implements one group of routes.
+//! The routes (http-api 3) and the helpers shared by the handlers. Each submodule declares one group of routes in its
+//! `routes` function. The name of a handler is its operation id, so it must be unique.
 
 mod backup;
 mod bench;
 mod channels;
 mod clock;
 mod cluster;
+mod connections;
 mod conversations;
+mod dead_letters;
+mod docs;
 mod events;
 mod hook_calls;
 mod hooks;
@@ -13,8 +17,8 @@ mod import;
 mod inspect;
 mod lookups;
 mod node;
-mod openapi;
 mod plugins;
+pub(super) mod probes;
 mod reads;
 mod restore;
 mod retention;
@@ -26,205 +30,161 @@ mod timeline;
 mod unsupported;
 mod users;
 
-pub(super) use cluster::{not_ready_response, unhealthy_response};
+pub(super) use cluster::slot_leaders;
 pub use hooks::HookContext;
+pub(super) use hooks::ReceiverStates;
 pub(super) use restore::add_restore_epoch;
 pub use rpc::serve_node_rpc;
-pub use stats::run_monitor;
 
-use super::Api;
-use super::input::{Fields, LazyObject, Params};
-use super::response::{self, HttpError};
-use axum::Router;
-use axum::handler::Handler;
-use axum::http::{Method, StatusCode};
-use axum::response::Response;
-use axum::routing::{MethodRouter, any, get, post};
+/// The items that nearly every module of routes needs.
+mod prelude {
+    pub(super) use super::{ApiState, ChannelParam, HandlerResult, call_ok, call_shard};
+    pub(super) use crate::api::Api;
+    pub(super) use crate::api::input::*;
+    pub(super) use crate::api::response::{Array, Either, HttpError, Json, Paged, Status, ok};
+    pub(super) use crate::api::route::{Route, routes};
+    pub(super) use crate::auth::{Permission::*, Resource::*};
+    pub(super) use serde::{Deserialize, Serialize};
+    pub(super) use utoipa::ToSchema;
+    pub(super) use wukong_proto::Text;
+}
+
+use prelude::*;
 use std::sync::Arc;
 use std::time::Duration;
-use wukong_api::api::{ApiRequest, ApiResponse, ChannelLocator};
+use wukong_api::api::{ChannelLocator, RequestSpec};
 use wukong_api::error::Refusal;
 use wukong_api::ids::channel::has_reserved_char;
-use wukong_api::ids::channel_type;
+use wukong_api::ids::{ChannelKey, channel_type};
 use wukong_api::limits;
-use wukong_proto::Text;
 
-/// The extra time that a handler waits for a shard after `limits::CALL_TIMEOUT`. The shard enforces `CALL_TIMEOUT`
-/// itself, so the handler's longer timeout expires only if the shard is stalled or has stopped.
-const CALL_TIMEOUT_MARGIN: Duration = Duration::from_secs(1);
+/// The time that a handler waits for a shard. The shard enforces `limits::CALL_TIMEOUT` itself, so this longer timeout
+/// expires only if the shard is stalled or has stopped.
+const SHARD_TIMEOUT: Duration = limits::CALL_TIMEOUT.saturating_add(Duration::from_secs(1));
 
-type HandlerResult = Result<Response, HttpError>;
+type ApiState = axum::extract::State<Arc<Api>>;
+type HandlerResult<T = Status> = Result<Json<T>, HttpError>;
 
-/// The router, together with a list of its methods and paths. The list is used for trailing-slash redirects and the
-/// `Allow` header.
-#[derive(Default)]
-pub(super) struct RouteTable {
-    pub router: Router<Arc<Api>>,
-    endpoints: Vec<(Method, &'static str)>,
+/// Returns all routes that this node serves.
+pub(super) fn all(api: &Api) -> Vec<Route> {
+    select(api.search.is_some(), api.settings.bench.is_some())
 }
 
-impl RouteTable {
-    fn add(mut self, method: Method, path: &'static str, handler: MethodRouter<Arc<Api>>) -> Self {
-        self.endpoints.push((method, path));
-        self.router = self.router.route(path, handler);
-        self
-    }
-
-    fn get<H: Handler<T, Arc<Api>>, T: 'static>(self, path: &'static str, handler: H) -> Self {
-        self.add(Method::GET, path, get(handler))
-    }
-
-    fn post<H: Handler<T, Arc<Api>>, T: 'static>(self, path: &'static str, handler: H) -> Self {
-        self.add(Method::POST, path, post(handler))
-    }
-
-    /// Adds a route that accepts all methods. `path` may contain parameters. The route is listed as `GET` in
-    /// `endpoints`.
-    fn any<H: Handler<T, Arc<Api>>, T: 'static>(self, path: &'static str, handler: H) -> Self {
-        self.add(Method::GET, path, any(handler))
-    }
-
-    /// Returns the method and path of every route.
-    pub fn endpoints(&self) -> &[(Method, &'static str)] {
-        &self.endpoints
-    }
+/// Returns the OpenAPI document as JSON. It includes the benchmark routes only if `with_bench` is set.
+#[must_use]
+pub fn openapi_document(with_bench: bool) -> String {
+    format!("{:#}", super::openapi::document(&select(true, with_bench)))
 }
 
-/// Builds the table of all routes that this node serves.
-pub(super) fn route_table(api: &Api) -> RouteTable {
-    let table = [
-        sends::routes,
-        import::routes,
-        events::routes,
-        reads::routes,
-        channels::routes,
-        lookups::routes,
-        openapi::routes,
-        backup::routes,
-        restore::routes,
-        hooks::routes,
-        hook_calls::routes,
-        inspect::routes,
-        conversations::routes,
-        plugins::routes,
-        users::routes,
-        retention::routes,
-        node::routes,
-        stats::routes,
-        timeline::routes,
-        cluster::routes,
-    ]
-    .into_iter()
-    .fold(RouteTable::default(), |table, add_routes| add_routes(table));
-    let table = unsupported::routes(table);
-    let table = search::routes(table, api);
-    if api.settings.bench.is_some() { bench::routes(table) } else { table }
+fn select(with_search: bool, with_bench: bool) -> Vec<Route> {
+    let groups = [
+        sends::routes(),
+        reads::routes(),
+        events::routes(),
+        import::routes(),
+        search::routes(with_search),
+        channels::routes(),
+        lookups::routes(),
+        conversations::routes(),
+        users::routes(),
+        connections::routes(),
+        inspect::routes(),
+        retention::routes(),
+        hooks::routes(),
+        hook_calls::routes(),
+        dead_letters::routes(),
+        plugins::routes(),
+        cluster::routes(),
+        clock::routes(),
+        probes::routes(),
+        node::routes(),
+        stats::routes(),
+        timeline::routes(),
+        backup::routes(),
+        restore::routes(),
+        docs::routes(),
+        unsupported::routes(),
+        if with_bench { bench::routes() } else { Vec::new() },
+    ];
+    groups.into_iter().flatten().collect()
 }
 
 /// Validates `request`, sends it to the responsible shard (usually determined by the request's user or channel), and
-/// waits for the response. A refusal is returned as `Err`.
-pub(super) async fn call_shard(api: &Api, request: ApiRequest) -> Result<ApiResponse, Refusal> {
-    call_shard_with_timeout(api, request, limits::CALL_TIMEOUT + CALL_TIMEOUT_MARGIN).await
-}
-
-async fn call_shard_with_timeout(
-    api: &Api,
-    mut request: ApiRequest,
-    timeout: Duration,
-) -> Result<ApiResponse, Refusal> {
+/// waits for the response.
+pub(super) async fn call_shard<R: RequestSpec>(api: &Api, mut request: R) -> Result<R::Response, Refusal> {
     request.normalize_and_check()?;
-    let receiver = api.core.call(request)?;
-    match tokio::time::timeout(timeout, receiver).await {
-        Ok(Ok(ApiResponse::Refused(refusal))) => Err(refusal),
-        Ok(Ok(response)) => Ok(response),
-        // The shard dropped the call, which means that the node is shutting down.
-        Ok(Err(_)) => Err(Refusal::Busy),
-        Err(_) => Err(Refusal::Timeout),
-    }
+    api.core.request(request, SHARD_TIMEOUT).await
 }
 
-fn unexpected_response() -> HttpError {
-    HttpError::with_code(StatusCode::INTERNAL_SERVER_ERROR, "internal error: unexpected response type from the core")
+/// Calls a shard with a request that has no result, and responds with `{"status":200}`.
+async fn call_ok(api: &Api, request: impl RequestSpec<Response = ()>) -> HandlerResult {
+    call_shard(api, request).await?;
+    Ok(ok())
 }
 
-/// Sends a request whose only successful response is `ApiResponse::Done`.
-async fn call_expect_done(api: &Api, request: ApiRequest) -> Result<(), HttpError> {
-    match call_shard(api, request).await? {
-        ApiResponse::Done => Ok(()),
-        _ => Err(unexpected_response()),
-    }
+/// Returns the page size for the parameter `limit`: `default` if it is 0, and at most `max`.
+fn page_size(limit: usize, default: usize, max: usize) -> usize {
+    if limit == 0 { default } else { limit.min(max) }
 }
 
-/// The `channel_id` and `channel_type` of a request. Each route chains the validation methods that it needs.
+/// A channel.
+#[derive(Clone, Deserialize, ToSchema)]
 struct ChannelParam {
-    id: Text,
-    kind: u8,
+    /// The channel ID. For a person channel, the other user's uid.
+    channel_id: Required,
+    /// The channel type: 1 person, 2 group, 3 to 255 other group types.
+    #[schema(minimum = 1)]
+    channel_type: u8,
 }
 
+// Each route chains the validation methods that it needs.
 impl ChannelParam {
-    /// Parses the channel. `channel_id` must not be blank. `channel_type` is 0 if it is missing.
-    fn from_fields(fields: &Fields) -> Result<Self, HttpError> {
-        Ok(Self { id: Text::from(fields.required("channel_id")?), kind: fields.u8("channel_type")? })
-    }
-
     /// Rejects a `channel_type` that is missing or 0.
     fn require_type(self) -> Result<Self, HttpError> {
-        if self.kind == 0 { Err(HttpError::new("channel_type is required")) } else { Ok(self) }
+        let reason = "channel_type is required and must be an integer from 1 to 255";
+        if self.channel_type == 0 { Err(HttpError::new(reason)) } else { Ok(self) }
     }
 
     /// Rejects an id that contains `@`, `#` or `&`, which are reserved as separators in composite ids.
     fn reject_reserved_chars(self) -> Result<Self, HttpError> {
-        if has_reserved_char(&self.id) { Err(reserved_chars_error()) } else { Ok(self) }
+        let reason = "channel_id must not contain @, # or &";
+        if has_reserved_char(&self.channel_id.0) { Err(HttpError::new(reason)) } else { Ok(self) }
     }
 
     /// Rejects a person channel (a chat between two users), which has no member list and cannot be deleted.
     fn reject_person_channel(self) -> Result<Self, HttpError> {
         let reason = "a person channel (channel_type 1) has no members and cannot be deleted";
-        if self.kind == channel_type::PERSON { Err(HttpError::new(reason)) } else { Ok(self) }
+        if self.channel_type == channel_type::PERSON { Err(HttpError::new(reason)) } else { Ok(self) }
     }
 
-    fn into_key(self) -> wukong_api::ids::ChannelKey {
-        wukong_api::ids::ChannelKey { id: self.id, kind: self.kind }
+    fn into_key(self) -> ChannelKey {
+        ChannelKey { id: self.channel_id.0, kind: self.channel_type }
     }
-}
 
-fn reserved_chars_error() -> HttpError {
-    HttpError::new("channel_id must not contain @, # or &")
-}
-
-/// Validates `login_uid`, the user on whose behalf the request is made. It is required for person channels.
-fn check_login_uid(login_uid: &str, kind: u8) -> Result<Text, HttpError> {
-    if kind == channel_type::PERSON && login_uid.trim().is_empty() {
-        return Err(HttpError::new("login_uid is required for a person channel (channel_type 1)"));
-    }
-    Ok(Text::from(login_uid))
-}
-
-/// Parses a [`ChannelLocator`] from the query string: the channel to read and the user who reads it.
-fn locator_from_query(params: &Params) -> Result<ChannelLocator, HttpError> {
-    let channel_id = Text::from(params.required("channel_id")?);
-    Ok(ChannelLocator {
-        login_uid: Text::from(params.text("login_uid")),
-        channel_id,
-        channel_type: params.number("channel_type"),
-    })
-}
-
-/// Removes the blank strings from `list`.
-fn without_blanks(list: Vec<Text>) -> Vec<Text> {
-    list.into_iter().filter(|text| !text.trim().is_empty()).collect()
-}
-
-/// Returns the non-blank uids in the array field `name`. Fails if there are none.
-fn required_uids(fields: &Fields, name: &str) -> Result<Vec<Text>, HttpError> {
-    let uids = without_blanks(fields.texts(name, limits::LIST_CHANGE_MAX)?);
-    if uids.is_empty() {
-        Err(HttpError::new(format!("{name} must contain at least one non-empty uid")))
-    } else {
-        Ok(uids)
+    fn into_locator(self, login_uid: impl Into<Text>) -> ChannelLocator {
+        ChannelLocator { login_uid: login_uid.into(), channel_id: self.channel_id.0, channel_type: self.channel_type }
     }
 }
 
-fn ok_response(_: ()) -> Response {
-    response::ok()
+/// A channel in a response.
+#[derive(Serialize, ToSchema)]
+struct ChannelRef {
+    /// The channel ID.
+    channel_id: String,
+    /// The channel type: 1 person, 2 group, 3 to 255 other group types.
+    channel_type: u8,
+}
+
+/// A user.
+#[derive(Deserialize, ToSchema)]
+struct UserParam {
+    /// The user's uid.
+    uid: Required,
+}
+
+/// The node that a request is about.
+#[derive(Deserialize, ToSchema)]
+struct NodeParam {
+    /// The ID of the node. By default, the node that receives the request.
+    node_id: u64,
 }

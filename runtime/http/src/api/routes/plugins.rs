@@ -3,19 +3,23 @@
 //! `plugin_no` is upstream's name for the id of a plugin. A *binding* makes a user a bot: the plugin receives the
 //! messages that are sent to that user.
 
+use super::NodeParam;
 use super::cluster::remote_node;
+use super::prelude::*;
 use super::rpc::ApiRpc;
-use super::{Api, Fields, HandlerResult, HttpError, Params, RouteTable, ok_response, response};
-use axum::body::Body;
-use axum::extract::{Path, State};
+use crate::api::response;
+use crate::auth::Resource;
+use axum::extract::Path;
 use axum::http::request::Parts;
-use axum::http::{HeaderName, HeaderValue, StatusCode, Uri};
+use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
-use serde_json::{Value, json};
+use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use wukong_hooks::plugins::{Binding, CallError, HttpRequest, HttpResponse, PluginStatus, Plugins};
+use wukong_hooks::plugins::{
+    Binding, CallError, ConfigTemplate, HttpRequest, HttpResponse, PluginFile, PluginStatus, Plugins,
+};
 use wukong_util::time_format::rfc3339;
 
 /// The `status` of a running plugin in the `/plugins` response (upstream's "normal").
@@ -27,17 +31,19 @@ const STATUS_NOT_CONNECTED: u8 = 3;
 const HOP_BY_HOP_HEADERS: [&str; 6] =
     ["connection", "content-length", "keep-alive", "trailer", "transfer-encoding", "upgrade"];
 
-pub(super) fn routes(table: RouteTable) -> RouteTable {
-    table
-        .get("/plugins", list)
-        .any("/plugins/{*path}", forward_to_plugin)
-        .post("/pluginconfig/{plugin}", configure)
-        .get("/plugin/files", files)
-        .get("/plugin/bind", bindings)
-        .post("/plugin/bind", bind)
-        .post("/plugin/unbind", unbind)
-        .post("/plugin/uninstall", uninstall)
-        .post("/user/update_plugin_no", bind)
+pub(super) fn routes() -> Vec<Route> {
+    let binding = r#"{"plugin_no":"wk.plugin.example","uid":"helper"}"#;
+    routes! { "Plugins":
+        list_plugins.example("type=ai").console(&[Read(Resource::Plugins)]),
+        list_plugin_files.console(&[Read(Resource::Plugins)]),
+        configure_plugin.example(r#"{"node_id":1001,"config":{"word":"darn"}}"#).console(&[Write(Resource::Plugins)]),
+        // The console must not forward this route. A page from a plugin would run with the console's origin and could
+        // act as the signed-in user.
+        call_plugin,
+        list_plugin_bindings.example("plugin_no=wk.plugin.example&uid=helper"),
+        bind_plugin.example(binding), update_plugin_no.example(binding), unbind_plugin.example(binding),
+        uninstall_plugin.example(r#"{"plugin_no":"wk.plugin.example"}"#),
+    }
 }
 
 fn not_found() -> HttpError {
@@ -48,63 +54,112 @@ pub(super) fn plugins(api: &Api) -> Result<&Arc<Plugins>, HttpError> {
     api.plugins.as_ref().ok_or_else(not_found)
 }
 
-/// Handles `GET /plugins`: lists the plugins of a node.
-async fn list(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
-    let params = Params::from_uri(&uri);
-    Ok(response::raw(&match remote_node(&api, params.number("node_id"))? {
-        Some((cluster, node)) => cluster.call(node, &ApiRpc::Plugins(params.text("type").to_owned())).await?,
-        None => local_plugins(&api, params.text("type")),
-    }))
+#[derive(Deserialize, ToSchema)]
+struct PluginsQuery {
+    /// The ID of the node. By default, the node that receives the request.
+    node_id: u64,
+    /// `ai`: return only plugins that implement the `Receive` hook.
+    r#type: String,
 }
 
-/// Handles `GET /plugin/files`: lists the plugin files of a node.
-async fn files(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
-    Ok(response::raw(&match remote_node(&api, Params::from_uri(&uri).number("node_id"))? {
+/// Lists the plugins of a node that have started and have not been uninstalled.
+#[utoipa::path(get, path = "/plugins")]
+async fn list_plugins(api: ApiState, Query(query): Query<PluginsQuery>) -> HandlerResult<Array<Plugin>> {
+    Ok(Json::new(&Array(match remote_node(&api, query.node_id)? {
+        Some((cluster, node)) => cluster.call(node, &ApiRpc::Plugins(query.r#type)).await?,
+        None => local_plugins(&api, &query.r#type),
+    })))
+}
+
+/// Lists the files that a node tried to run as plugins, with the last 100 lines of output of each.
+#[utoipa::path(get, path = "/plugin/files")]
+async fn list_plugin_files(api: ApiState, Query(query): Query<NodeParam>) -> HandlerResult<Array<PluginFile>> {
+    Ok(Json::new(&Array(match remote_node(&api, query.node_id)? {
         Some((cluster, node)) => cluster.call(node, &ApiRpc::PluginFiles).await?,
         None => api.plugins.as_ref().map(|plugins| plugins.files()).unwrap_or_default(),
-    }))
+    })))
+}
+
+fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// An installed plugin. Fields that are empty or 0 are omitted, as in upstream WuKongIM.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(super) struct Plugin {
+    node_id: u64,
+    /// The plugin number (the plugin's ID), such as `wk.plugin.example`.
+    no: String,
+    /// The name of the plugin's file.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    name: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    config_template: Option<ConfigTemplate>,
+    /// The configuration values. Secrets are shown as `******`.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    #[schema(value_type = BTreeMap<String, Value>)]
+    config: Map<String, Value>,
+    created_at: String,
+    updated_at: String,
+    /// 1: running. 3: not connected.
+    status: u8,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    version: String,
+    /// The hooks that the plugin implements.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    methods: Vec<String>,
+    /// The plugin with the highest priority is called first.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    priority: i32,
+    /// 1 if the plugin can serve bots.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    is_ai: u8,
+    /// The reason why the plugin's process last exited.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    last_error: String,
 }
 
 /// Lists this node's plugins. If `kind` is `"ai"`, includes only the plugins that can serve bots, which means that they
 /// implement the `Receive` hook.
-pub(super) fn local_plugins(api: &Api, kind: &str) -> Vec<Value> {
+pub(super) fn local_plugins(api: &Api, kind: &str) -> Vec<Plugin> {
     let all = api.plugins.iter().flat_map(|plugins| plugins.list());
     let matching = all.filter(|status| kind != "ai" || status.plugin.info.has_method("Receive"));
-    matching.map(|status| plugin_json(api.node_id, &status)).collect()
+    matching.map(|status| describe_plugin(api.node_id, status)).collect()
 }
 
-fn plugin_json(node_id: u64, PluginStatus { plugin, running, last_error }: &PluginStatus) -> Value {
-    let info = &plugin.info;
-    let mut result = json!({
-        "node_id": node_id,
-        "no": info.no,
-        "name": plugin.file.as_ref().unwrap_or(&info.name),
-        "config_template": info.config_template,
-        "config": plugin.masked_config(),
-        "created_at": rfc3339(plugin.created_ms),
-        "updated_at": rfc3339(plugin.updated_ms),
-        "status": if *running { STATUS_RUNNING } else { STATUS_NOT_CONNECTED },
-        "version": info.version,
-        "methods": info.methods,
-        "priority": info.priority,
-        "is_ai": u8::from(info.has_method("Receive")),
-        "last_error": last_error,
-    });
-    if let Value::Object(fields) = &mut result {
-        // Like upstream, omit fields that are empty or 0.
-        let zero_values = [Value::Null, json!(0), json!(""), json!([]), json!({})];
-        fields.retain(|_, value| !zero_values.contains(value));
+fn describe_plugin(node_id: u64, PluginStatus { plugin, running, last_error }: PluginStatus) -> Plugin {
+    let (config, info) = (plugin.masked_config(), plugin.info);
+    Plugin {
+        node_id,
+        is_ai: info.has_method("Receive").into(),
+        no: info.no,
+        name: plugin.file.unwrap_or(info.name),
+        config_template: info.config_template,
+        config,
+        created_at: rfc3339(plugin.created_ms),
+        updated_at: rfc3339(plugin.updated_ms),
+        status: if running { STATUS_RUNNING } else { STATUS_NOT_CONNECTED },
+        version: info.version,
+        methods: info.methods,
+        priority: info.priority,
+        last_error,
     }
-    result
 }
 
-/// Handles `/plugins/:plugin/*path` for all methods: forwards the request to the plugin and returns its response.
-async fn forward_to_plugin(
-    State(api): State<Arc<Api>>,
+/// Forwards a request with any HTTP method to a plugin, and returns the plugin's response.
+///
+/// `path` is the plugin number followed by the plugin's own path, such as `wk.plugin.example/hello`. HTTP 400 with
+/// `status` 404 in the body: the plugin is not running. HTTP 500: the plugin did not respond within 5 seconds.
+#[utoipa::path(method(get, post), path = "/plugins/{path}", params(("path" = String, Path)), responses(
+    (status = "default", description = "The plugin's response", content_type = "*/*"),
+))]
+async fn call_plugin(
+    api: ApiState,
     Path(path): Path<String>,
     parts: Parts,
     body: Bytes,
-) -> HandlerResult {
+) -> Result<Response, HttpError> {
     if body.len() > Plugins::BODY_BYTES_MAX {
         let reason = format!("the body of a request to a plugin must be at most {} bytes", Plugins::BODY_BYTES_MAX);
         return Err(HttpError::with_code(StatusCode::PAYLOAD_TOO_LARGE, reason));
@@ -118,7 +173,7 @@ async fn forward_to_plugin(
         headers: first_values(headers.map(|(name, value)| {
             (canonical_header_name(name), String::from_utf8_lossy(value.as_bytes()).into_owned())
         })),
-        query: first_values(Params::from_uri(&parts.uri).into_pairs()),
+        query: query_params(&parts.uri),
         body,
     };
     // A request for the search route reaches this handler only if built-in search is disabled. If no plugin serves the
@@ -167,7 +222,7 @@ fn canonical_header_name(name: &HeaderName) -> String {
 /// Converts a plugin's response to an HTTP response. Returns `None` if the status or a header is invalid, or if there
 /// are too many headers.
 fn convert_response(plugin_response: HttpResponse) -> Option<Response> {
-    let mut response = Response::new(Body::from(plugin_response.body));
+    let mut response = Response::new(plugin_response.body.into());
     // Status 0 means that the plugin did not set one, so the response keeps the default of 200.
     if plugin_response.status != 0 {
         let status = StatusCode::from_u16(plugin_response.status.try_into().ok()?).ok();
@@ -185,61 +240,110 @@ fn convert_response(plugin_response: HttpResponse) -> Option<Response> {
     Some(response)
 }
 
-/// Handles `POST /pluginconfig/:plugin`: updates a plugin's configuration.
-async fn configure(State(api): State<Arc<Api>>, Path(plugin_no): Path<String>, body: Bytes) -> HandlerResult {
-    let fields = Fields::parse(&body)?;
-    match fields.u64("node_id")? {
-        0 => return Err(HttpError::new(format!("node_id is required; this is node {}", api.node_id))),
-        // `node_id` is only validated. The configuration applies to all nodes.
-        node_id => remote_node(&api, node_id)?,
-    };
-    plugins(&api)?.configure(plugin_no, &fields.json("config")).await.map(ok_response).map_err(HttpError::new)
+#[derive(Deserialize, ToSchema)]
+struct ConfigurePluginRequest {
+    /// The ID of any node. It is only validated, because the configuration applies to all nodes.
+    #[schema(minimum = 1)]
+    node_id: u64,
+    /// The values by field name. The value `******` leaves a secret unchanged.
+    #[schema(required, value_type = Option<BTreeMap<String, Value>>)]
+    config: AnyJson,
 }
 
-/// Handles `GET /plugin/bind`: lists the bindings of users to plugins, optionally filtered by `plugin_no` and `uid`.
-async fn bindings(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
-    let params = Params::from_uri(&uri);
-    // `node_id` is only validated. All nodes share the same bindings.
-    remote_node(&api, params.number("node_id"))?;
-    let matches = |name, value: &str| params.text(name).is_empty() || params.text(name) == value;
-    let all = api.plugins.iter().flat_map(|plugins| plugins.bindings());
-    let binding_json = |Binding { plugin_no, uid, since_ms }| {
-        let since_ns = since_ms.saturating_mul(1_000_000);
-        json!({
-            "plugin_no": plugin_no, "uid": uid, "created_at": since_ns, "updated_at": since_ns,
-            "created_at_str": since_ns.to_string(), "updated_at_str": since_ns.to_string(),
-        })
-    };
-    Ok(response::raw(
-        &all.filter(|b| matches("plugin_no", &b.plugin_no) && matches("uid", &b.uid))
-            .map(binding_json)
-            .collect::<Vec<_>>(),
-    ))
-}
-
-fn parse_binding(body: &[u8]) -> Result<(String, String), HttpError> {
-    let fields = Fields::parse(body)?;
-    Ok((fields.required("plugin_no")?, fields.required("uid")?))
-}
-
-/// Handles `POST /plugin/bind` and `POST /user/update_plugin_no`: binds a user to a plugin.
-async fn bind(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    let (plugin_no, uid) = parse_binding(&body)?;
-    plugins(&api)?.bind(plugin_no, uid).await.map(ok_response).map_err(HttpError::new)
-}
-
-/// Handles `POST /plugin/unbind`: removes the binding of a user to a plugin.
-async fn unbind(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    let (plugin_no, uid) = parse_binding(&body)?;
-    plugins(&api)?.unbind(plugin_no, uid).await.map(ok_response).map_err(HttpError::new)
-}
-
-/// Handles `POST /plugin/uninstall`: uninstalls a plugin from a node.
-async fn uninstall(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    let fields = Fields::parse(&body)?;
-    let plugin_no = fields.required("plugin_no")?;
-    if let Some((cluster, node)) = remote_node(&api, fields.u64("node_id")?)? {
-        return cluster.call::<()>(node, &ApiRpc::Uninstall(plugin_no)).await.map(ok_response).map_err(HttpError::from);
+/// Replaces the configuration of the plugin with the number `plugin`.
+#[utoipa::path(post, path = "/pluginconfig/{plugin}", params(("plugin" = String, Path)))]
+async fn configure_plugin(
+    api: ApiState,
+    Path(no): Path<String>,
+    Body(body): Body<ConfigurePluginRequest>,
+) -> HandlerResult {
+    if body.node_id == 0 {
+        return Err(HttpError::new(format!("node_id is required; this is node {}", api.node_id)));
     }
-    plugins(&api)?.uninstall(plugin_no).await.map(ok_response).map_err(HttpError::new)
+    remote_node(&api, body.node_id)?;
+    plugins(&api)?.configure(no, &body.config.0).await.map(|()| ok()).map_err(HttpError::new)
+}
+
+#[derive(Deserialize, ToSchema)]
+struct BindingsQuery {
+    /// Return only the bots of this plugin.
+    plugin_no: String,
+    /// Return only the bot with this uid.
+    uid: String,
+    /// The ID of any node. It is only validated, because all nodes share the same bindings.
+    node_id: u64,
+}
+
+/// The binding of a bot to a plugin. Both times are that of its creation, in Unix nanoseconds.
+#[derive(Serialize, ToSchema)]
+struct PluginBinding {
+    plugin_no: String,
+    uid: String,
+    created_at: u64,
+    updated_at: u64,
+    created_at_str: String,
+    updated_at_str: String,
+}
+
+/// Lists the bots (users who are bound to a plugin), newest first.
+#[utoipa::path(get, path = "/plugin/bind")]
+async fn list_plugin_bindings(
+    api: ApiState,
+    Query(query): Query<BindingsQuery>,
+) -> HandlerResult<Array<PluginBinding>> {
+    remote_node(&api, query.node_id)?;
+    let matches = |filter: &str, value: &str| filter.is_empty() || filter == value;
+    let all = api.plugins.iter().flat_map(|plugins| plugins.bindings());
+    let selected = all.filter(|b| matches(&query.plugin_no, &b.plugin_no) && matches(&query.uid, &b.uid));
+    let bindings = selected.map(|Binding { plugin_no, uid, since_ms }| {
+        let ns = since_ms.saturating_mul(1_000_000);
+        let (created_at_str, updated_at_str) = (ns.to_string(), ns.to_string());
+        PluginBinding { plugin_no, uid, created_at: ns, updated_at: ns, created_at_str, updated_at_str }
+    });
+    Ok(Json::new(&Array(bindings.collect())))
+}
+
+#[derive(Deserialize, ToSchema)]
+struct BindRequest {
+    /// The plugin number (the plugin's ID), such as `wk.plugin.example`.
+    plugin_no: Required,
+    /// The uid of the bot.
+    uid: Required,
+}
+
+/// Binds a user to a plugin. The user becomes a bot, and the plugin receives the messages sent to the user.
+#[utoipa::path(post, path = "/plugin/bind")]
+async fn bind_plugin(api: ApiState, Body(BindRequest { plugin_no, uid }): Body<BindRequest>) -> HandlerResult {
+    plugins(&api)?.bind(plugin_no.0.to_string(), uid.0.to_string()).await.map(|()| ok()).map_err(HttpError::new)
+}
+
+/// Binds a user to a plugin. An alias of `POST /plugin/bind`.
+#[utoipa::path(post, path = "/user/update_plugin_no")]
+async fn update_plugin_no(api: ApiState, body: Body<BindRequest>) -> HandlerResult {
+    bind_plugin(api, body).await
+}
+
+/// Unbinds a user from a plugin. The plugin no longer receives the messages sent to the user.
+#[utoipa::path(post, path = "/plugin/unbind")]
+async fn unbind_plugin(api: ApiState, Body(BindRequest { plugin_no, uid }): Body<BindRequest>) -> HandlerResult {
+    plugins(&api)?.unbind(plugin_no.0.to_string(), uid.0.to_string()).await.map(|()| ok()).map_err(HttpError::new)
+}
+
+#[derive(Deserialize, ToSchema)]
+struct UninstallRequest {
+    /// The plugin number (the plugin's ID), such as `wk.plugin.example`.
+    plugin_no: Required,
+    /// The ID of the node from which the plugin is uninstalled. By default, the node that receives the request.
+    node_id: u64,
+}
+
+/// Stops a plugin, and deletes its file and configuration.
+#[utoipa::path(post, path = "/plugin/uninstall")]
+async fn uninstall_plugin(api: ApiState, Body(body): Body<UninstallRequest>) -> HandlerResult {
+    let plugin_no = body.plugin_no.0.to_string();
+    match remote_node(&api, body.node_id)? {
+        Some((cluster, node)) => cluster.call(node, &ApiRpc::Uninstall(plugin_no)).await?,
+        None => plugins(&api)?.uninstall(plugin_no).await.map_err(HttpError::new)?,
+    }
+    Ok(ok())
 }

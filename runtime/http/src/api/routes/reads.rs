@@ -1,25 +1,14 @@
 //! Routes that read the messages of a channel (http-api 4.5 to 4.10), including the batch read of http-api 18.2.
 
-use super::super::streaming::{self, ResponseReservation};
-use super::{
-    Api, ChannelParam, Fields, HandlerResult, HttpError, Params, RouteTable, call_shard, check_login_uid,
-    locator_from_query, response, unexpected_response,
-};
-use axum::extract::State;
-use axum::http::Uri;
-use bytes::Bytes;
-use serde::Serialize;
-use serde_json::json;
+use super::prelude::*;
+use crate::api::streaming::{self, ResponseReservation};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use wukong_api::api::{ApiRequest, ApiResponse, ChannelLocator, MessagePage, MessageSync};
-use wukong_api::ids::access;
+use wukong_api::api::{ChannelLocator, FindMessages, LastMessage, MessagePage, MessageSync};
 use wukong_api::ids::channel::split;
-use wukong_api::limits;
-use wukong_api::store::Record;
-use wukong_hooks::message::placeholder::{self, PageItem, Placeholder};
+use wukong_api::ids::{access, channel_type};
+use wukong_api::limits::{FIND_MESSAGES_MAX, SYNC_BYTES_MAX};
+use wukong_hooks::message::placeholder::{self, PageItem};
 use wukong_hooks::message::{Message, Page};
-use wukong_proto::Text;
 
 /// The maximum number of channels in one `/channel/messagesyncbatch` request.
 const BATCH_CHANNELS_MAX: usize = 200;
@@ -27,29 +16,17 @@ const BATCH_CHANNELS_MAX: usize = 200;
 /// gets an error instead of messages, and the caller must request that channel again.
 const BATCH_BYTES_MAX: usize = 48 * 1024 * 1024;
 
-pub(super) fn routes(table: RouteTable) -> RouteTable {
-    table
-        .post("/messages", find_many)
-        .post("/message", find_one)
-        .get("/message/byclientmsgno", find_by_client_msg_no)
-        .post("/channel/messagesync", message_sync)
-        .post("/channel/messagesyncbatch", message_sync_batch)
-        .get("/channel/max_message_seq", max_message_seq)
-        .get("/channel/last_message", last_message)
-}
-
-async fn fetch_page(api: &Api, request: ApiRequest) -> Result<MessagePage, HttpError> {
-    fetch_page_with_reservation(api, request).await.map(|(page, _)| page)
-}
-
-/// Fetches a page of messages. Also returns the page's reservation in the memory budget for responses.
-async fn fetch_page_with_reservation(
-    api: &Api,
-    request: ApiRequest,
-) -> Result<(MessagePage, ResponseReservation), HttpError> {
-    match streaming::call_with_reservation(api, request).await? {
-        (ApiResponse::Messages(page), reservation) => Ok((page, reservation)),
-        _ => Err(unexpected_response()),
+pub(super) fn routes() -> Vec<Route> {
+    routes! { "Messages":
+        find_messages
+            .example(r#"{"channel_id":"group1","channel_type":2,"message_seqs":[1]}"#).console(&[Read(Messages)]),
+        find_message.example(r#"{"channel_id":"group1","channel_type":2,"client_msg_no":"n1"}"#),
+        find_message_by_client_msg_no.example("channel_id=group1&channel_type=2&client_msg_no=n1"),
+        sync_messages
+            .example(r#"{"channel_id":"group1","channel_type":2,"login_uid":"ann"}"#).console(&[Read(Messages)]),
+        sync_messages_batch.example(r#"{"login_uid":"ann","items":[{"channel_id":"group1","channel_type":2}]}"#),
+        get_max_message_seq.example("channel_id=group1&channel_type=2").console(&[Read(Channels)]),
+        get_last_message.example("channel_id=group1&channel_type=2"),
     }
 }
 
@@ -57,53 +34,72 @@ async fn fetch_page_with_reservation(
 ///
 /// Some messages, such as AI replies, are updated by events after they were sent. If `with_snapshots` is true, each
 /// such message includes a snapshot: the content that its events have produced so far.
-fn page_response((page, reservation): (MessagePage, ResponseReservation), with_snapshots: bool) -> HandlerResult {
+fn page_response(page: MessagePage, reservation: ResponseReservation, with_snapshots: bool) -> Json<Page<'static>> {
+    let empty = Page::without_messages(&page);
     let MessagePage { channel_id: id, channel_type: kind, messages, placeholders, events, .. } = page;
-    let empty_page = MessagePage {
-        start: page.start,
-        end: page.end,
-        more: page.more,
-        deleted_to: page.deleted_to,
-        ..MessagePage::default()
-    };
-    // Encode the page without messages and cut off the closing brackets, so that the messages can be appended one by
-    // one.
-    let mut prefix = streaming::encode(&Page::new(&empty_page, with_snapshots)).map_err(|_| unexpected_response())?;
-    prefix.truncate(prefix.len() - Page::JSON_SUFFIX.len());
-    let items = placeholder::merge(messages, |record| record.seq, &placeholders);
-    let encode_item = move |item: PageItem<Record, u64>| match item {
+    let items = placeholder::merge(messages, |record| record.seq, &placeholders).into_iter();
+    let items = items.map(move |item| match item {
         PageItem::Message(record) => {
             streaming::encode(&Message::with_events(&record, &id, kind, &events, with_snapshots))
         }
-        PageItem::Placeholder(seq) => streaming::encode(&Placeholder::new(&placeholders, kind, seq)),
-    };
-    Ok(streaming::json_list(prefix, items.into_iter().map(encode_item), Page::JSON_SUFFIX, reservation))
+        PageItem::Placeholder(seq) => streaming::encode(&Message::placeholder(&placeholders, kind, seq)),
+    });
+    streaming::json_list(&empty, items, reservation)
 }
+
+type MessageResult = Result<Either<Message<'static>, Status>, HttpError>;
 
 /// Responds with the first message of `page`, or with `{"status":404}` if the page is empty.
-fn single_message_response(page: &MessagePage) -> HandlerResult {
-    let to_response = |record| response::raw(&Message::new(record, &page.channel_id, page.channel_type));
-    Ok(page.messages.first().map_or_else(response::message_not_found, to_response))
-}
-
-fn locator_from_body(fields: &Fields) -> Result<ChannelLocator, HttpError> {
-    let channel = ChannelParam::from_fields(fields)?.require_type()?;
-    Ok(ChannelLocator {
-        login_uid: check_login_uid(&fields.text("login_uid")?, channel.kind)?,
-        channel_id: channel.id,
-        channel_type: channel.kind,
+fn single_message_response(page: &MessagePage) -> MessageResult {
+    Ok(match page.messages.first() {
+        Some(record) => Either::Left(Json::borrowed(&Message::new(record, &page.channel_id, page.channel_type))),
+        None => Either::Right(Json::new(&Status { status: 404 })),
     })
 }
 
-/// Runs an [`ApiRequest::FindMessages`], and returns the messages of only one sender for each of its `client_msg_nos`.
+/// A channel, and the user who reads it.
+#[derive(Deserialize, ToSchema)]
+struct ReaderParam {
+    #[serde(rename = "..channel")]
+    channel: ChannelParam,
+    /// The uid of the user for whom the channel is read. Required for a person channel.
+    login_uid: String,
+}
+
+impl ReaderParam {
+    /// Fails if the channel is a person channel and `login_uid` is missing.
+    fn into_locator(self) -> Result<ChannelLocator, HttpError> {
+        if self.channel.channel_type == channel_type::PERSON && self.login_uid.trim().is_empty() {
+            return Err(HttpError::new("login_uid is required for a person channel (channel_type 1)"));
+        }
+        Ok(self.channel.into_locator(self.login_uid))
+    }
+}
+
+/// The channel in which messages are looked up, and an optional sender.
+#[derive(Deserialize, ToSchema)]
+struct LookupParam {
+    #[serde(rename = "..reader")]
+    reader: ReaderParam,
+    /// Return only messages from this sender. If several senders have used the same `client_msg_no`, the default is
+    /// `login_uid`, who must be one of them.
+    from_uid: String,
+}
+
+impl LookupParam {
+    fn find(self, seqs: Vec<u64>, ids: Vec<i64>, client_msg_nos: Vec<Text>) -> Result<FindMessages, HttpError> {
+        let locator = ReaderParam { channel: self.reader.channel.require_type()?, ..self.reader }.into_locator()?;
+        Ok(FindMessages { locator, seqs, ids, client_msg_nos, from_uid: self.from_uid.into() })
+    }
+}
+
+/// Runs a [`FindMessages`], and returns the messages of only one sender for each of its `client_msg_nos`.
 ///
 /// Senders choose these values themselves. If several senders have used a value and `login_uid` is one of them, the
 /// value selects that user's message. Otherwise the request fails, because the caller could act on the wrong message.
-async fn find_unambiguous(api: &Api, request: ApiRequest) -> Result<(MessagePage, ResponseReservation), HttpError> {
-    let (mut page, reservation) = fetch_page_with_reservation(api, request.clone()).await?;
-    let ApiRequest::FindMessages { locator, seqs, ids, client_msg_nos, .. } = request else {
-        return Ok((page, reservation));
-    };
+async fn find_unambiguous(api: &Api, request: FindMessages) -> Result<(MessagePage, ResponseReservation), HttpError> {
+    let (mut page, reservation) = streaming::call_with_reservation(api, request.clone()).await?;
+    let FindMessages { locator, seqs, ids, client_msg_nos, .. } = request;
     let mut senders: BTreeMap<Text, BTreeSet<Text>> =
         client_msg_nos.into_iter().map(|client_msg_no| (client_msg_no, BTreeSet::new())).collect();
     for record in &page.messages {
@@ -127,142 +123,212 @@ async fn find_unambiguous(api: &Api, request: ApiRequest) -> Result<(MessagePage
     Ok((page, reservation))
 }
 
-/// Handles `POST /messages`: finds messages by seq, id or `client_msg_no`.
-pub async fn find_many(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    let fields = Fields::parse(&body)?;
-    let locator = locator_from_body(&fields)?;
-    let negative_error = |_| HttpError::new("message_seqs must be non-negative integers");
-    let seqs = fields.i64s("message_seqs", limits::FIND_MESSAGES_MAX)?;
-    let seqs = seqs.into_iter().map(u64::try_from).collect::<Result<Vec<u64>, _>>().map_err(negative_error)?;
-    let ids = fields.message_ids("message_ids", limits::FIND_MESSAGES_MAX)?;
-    let client_msg_nos = fields.texts("client_msg_nos", limits::FIND_MESSAGES_MAX)?;
-    let count = seqs.len() + ids.len() + client_msg_nos.len();
-    if count > limits::FIND_MESSAGES_MAX {
-        let limit = limits::FIND_MESSAGES_MAX;
-        return Err(HttpError::new(format!("the request specifies {count} messages, but at most {limit} are allowed")));
+type Seqs = List<i64, FIND_MESSAGES_MAX, u64>;
+type ClientMsgNos = Texts<FIND_MESSAGES_MAX>;
+
+/// Lists that select at most 1000 messages in total.
+#[derive(Deserialize, ToSchema)]
+pub(super) struct MessageLists {
+    /// The seqs of the messages.
+    pub message_seqs: Seqs,
+    #[serde(rename = "..ids")]
+    pub ids: MessageIdsParam,
+    /// The `client_msg_no` values of the messages.
+    pub client_msg_nos: ClientMsgNos,
+}
+
+#[derive(Deserialize, ToSchema)]
+struct FindMessagesRequest {
+    #[serde(rename = "..lookup")]
+    lookup: LookupParam,
+    #[serde(rename = "..lists")]
+    lists: MessageLists,
+}
+
+/// Looks up at most 1000 messages of a channel by seq, ID or `client_msg_no`.
+#[utoipa::path(post, path = "/messages")]
+async fn find_messages(api: ApiState, Body(body): Body<FindMessagesRequest>) -> HandlerResult<Page<'static>> {
+    let seqs: Result<Vec<_>, _> = body.lists.message_seqs.0.into_iter().map(u64::try_from).collect();
+    let seqs = seqs.map_err(|_| HttpError::new("message_seqs must be non-negative integers"))?;
+    let request = body.lookup.find(seqs, body.lists.ids.get()?, body.lists.client_msg_nos.0)?;
+    let count = request.seqs.len() + request.ids.len() + request.client_msg_nos.len();
+    if count > FIND_MESSAGES_MAX {
+        let reason = format!("the request specifies {count} messages, but at most {FIND_MESSAGES_MAX} are allowed");
+        return Err(HttpError::new(reason));
     }
-    let from_uid = Text::from(fields.text("from_uid")?);
-    let request = ApiRequest::FindMessages { locator, seqs, ids, client_msg_nos, from_uid };
     let (page, reservation) = find_unambiguous(&api, request).await?;
-    page_response((MessagePage { start: 0, end: 0, ..page }, reservation), true)
+    Ok(page_response(MessagePage { start: 0, end: 0, ..page }, reservation, true))
 }
 
-/// Handles `POST /message`: finds one message by id or `client_msg_no`.
-pub async fn find_one(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    let fields = Fields::parse(&body)?;
-    let locator = locator_from_body(&fields)?;
-    let (id, client_msg_no) = (fields.message_id("message_id")?, fields.text("client_msg_no")?);
-    let (ids, client_msg_nos) = match (id, client_msg_no.trim().is_empty()) {
-        (0, true) => return Err(HttpError::new("message_id or client_msg_no is required")),
-        (0, false) => (Vec::new(), vec![Text::from(client_msg_no)]),
-        _ => (vec![id], Vec::new()),
+#[derive(Deserialize, ToSchema)]
+struct FindMessageRequest {
+    #[serde(rename = "..lookup")]
+    lookup: LookupParam,
+    #[serde(rename = "..id")]
+    id: MessageIdParam,
+    /// The sender's identifier for the message. Needed without `message_id`.
+    client_msg_no: String,
+}
+
+/// Looks up one message by its ID or `client_msg_no`. Returns `{"status":404}` if there is none.
+#[utoipa::path(post, path = "/message")]
+async fn find_message(api: ApiState, Body(body): Body<FindMessageRequest>) -> MessageResult {
+    let request = match body.id.get()? {
+        0 if body.client_msg_no.trim().is_empty() => Err(HttpError::new("message_id or client_msg_no is required")),
+        0 => body.lookup.find(Vec::new(), Vec::new(), vec![body.client_msg_no.into()]),
+        id => body.lookup.find(Vec::new(), vec![id], Vec::new()),
     };
-    let from_uid = Text::from(fields.text("from_uid")?);
-    let request = ApiRequest::FindMessages { locator, seqs: Vec::new(), ids, client_msg_nos, from_uid };
+    single_message_response(&find_unambiguous(&api, request?).await?.0)
+}
+
+#[derive(Deserialize, ToSchema)]
+struct ClientMsgNoQuery {
+    #[serde(rename = "..lookup")]
+    lookup: LookupParam,
+    /// The sender's identifier for the message.
+    client_msg_no: Required,
+}
+
+/// Looks up one message by its `client_msg_no`. Returns `{"status":404}` if there is none.
+#[utoipa::path(get, path = "/message/byclientmsgno")]
+async fn find_message_by_client_msg_no(api: ApiState, Query(query): Query<ClientMsgNoQuery>) -> MessageResult {
+    let LookupParam { reader, from_uid } = query.lookup;
+    let (locator, from_uid) = (reader.channel.require_type()?.into_locator(reader.login_uid), from_uid.into());
+    let client_msg_nos = vec![query.client_msg_no.0];
+    let request = FindMessages { locator, seqs: Vec::new(), ids: Vec::new(), client_msg_nos, from_uid };
     single_message_response(&find_unambiguous(&api, request).await?.0)
 }
 
-/// Handles `GET /message/byclientmsgno`: finds one message by `client_msg_no`.
-pub async fn find_by_client_msg_no(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
-    let params = Params::from_uri(&uri);
-    let locator = locator_from_query(&params)?;
-    if locator.channel_type == 0 {
-        return Err(HttpError::new("channel_type is required"));
+/// A range of a channel's messages.
+#[derive(Deserialize, ToSchema)]
+struct MessageRange {
+    #[serde(rename = "..channel")]
+    channel: ChannelParam,
+    /// The seq at which reading starts (inclusive).
+    start_message_seq: u64,
+    /// The seq at which reading stops (exclusive). If both bounds are set, each seq in the page that has no message for
+    /// the user gets a placeholder with `is_deleted` 1. Placeholders do not count toward `limit`.
+    end_message_seq: u64,
+    /// The maximum number of messages. Default: 100.
+    limit: i64,
+    /// The read direction: 1 toward newer messages, 0 toward older messages.
+    pull_mode: i64,
+}
+
+impl MessageRange {
+    fn into_request(self, login_uid: Text) -> MessageSync {
+        let Self { channel, start_message_seq: start, end_message_seq: end, limit, pull_mode } = self;
+        let (channel_id, channel_type) = (channel.channel_id.0, channel.channel_type);
+        MessageSync { login_uid, channel_id, channel_type, start, end, limit, pull_up: pull_mode == 1 }
     }
-    let client_msg_nos = vec![Text::from(params.required("client_msg_no")?)];
-    let from_uid = Text::from(params.text("from_uid"));
-    let request = ApiRequest::FindMessages { locator, seqs: Vec::new(), ids: Vec::new(), client_msg_nos, from_uid };
-    single_message_response(&find_unambiguous(&api, request).await?.0)
 }
 
-/// Parses a `/channel/messagesync` request, or one item of a `/channel/messagesyncbatch` request. `login_uid` is passed
-/// separately, because all items of a batch share it.
-fn parse_message_sync(fields: &Fields, login_uid: String) -> Result<MessageSync, HttpError> {
-    let channel = ChannelParam::from_fields(fields)?;
-    Ok(MessageSync {
-        login_uid: Text::from(login_uid),
-        channel_id: channel.id,
-        channel_type: channel.kind,
-        start: fields.u64("start_message_seq")?,
-        end: fields.u64("end_message_seq")?,
-        limit: fields.i64("limit")?,
-        pull_up: fields.i64("pull_mode")? == 1,
-    })
+#[derive(Deserialize, ToSchema)]
+struct SyncMessagesRequest {
+    /// The user for whom messages are read. A non-member gets only the messages that are addressed to that user.
+    /// `____system` reads all messages.
+    login_uid: Required,
+    #[serde(rename = "..range")]
+    range: MessageRange,
+    /// `basic` omits the accumulated content of message events.
+    event_summary_mode: String,
 }
 
-/// Handles `POST /channel/messagesync`: returns a range of a channel's messages.
-pub async fn message_sync(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    let fields = Fields::parse(&body)?;
-    let request = ApiRequest::MessageSync(parse_message_sync(&fields, fields.required("login_uid")?)?);
-    let mode = fields.text("event_summary_mode")?;
-    let with_snapshots = mode.is_empty() || mode == "full";
-    page_response(fetch_page_with_reservation(&api, request).await?, with_snapshots)
+/// Returns a page of a channel's messages.
+#[utoipa::path(post, path = "/channel/messagesync")]
+async fn sync_messages(api: ApiState, Body(body): Body<SyncMessagesRequest>) -> HandlerResult<Page<'static>> {
+    let (page, reservation) = streaming::call_with_reservation(&api, body.range.into_request(body.login_uid.0)).await?;
+    Ok(page_response(page, reservation, matches!(body.event_summary_mode.as_str(), "" | "full")))
 }
 
-/// The result for one channel of a batch. If `error` is set, the page is empty.
-#[derive(Serialize)]
-struct BatchItem<'a> {
+type MessageRanges = List<Lazy<MessageRange>, BATCH_CHANNELS_MAX>;
+
+#[derive(Deserialize, ToSchema)]
+struct SyncMessagesBatchRequest {
+    /// The user for whom messages are read, as in `/channel/messagesync`.
+    login_uid: Required,
+    /// The channels to read.
+    items: MessageRanges,
+}
+
+/// The channel of a batch item, which the response repeats even if the item is invalid.
+#[derive(Deserialize)]
+struct ItemChannel {
+    channel_id: Lazy<String>,
+    channel_type: Lazy<u8>,
+}
+
+/// The messages of one channel of a batch.
+#[derive(Serialize, ToSchema)]
+struct BatchPage<'a> {
     #[serde(flatten)]
     page: Page<'a>,
     channel_id: String,
     channel_type: u8,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<&'a str>,
+    /// The reason why the channel could not be read. If it is present, the page is empty.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    error: &'a str,
 }
 
-/// Handles `POST /channel/messagesyncbatch`: reads a range of messages from each of several channels. Each item
-/// succeeds or fails independently.
-pub async fn message_sync_batch(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    let fields = Fields::parse(&body)?;
-    let login_uid = fields.required("login_uid")?;
+#[derive(Serialize, ToSchema)]
+struct SyncMessagesBatchResponse {
+    /// One page for each item of the request.
+    items: Vec<BatchPage<'static>>,
+}
+
+/// Returns a page of messages from each of several channels. Each item succeeds or fails independently.
+#[utoipa::path(post, path = "/channel/messagesyncbatch")]
+async fn sync_messages_batch(
+    api: ApiState,
+    Body(body): Body<SyncMessagesBatchRequest>,
+) -> HandlerResult<SyncMessagesBatchResponse> {
     // Reserve memory for the whole batch up front, because waiting for more memory while holding a reservation could
     // deadlock. The size is checked before each item is read, so the batch exceeds `BATCH_BYTES_MAX` by at most one
     // page (`SYNC_BYTES_MAX`).
-    let mut reservation = api.response_budget.reserve(BATCH_BYTES_MAX + limits::SYNC_BYTES_MAX as usize).await?;
+    let mut reservation = api.response_budget.reserve(BATCH_BYTES_MAX + SYNC_BYTES_MAX as usize).await?;
     let (mut items, mut bytes) = (Vec::new(), 0);
-    for item in fields.objects("items", BATCH_CHANNELS_MAX)? {
-        let item = item.fields()?;
-        let page = match parse_message_sync(&item, login_uid.clone()) {
+    for item in body.items.0 {
+        let channel: ItemChannel = item.parse_as("an element of items")?;
+        let page = match item.parse("") {
             Ok(_) if bytes > BATCH_BYTES_MAX => {
                 Err(HttpError::new("the response size limit was reached; request this channel again"))
             }
-            Ok(sync) => match call_shard(&api, ApiRequest::MessageSync(sync)).await {
-                Ok(ApiResponse::Messages(page)) => Ok(page),
-                Ok(_) => Err(unexpected_response()),
-                Err(refusal) => Err(refusal.into()),
-            },
+            Ok(range) => call_shard(&api, range.into_request(body.login_uid.0.clone())).await.map_err(HttpError::from),
             Err(error) => Err(error),
         };
-        let empty_page = MessagePage::default();
-        let batch_item = BatchItem {
-            page: Page::from(page.as_ref().unwrap_or(&empty_page)),
-            channel_id: item.text("channel_id").unwrap_or_default(),
-            channel_type: item.u8("channel_type").unwrap_or_default(),
-            error: page.as_ref().err().map(|error| error.msg.as_str()),
-        };
         // Encode each item immediately, so that its messages can be freed.
-        let encoded = streaming::encode(&batch_item).map_err(|_| unexpected_response())?;
-        bytes += encoded.len();
+        let encoded = streaming::encode(&BatchPage {
+            page: Page::from(page.as_ref().unwrap_or(&MessagePage::default())),
+            channel_id: channel.channel_id.parse("").unwrap_or_default(),
+            channel_type: channel.channel_type.parse("").unwrap_or_default(),
+            error: page.as_ref().err().map_or("", |error| &error.msg),
+        });
+        bytes += encoded.as_ref().map_or(0, Vec::len);
         items.push(encoded);
     }
     reservation.shrink_to(bytes);
-    Ok(streaming::json_list("{\"items\":[", items.into_iter().map(Ok), "]}", reservation))
+    Ok(streaming::json_list(&SyncMessagesBatchResponse { items: Vec::new() }, items.into_iter(), reservation))
 }
 
-/// Handles `GET /channel/max_message_seq`: returns the seq of a channel's last message.
-pub async fn max_message_seq(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
-    let locator = locator_from_query(&Params::from_uri(&uri))?;
+#[derive(Serialize, ToSchema)]
+struct MaxMessageSeq {
+    /// The seq of the newest message, or 0 if the channel has none.
+    message_seq: u64,
+}
+
+/// Returns the seq of a channel's newest message.
+#[utoipa::path(get, path = "/channel/max_message_seq")]
+async fn get_max_message_seq(api: ApiState, Query(query): Query<ReaderParam>) -> HandlerResult<MaxMessageSeq> {
     // An id of the form `a@b` already names both users of a person channel, so it needs no `login_uid`.
-    if split(&locator.channel_id).is_none() {
-        check_login_uid(&locator.login_uid, locator.channel_type)?;
-    }
-    let page = fetch_page(&api, ApiRequest::LastMessage { locator }).await?;
-    Ok(response::raw(&json!({"message_seq": page.end})))
+    let names_both_users = split(&query.channel.channel_id.0).is_some();
+    let locator = if names_both_users { query.channel.into_locator(query.login_uid) } else { query.into_locator()? };
+    let (page, _) = streaming::call_with_reservation(&api, LastMessage { locator }).await?;
+    Ok(Json::new(&MaxMessageSeq { message_seq: page.end }))
 }
 
-/// Handles `GET /channel/last_message`: returns a channel's last message.
-pub async fn last_message(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
-    let locator = locator_from_query(&Params::from_uri(&uri))?;
-    check_login_uid(&locator.login_uid, locator.channel_type)?;
-    single_message_response(&fetch_page(&api, ApiRequest::LastMessage { locator }).await?)
+/// Returns a channel's newest message, or `{"status":404}` if there is none.
+#[utoipa::path(get, path = "/channel/last_message")]
+async fn get_last_message(api: ApiState, Query(query): Query<ReaderParam>) -> MessageResult {
+    let (page, _) = streaming::call_with_reservation(&api, LastMessage { locator: query.into_locator()? }).await?;
+    single_message_response(&page)
 }

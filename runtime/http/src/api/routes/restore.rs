@@ -1,20 +1,26 @@
 //! Reports the *restore epoch*, a number that increases each time the data is restored from a backup (http-api 21.7).
 
-use super::{Api, RouteTable, response};
-use axum::extract::State;
+use super::prelude::*;
 use axum::http::HeaderValue;
 use axum::response::Response;
-use serde_json::json;
-use std::sync::Arc;
 
-pub(super) fn routes(table: RouteTable) -> RouteTable {
-    table.get("/restore", restore_history)
+pub(super) fn routes() -> Vec<Route> {
+    routes! { "Backup": get_restore_epoch }
 }
 
-/// Handles `GET /restore`: returns the restore epoch and the number of seqs that restores have skipped.
-async fn restore_history(State(api): State<Arc<Api>>) -> Response {
+#[derive(Serialize, ToSchema)]
+struct RestoreEpoch {
+    /// Equal on all nodes. 0 if the data was never restored. Otherwise all responses have it in `X-Restore-Epoch`.
+    restore_epoch: u64,
+    /// The total number of seqs that restores have skipped in each channel. A new channel starts at the next seq.
+    skipped_seqs: u64,
+}
+
+/// Returns the restore epoch, which increases each time the data is restored from a backup.
+#[utoipa::path(get, path = "/restore")]
+async fn get_restore_epoch(api: ApiState) -> Json<RestoreEpoch> {
     let history = api.settings.restore_history;
-    response::raw(&json!({"restore_epoch": history.epoch, "skipped_seqs": history.skipped_seqs}))
+    Json::new(&RestoreEpoch { restore_epoch: history.epoch, skipped_seqs: history.skipped_seqs })
 }
 
 /// Adds the `X-Restore-Epoch` header to `response`, unless the data was never restored.

@@ -3,9 +3,9 @@
 //! Each feature (backup, cluster, plugins, search) defines its own RPC enum, and this module dispatches all of them. It
 //! also defines `ApiRpc`, the enum for the HTTP routes.
 
-use super::{
-    Api, HttpError, Params, backup, cluster, hook_calls, hooks, inspect, node, plugins, search, stats, timeline,
-};
+use super::connections::{self, ConnzQuery};
+use super::node::{self, VarzQuery};
+use super::{Api, HttpError, backup, cluster, hook_calls, hooks, inspect, plugins, search, stats, timeline};
 use crate::auth::SessionRpc;
 use crate::inspect::InspectRequest;
 use crate::monitor::{TimeRange, TimelineQuery};
@@ -24,10 +24,10 @@ use wukong_net::rpc::{self, Base64Bytes, Rpc, RpcClass};
 /// the node that receives the RPC.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum ApiRpc {
-    /// Runs `/connz` with the given query string.
-    Connz(String),
-    /// Runs `/varz` with the given query string.
-    Varz(String),
+    /// Runs `/connz` with the given query.
+    Connz(ConnzQuery),
+    /// Runs `/varz` with the given query.
+    Varz(VarzQuery),
     /// Requests the node's contribution to `/stats`.
     Stats,
     /// Requests the node's contribution to `/stats/history`.
@@ -93,7 +93,7 @@ pub async fn serve_node_rpc(api: Arc<Api>, cluster: Arc<Cluster>, requests: Inco
         let (api, cluster) = (api.clone(), cluster.clone());
         async move {
             let response = dispatch(&api, &cluster, &request).await;
-            response.unwrap_or_else(|error| rpc::encode_response::<()>(Err(error.msg)))
+            response.unwrap_or_else(|error| rpc::encode_response::<()>(Err(rpc::RpcError::new(error.msg))))
         }
     };
     cluster.clone().serve_rpc(requests, handle).await;
@@ -107,7 +107,8 @@ async fn dispatch(api: &Api, cluster: &Cluster, request: &[u8]) -> Result<Bytes,
             encode_ok(Base64Bytes::encode(&backup::snapshots(api)?.handle(request).await.map_err(HttpError::new)?))
         }
         NodeRequest::Session(request) => {
-            rpc::encode_response(api.revocations.clone().ok_or_else(unknown)?.handle(request).await)
+            let state = api.revocations.clone().ok_or_else(unknown)?.handle(request).await;
+            encode_ok(state.map_err(HttpError::new)?)
         }
         NodeRequest::Cluster(ClusterRpc::NodeInfo(_)) => encode_ok(cluster.current_info()),
         NodeRequest::Cluster(ClusterRpc::ProcessInfo) => encode_ok(cluster::process_info(api).await),
@@ -131,15 +132,14 @@ async fn dispatch(api: &Api, cluster: &Cluster, request: &[u8]) -> Result<Bytes,
 }
 
 async fn dispatch_api(api: &Api, request: ApiRpc) -> Result<Bytes, HttpError> {
-    let parse_query = |query: &str| Params::from_uri(&format!("/?{query}").parse().unwrap_or_default());
     Ok(match request {
-        ApiRpc::Connz(query) => encode_ok(node::local_connz(api, &parse_query(&query)).await?),
-        ApiRpc::Varz(query) => encode_ok(node::local_varz(api, &parse_query(&query)).await?),
+        ApiRpc::Connz(query) => encode_ok(connections::local_connz(api, query).await?),
+        ApiRpc::Varz(query) => encode_ok(node::local_varz(api, query).await?),
         ApiRpc::Stats => encode_ok(stats::local_report(api).await?),
         ApiRpc::History(range) => encode_ok(stats::local_history(api, range).await?),
         ApiRpc::Timeline(query) => encode_ok(timeline::find_local(api, query).await?),
         ApiRpc::CloseConn { uid, conn_id, kick } => {
-            node::close_local_conn(api, &uid, conn_id, kick).await.map(encode_ok)?
+            connections::close_local_conn(api, &uid, conn_id, kick).await.map(encode_ok)?
         }
         ApiRpc::Hooks => encode_ok(hooks::ReceiverStates::collect_local(api).await?),
         ApiRpc::HookCalls => encode_ok(hook_calls::local_calls(api)),
@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn requests_decode_to_their_feature_enum() {
         let decode = |json: &str| NodeRequest::decode(json.as_bytes());
-        assert!(matches!(decode(r#"{"Varz":""}"#), Some(NodeRequest::Api(ApiRpc::Varz(_)))));
+        assert!(matches!(decode(r#"{"Plugins":""}"#), Some(NodeRequest::Api(ApiRpc::Plugins(_)))));
         assert!(matches!(decode(r#"{"Backup":{"Close":"a"}}"#), Some(NodeRequest::Backup(_))));
         assert!(matches!(decode(r#""ProcessInfo""#), Some(NodeRequest::Cluster(ClusterRpc::ProcessInfo))));
         assert!(matches!(decode(r#"{"PluginRoute":""}"#), Some(NodeRequest::Plugin(PluginRpc::PluginRoute(_)))));

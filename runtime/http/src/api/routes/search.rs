@@ -1,34 +1,27 @@
 //! Routes that search a user's messages and manage the search index (docs/guide/search.md).
 
-use super::super::streaming::{self, ResponseReservation};
-use super::{Api, ChannelParam, Fields, HandlerResult, HttpError, RouteTable, response};
-use axum::extract::State;
-use axum::http::{Method, StatusCode};
-use axum::response::Response;
-use bytes::Bytes;
-use serde::Serialize;
-use std::collections::BTreeSet;
-use std::sync::Arc;
-use wukong_api::ids::{ChannelKey, access};
+use super::prelude::*;
+use crate::api::streaming::{self, ResponseReservation};
+use axum::http::StatusCode;
+use std::collections::{BTreeMap, BTreeSet};
+use wukong_api::ids::access;
 use wukong_hooks::message::Message;
-use wukong_hooks::search::{CONTENT_FIELD, Error, Hits, Query, ROUTE, Search, limits};
-use wukong_proto::Text;
+use wukong_hooks::search::{self, CONTENT_FIELD, Error, Hits, ROUTE, Search, limits};
 use wukong_proto::events::is_json;
 
 /// The error message for a search request while search is disabled.
 pub(super) const DISABLED_MESSAGE: &str =
     "search is disabled; start the server with --search or set search.on in the configuration";
 
-pub(super) fn routes(table: RouteTable, api: &Api) -> RouteTable {
-    let mut table =
-        table.get("/search/status", status).post("/search/rebuild", rebuild).post("/message/search", keyword_search);
-    if api.search.is_some() {
-        return table.post(ROUTE, user_search);
+pub(super) fn routes(is_enabled: bool) -> Vec<Route> {
+    routes! { "Search":
+        // If built-in search is disabled, requests reach the generic route of plugins, so that upstream's search plugin
+        // can serve them.
+        search_messages.served_if(is_enabled)
+            .example(r#"{"uid":"bob","payload":{"content":"hello"},"limit":10,"highlights":["payload.content"]}"#),
+        search_messages_by_keyword.example(r#"{"uid":"bob","keyword":"hello"}"#),
+        get_search_status, rebuild_search_index,
     }
-    // Built-in search is disabled. List the path in `endpoints`, but add no handler. Requests for the path then reach
-    // the generic route `/plugins/{*path}`, so that upstream's search plugin can serve them.
-    table.endpoints.push((Method::POST, ROUTE));
-    table
 }
 
 impl From<Error> for HttpError {
@@ -45,133 +38,170 @@ pub(super) fn search(api: &Api) -> Result<&Search, HttpError> {
     api.search.as_deref().ok_or_else(|| HttpError::new(DISABLED_MESSAGE))
 }
 
-/// Handles `GET /search/status`: returns the state of the search index.
-async fn status(State(api): State<Arc<Api>>) -> HandlerResult {
-    Ok(response::raw(&search(&api)?.status().await?))
+/// Returns the status of the search index.
+#[utoipa::path(get, path = "/search/status")]
+async fn get_search_status(api: ApiState) -> HandlerResult<search::Status> {
+    Ok(Json::new(&search(&api)?.status().await?))
 }
 
-/// Handles `POST /search/rebuild`: starts a rebuild of the search index.
-async fn rebuild(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    Fields::reject_dry_run(&body)?;
+/// Clears the search index and starts to rebuild it from the stored messages.
+#[utoipa::path(post, path = "/search/rebuild")]
+async fn rebuild_search_index(api: ApiState, _: NoBody) -> HandlerResult {
     search(&api)?.rebuild().await?;
-    Ok(response::ok())
+    Ok(ok())
 }
 
-/// Returns the non-blank fields of the query's `payload` object as `(field path, search text)` pairs.
-fn parse_field_texts(payload: &Fields) -> Result<Vec<(String, String)>, HttpError> {
-    if payload.names().count() > limits::QUERY_FIELDS_MAX {
-        return Err(HttpError::new(format!("payload must have at most {} fields", limits::QUERY_FIELDS_MAX)));
-    }
-    let mut texts = Vec::new();
-    for name in payload.names() {
-        texts.extend(parse_field_text(name, payload.text(name)?)?);
-    }
-    Ok(texts)
+type PayloadTypes = List<i64, { limits::PAYLOAD_TYPES_MAX }>;
+type Highlights = Texts<{ limits::QUERY_FIELDS_MAX }>;
+
+/// The conditions and the page of a search.
+#[derive(Deserialize, ToSchema)]
+struct SearchFilter {
+    /// The uid of the user whose messages are searched.
+    uid: Required,
+    /// Maps payload field names to search texts. A field matches if it contains every space-separated part of its text,
+    /// ignoring case and accents. At least one field must match.
+    payload: BTreeMap<String, String>,
+    /// Shorthand for the `content` field of `payload`.
+    #[schema(max_length = 128)]
+    keyword: String,
+    /// Match only messages whose payload type is in this list.
+    payload_types: PayloadTypes,
+    /// Shorthand for `payload_types` with a single type. 0 matches any type.
+    content_type: i64,
+    /// Match only messages from this sender.
+    from_uid: String,
+    /// Match only messages in this channel. For a person channel, the other user's uid.
+    channel_id: String,
+    /// The channel type. Needed with `channel_id`.
+    channel_type: u8,
+    /// Match only messages with this topic.
+    topic: String,
+    /// The start of the time range, in Unix seconds (inclusive).
+    start_time: i64,
+    /// The end of the time range, in Unix seconds (inclusive).
+    end_time: i64,
+    /// The page size, from 1 to 1000. If it is missing or out of range, 20 is used.
+    limit: i64,
+    /// The page number, starting at 1.
+    page: i64,
 }
 
-fn parse_field_text(path: &str, text: String) -> Result<Option<(String, String)>, HttpError> {
-    if text.chars().count() > limits::QUERY_CHARS_MAX {
-        return Err(HttpError::new(format!(
-            "the search text must have at most {} characters",
-            limits::QUERY_CHARS_MAX
-        )));
+impl SearchFilter {
+    fn into_query(self) -> Result<search::Query, HttpError> {
+        let limit = usize::try_from(self.limit).ok().filter(|limit| (1..=limits::PAGE_SIZE_MAX).contains(limit));
+        let limit = limit.unwrap_or(limits::PAGE_SIZE_DEFAULT);
+        let end = usize::try_from(self.page.max(1)).unwrap_or(usize::MAX).saturating_mul(limit);
+        if end > limits::PAGINATION_DEPTH_MAX {
+            return Err(HttpError::new(format!(
+                "pagination is limited to the newest {} matches; set end_time to find older ones",
+                limits::PAGINATION_DEPTH_MAX
+            )));
+        }
+        if self.payload.len() > limits::QUERY_FIELDS_MAX {
+            return Err(HttpError::new(format!("payload must have at most {} fields", limits::QUERY_FIELDS_MAX)));
+        }
+        let mut field_texts =
+            Vec::from_iter(self.payload.into_iter().chain([(CONTENT_FIELD.to_owned(), self.keyword)]));
+        if field_texts.iter().any(|(_, text)| text.chars().count() > limits::QUERY_CHARS_MAX) {
+            let reason = format!("the search text must have at most {} characters", limits::QUERY_CHARS_MAX);
+            return Err(HttpError::new(reason));
+        }
+        field_texts.retain(|(_, text)| !text.trim().is_empty());
+        let mut channel = None;
+        if !self.channel_id.trim().is_empty() {
+            let param = ChannelParam { channel_id: Required(self.channel_id.into()), channel_type: self.channel_type };
+            let key = param.require_type()?.into_key();
+            channel = Some(access::resolve(&self.uid.0, &key.id, key.kind).map_err(HttpError::new)?);
+        }
+        Ok(search::Query {
+            field_texts,
+            payload_types: self
+                .payload_types
+                .0
+                .into_iter()
+                .chain(Some(self.content_type).filter(|n| *n != 0))
+                .collect(),
+            from_uid: self.from_uid,
+            channel,
+            topic: self.topic,
+            time_range_secs: self.start_time..=if self.end_time > 0 { self.end_time } else { i64::MAX },
+            skip: end - limit,
+            limit,
+            uid: self.uid.0,
+        })
     }
-    Ok((!text.trim().is_empty()).then(|| (path.to_owned(), text)))
 }
 
-fn parse_channel(fields: &Fields, uid: &str) -> Result<Option<ChannelKey>, HttpError> {
-    if fields.text("channel_id")?.trim().is_empty() {
-        return Ok(None);
-    }
-    let ChannelParam { id, kind } = ChannelParam::from_fields(fields)?.require_type()?;
-    access::resolve(uid, &id, kind).map(Some).map_err(HttpError::new)
+#[derive(Deserialize, ToSchema)]
+struct SearchRequest {
+    #[serde(rename = "..filter")]
+    filter: SearchFilter,
+    /// The payload fields to return as HTML, with the matches highlighted.
+    highlights: Highlights,
 }
 
-fn parse_query(fields: &Fields) -> Result<Query, HttpError> {
-    let uid = Text::from(fields.required("uid")?);
-    let limit = usize::try_from(fields.i64("limit")?).ok().filter(|limit| (1..=limits::PAGE_SIZE_MAX).contains(limit));
-    let limit = limit.unwrap_or(limits::PAGE_SIZE_DEFAULT);
-    let end = usize::try_from(fields.i64("page")?.max(1)).unwrap_or(usize::MAX).saturating_mul(limit);
-    if end > limits::PAGINATION_DEPTH_MAX {
-        return Err(HttpError::new(format!(
-            "pagination is limited to the newest {} matches; set end_time to find older ones",
-            limits::PAGINATION_DEPTH_MAX
-        )));
-    }
-    let end_time = fields.i64("end_time")?;
-    let mut field_texts = parse_field_texts(&fields.object("payload")?)?;
-    field_texts.extend(parse_field_text(CONTENT_FIELD, fields.text("keyword")?)?);
-    let mut payload_types = fields.i64s("payload_types", limits::PAYLOAD_TYPES_MAX)?;
-    payload_types.extend(Some(fields.i64("content_type")?).filter(|number| *number != 0));
-    Ok(Query {
-        field_texts,
-        payload_types,
-        from_uid: fields.text("from_uid")?,
-        channel: parse_channel(fields, &uid)?,
-        topic: fields.text("topic")?,
-        time_range_secs: fields.i64("start_time")?..=if end_time > 0 { end_time } else { i64::MAX },
-        skip: end - limit,
-        limit,
-        uid,
-    })
-}
-
-/// One search result.
-#[derive(Serialize)]
-struct HitJson<'a> {
+/// A message that a search has found.
+#[derive(Serialize, ToSchema)]
+struct SearchHit<'a> {
     #[serde(flatten)]
     message: Message<'a>,
-    /// The original payload, without highlighting. `None` if the payload is not JSON.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    payload_json: Option<&'a str>,
+    /// The original payload, without highlighting. Absent if the payload is not JSON.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    payload_json: &'a str,
 }
 
-/// Handles `POST /plugins/wk.plugin.search/usersearch`: searches a user's messages. The route is compatible with
-/// upstream's search plugin.
-async fn user_search(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    let fields = Fields::parse(&body)?;
-    let (search, query) = (search(&api)?, parse_query(&fields)?);
-    let highlights = fields.texts("highlights", limits::QUERY_FIELDS_MAX)?;
-    let paths: BTreeSet<String> =
-        highlights.iter().map(|h| h.strip_prefix("payload.").unwrap_or(h)).map(str::to_owned).collect();
+#[derive(Serialize, ToSchema)]
+struct SearchResponse {
+    /// The number of matches. Counting stops at 1000, or at the first match after this page.
+    total: usize,
+    limit: usize,
+    page: usize,
+    /// True while the index is being rebuilt. Older messages may be missing from the results.
+    rebuilding: bool,
+    messages: Vec<SearchHit<'static>>,
+}
+
+/// Searches the messages that a user can read, newest first. Requires the `search.on` setting.
+#[utoipa::path(post, path = ROUTE)]
+async fn search_messages(api: ApiState, Body(body): Body<SearchRequest>) -> HandlerResult<SearchResponse> {
+    let (search, query) = (search(&api)?, body.filter.into_query()?);
+    let paths = body.highlights.0.iter().map(|h| h.strip_prefix("payload.").unwrap_or(h).to_owned()).collect();
     let was_rebuilding = search.is_rebuilding();
     let (hits, reservation) = fetch_hits(&api, &query).await?;
-    let total = hits.total;
-    let (limit, page, rebuilding) =
-        (query.limit, query.skip / query.limit + 1, was_rebuilding || search.is_rebuilding());
-    let prefix = format!(r#"{{"total":{total},"limit":{limit},"page":{page},"rebuilding":{rebuilding},"messages":["#);
-    Ok(hits_response((&prefix, "]}"), hits, query, paths, reservation))
+    let (page, rebuilding) = (query.skip / query.limit + 1, was_rebuilding || search.is_rebuilding());
+    let empty = SearchResponse { total: hits.total, limit: query.limit, page, rebuilding, messages: Vec::new() };
+    Ok(streaming::json_list(&empty, encode_hits(hits, query, paths), reservation))
 }
 
-/// Handles `POST /message/search`: an older form of the search route that some backends still use. The response is only
-/// the list of messages.
-async fn keyword_search(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    let fields = Fields::parse(&body)?;
-    let query = parse_query(&fields)?;
+/// Searches a user's messages. An older form of the search route that returns only the list of messages.
+#[utoipa::path(post, path = "/message/search")]
+async fn search_messages_by_keyword(
+    api: ApiState,
+    Body(body): Body<SearchFilter>,
+) -> HandlerResult<Array<SearchHit<'static>>> {
+    let query = body.into_query()?;
     let (hits, reservation) = fetch_hits(&api, &query).await?;
-    Ok(hits_response(("[", "]"), hits, query, BTreeSet::new(), reservation))
+    Ok(streaming::json_list(&Array(Vec::new()), encode_hits(hits, query, BTreeSet::new()), reservation))
 }
 
 /// Runs the query and reads one page of matching messages. Also returns the page's reservation in the memory budget for
 /// responses.
-async fn fetch_hits(api: &Api, query: &Query) -> Result<(Hits, ResponseReservation), HttpError> {
+async fn fetch_hits(api: &Api, query: &search::Query) -> Result<(Hits, ResponseReservation), HttpError> {
     let search = search(api)?;
     let matches = search.find(query).await?;
     let reservation = api.response_budget.reserve(matches.bytes()).await?;
     Ok((search.read_messages(query, matches).await?, reservation))
 }
 
-/// Builds a streaming response with the hits between `prefix` and `suffix`. Matches are highlighted in the payload
-/// fields listed in `paths`.
-fn hits_response(
-    (prefix, suffix): (&str, &'static str),
+/// Serializes the hits on demand. Matches are highlighted in the payload fields listed in `paths`.
+fn encode_hits(
     hits: Hits,
-    query: Query,
+    query: search::Query,
     paths: BTreeSet<String>,
-    reservation: ResponseReservation,
-) -> Response {
+) -> impl Iterator<Item = streaming::EncodeResult> {
     let Hits { messages, events, .. } = hits;
-    let elements = messages.into_iter().map(move |(channel, mut record)| {
+    messages.into_iter().map(move |(channel, mut record)| {
         let original_payload = record.payload.clone();
         let payload_json = std::str::from_utf8(&original_payload).ok().filter(|_| is_json(&original_payload));
         // `signal` marks an end-to-end encrypted payload, which cannot be highlighted.
@@ -182,7 +212,6 @@ fn hits_response(
         }
         let message =
             Message::with_events(&record, &channel.id, channel.kind, &events, true).for_viewer(&query.uid, &channel.id);
-        streaming::encode(&HitJson { message, payload_json })
-    });
-    streaming::json_list(prefix, elements, suffix, reservation)
+        streaming::encode(&SearchHit { message, payload_json: payload_json.unwrap_or_default() })
+    })
 }

@@ -3,73 +3,166 @@
 //! A *command* is a message with the `sync_once` flag. It is meant for the client application, not for the user. Unless
 //! `no_persist` is also set, `/message/sync` returns the command until it is acknowledged.
 
-use super::super::streaming;
-use super::{
-    Api, Fields, HandlerResult, HttpError, Params, RouteTable, call_expect_done, call_shard, call_shard_with_timeout,
-    response, unexpected_response,
-};
-use axum::extract::State;
-use axum::http::Uri;
-use bytes::Bytes;
-use serde::Serialize;
-use serde_json::json;
-use std::sync::Arc;
+use super::prelude::*;
+use crate::api::streaming;
 use std::time::Duration;
-use wukong_api::api::{ApiRequest, ApiResponse, SendRequest, SendResult};
+use wukong_api::api::{CommandAck, CommandPage, CommandSync, RequestSpec, SendBatch, SendRequest, SendResult};
 use wukong_api::error::Refusal;
-use wukong_api::ids::ChannelKey;
 use wukong_api::ids::channel::command_id;
 use wukong_api::limits;
-use wukong_api::store::Record;
 use wukong_hooks::message::{Message, msg_no_or_generate};
-use wukong_proto::{Flags, ReasonCode, Setting, Text};
+use wukong_proto::{Flags, ReasonCode, Setting};
 
 /// The default number of commands in a `/message/sync` response.
 const COMMAND_LIMIT_DEFAULT: u32 = 200;
 
-pub(super) fn routes(table: RouteTable) -> RouteTable {
-    table
-        .post("/message/send", send)
-        .post("/message/sendbatch", send_batch)
-        .post("/message/sync", command_sync)
-        .post("/message/syncack", command_ack)
-}
-
-/// Parses the message flags from the `header` object. Also accepts them as top-level fields, which is how callers
-/// written for upstream v3 send them.
-pub(super) fn parse_flags(fields: &Fields) -> Result<Flags, HttpError> {
-    let header = fields.object("header")?;
-    let mut flags = Flags::default();
-    for (name, flag) in
-        [("no_persist", Flags::NO_PERSIST), ("red_dot", Flags::RED_DOT), ("sync_once", Flags::SYNC_ONCE)]
-    {
-        // Callers written for upstream v3 send JSON booleans instead of 0 and 1. `boolean` accepts both forms.
-        if header.boolean(name)? || fields.boolean(name)? {
-            flags = flags.with(flag);
-        }
+pub(super) fn routes() -> Vec<Route> {
+    routes! { "Messages":
+        send_message.example(
+            r#"{"channel_id":"group1","channel_type":2,"from_uid":"ann","payload":"aGVsbG8=","client_msg_no":"n1"}"#
+        ),
+        send_batch.example(r#"{"from_uid":"ann","subscribers":["bob"],"payload":"aGVsbG8="}"#),
+        sync_commands.example(r#"{"uid":"bob","limit":10}"#),
+        ack_commands.example(r#"{"uid":"bob","last_message_seq":1}"#),
     }
-    Ok(flags)
 }
 
-/// Handles `POST /message/send`: sends a message and, by default, waits for the outcome.
-pub async fn send(State(api): State<Arc<Api>>, uri: Uri, body: Bytes) -> HandlerResult {
-    let (fields, params) = (Fields::parse(&body)?, Params::from_uri(&uri));
-    let request = parse_send_request(&fields, &params)?;
-    // Without a `channel_id`, the caller's `client_msg_no` is ignored, so a retry cannot be deduplicated.
-    let dedup_key = (!request.channel_id.trim().is_empty()).then(|| request.client_msg_no.clone());
+type Subscribers = Texts<{ limits::LIST_CHANGE_MAX }>;
+
+/// The flags of a message.
+#[derive(Deserialize, ToSchema)]
+struct MessageFlags {
+    /// Do not store the message.
+    no_persist: bool,
+    /// Count the message as unread.
+    red_dot: bool,
+    /// Send the message as a command, which is fetched once with `/message/sync`.
+    sync_once: bool,
+}
+
+/// The flags in `header`. Callers written for upstream v3 send them as top-level fields instead.
+#[derive(Deserialize, ToSchema)]
+pub(super) struct FlagsParam {
+    header: MessageFlags,
+    #[serde(rename = "..flags")]
+    top: MessageFlags,
+}
+
+impl From<FlagsParam> for Flags {
+    fn from(FlagsParam { header, top }: FlagsParam) -> Self {
+        let flags = [
+            (header.no_persist || top.no_persist, Self::NO_PERSIST),
+            (header.red_dot || top.red_dot, Self::RED_DOT),
+            (header.sync_once || top.sync_once, Self::SYNC_ONCE),
+        ];
+        flags.into_iter().filter(|(is_set, _)| *is_set).fold(Self::default(), |all, (_, flag)| all.with(flag))
+    }
+}
+
+#[derive(Deserialize, ToSchema)]
+struct SendMessageRequest {
+    /// The sender's uid. Default: the system account.
+    from_uid: String,
+    /// The name of `from_uid` in upstream v3.
+    sender_uid: String,
+    /// The channel ID. For a person channel, the other user's uid. Needed without `subscribers`.
+    channel_id: String,
+    /// The channel type: 1 person, 2 group, 3 to 255 other group types. Needed with `channel_id`.
+    channel_type: u8,
+    /// The payload that clients receive, encoded as Base64.
+    #[schema(value_type = String, format = Byte, min_length = 1)]
+    payload: Base64,
+    /// The sender's identifier for the message. A message that is sent again with the same value is stored only once.
+    client_msg_no: String,
+    /// Without a channel, the message is sent to these users as a command. With a group, only these users (at most
+    /// 1000) and the sender can see the message.
+    subscribers: Subscribers,
+    #[serde(rename = "..flags")]
+    flags: FlagsParam,
+    /// The setting bits that clients receive with the message.
+    setting: u8,
+    /// 1: the message is a stream. Append content to it with `/message/event`.
+    is_stream: i64,
+    /// The number of seconds after which the message expires and is no longer shown. 0 means never.
+    expire: u32,
+    /// The topic of the message.
+    topic: String,
+    /// Check the sender's permissions as for a client, and report a rejection in `reason`. Not with `subscribers`.
+    check: bool,
+    /// Whether to wait for the outcome before responding. Default: true.
+    wait: Option<bool>,
+}
+
+#[derive(Deserialize, ToSchema)]
+struct SendQuery {
+    /// `0` or `false`: do not wait for the outcome. Takes precedence over `wait` in the body.
+    wait: Option<String>,
+}
+
+/// The outcome of a send. It is repeated in `data`, so that callers written for any upstream version can find it.
+#[derive(Serialize, ToSchema)]
+struct SendResponse {
+    /// Always 200.
+    status: u16,
+    #[serde(flatten)]
+    flat: SendOutcome,
+    data: SendOutcome,
+}
+
+/// The outcome of a send.
+#[derive(Clone, Serialize, ToSchema)]
+struct SendOutcome {
+    /// The ID of the message.
+    message_id: i64,
+    /// The message ID as a string, which JavaScript does not round.
+    message_idstr: String,
+    /// The seq of the message. 0 if the message is not stored, or if the request did not wait.
+    message_seq: u64,
+    /// The value from the request, or a generated one.
+    #[schema(value_type = String)]
+    client_msg_no: Text,
+    /// 1 if the message was accepted. Otherwise, the reason code of the rejection.
+    reason: u8,
+}
+
+/// Sends a message. Returns its ID and seq, or the reason why it was rejected.
+#[utoipa::path(post, path = "/message/send")]
+async fn send_message(
+    api: ApiState,
+    Query(query): Query<SendQuery>,
+    Body(body): Body<SendMessageRequest>,
+) -> HandlerResult<SendResponse> {
+    // A request without a `channel_id` is a command to the users in `subscribers`. Such a command always gets a
+    // generated `client_msg_no` (http-api 4.1), so a retry cannot be deduplicated.
+    let has_channel = !body.channel_id.trim().is_empty();
+    let client_msg_no = msg_no_or_generate(if has_channel { &body.client_msg_no } else { "" });
+    let dedup_key = has_channel.then(|| client_msg_no.clone());
+    let from_uid = [body.from_uid, body.sender_uid].into_iter().find(|uid| !uid.trim().is_empty());
+    let mut request = SendRequest {
+        check: body.check,
+        from_plugin: false,
+        from_uid: from_uid.unwrap_or_default().into(),
+        channel_id: body.channel_id.into(),
+        channel_type: body.channel_type,
+        subscribers: body.subscribers.0,
+        flags: body.flags.into(),
+        setting: if body.is_stream == 1 { Setting(body.setting).with(Setting::STREAM) } else { Setting(body.setting) },
+        client_msg_no,
+        expire: body.expire,
+        topic: body.topic.into(),
+        payload: body.payload.0.into(),
+        wait: query.wait.map_or(body.wait.unwrap_or(true), |wait| wait != "0" && wait != "false"),
+    };
+    request.normalize_and_check()?;
     let timeout = api.settings.send_wait_timeout;
-    let response =
-        call_shard_with_timeout(&api, ApiRequest::Send(Box::new(request)), timeout).await.map_err(|refusal| {
-            match refusal {
-                Refusal::Timeout => unknown_outcome_error(dedup_key, timeout),
-                other => other.into(),
-            }
+    let SendResult { message_id, seq: message_seq, client_msg_no, reason } =
+        api.core.request(request, timeout).await.map_err(|refusal| match refusal {
+            Refusal::Timeout => unknown_outcome_error(dedup_key, timeout),
+            other => other.into(),
         })?;
-    match response {
-        ApiResponse::Sent(result) => Ok(response::raw(&SendResponse::from(&result))),
-        ApiResponse::Done => Ok(response::ok()),
-        _ => Err(unexpected_response()),
-    }
+    let data =
+        SendOutcome { message_id, message_idstr: message_id.to_string(), message_seq, client_msg_no, reason: reason.0 };
+    Ok(Json::new(&SendResponse { status: 200, flat: data.clone(), data }))
 }
 
 /// Builds the error for a message whose outcome is unknown.
@@ -87,138 +180,96 @@ fn unknown_outcome_error(dedup_key: Option<Text>, timeout: Duration) -> HttpErro
     ))
 }
 
-fn parse_send_request(fields: &Fields, params: &Params) -> Result<SendRequest, HttpError> {
-    // Callers written for upstream v3 send `sender_uid` instead of `from_uid`.
-    let from_uid =
-        [fields.text("from_uid")?, fields.text("sender_uid")?].into_iter().find(|uid| !uid.trim().is_empty());
-    let mut setting = Setting(fields.u8("setting")?);
-    if fields.flag("is_stream")? {
-        setting = setting.with(Setting::STREAM);
-    }
-    let (channel_id, requested_msg_no) = (fields.text("channel_id")?, fields.text("client_msg_no")?);
-    // A request without a `channel_id` is a command to the users in `subscribers`. Such a command always gets a
-    // generated `client_msg_no` (http-api 4.1).
-    let client_msg_no = msg_no_or_generate(if channel_id.trim().is_empty() { "" } else { &requested_msg_no });
-    Ok(SendRequest {
-        check: fields.boolean("check")?,
-        from_plugin: false,
-        from_uid: Text::from(from_uid.unwrap_or_default()),
-        channel_id: Text::from(channel_id),
-        channel_type: fields.u8("channel_type")?,
-        subscribers: fields.texts("subscribers", limits::LIST_CHANGE_MAX)?,
-        flags: parse_flags(fields)?,
-        setting,
-        client_msg_no,
-        expire: fields.u32("expire")?,
-        topic: Text::from(fields.text("topic")?),
-        payload: fields.bytes("payload")?.into(),
-        wait: should_wait(fields, params)?,
-    })
+#[derive(Deserialize, ToSchema)]
+struct SendBatchRequest {
+    /// The sender's uid.
+    from_uid: Required,
+    /// The uids of the recipients.
+    #[schema(value_type = Vec<String>, min_items = 1, max_items = 1000)]
+    subscribers: Subscribers,
+    /// The payload, encoded as Base64.
+    #[schema(value_type = String, format = Byte, min_length = 1)]
+    payload: Base64,
+    #[serde(rename = "..flags")]
+    flags: FlagsParam,
+    /// Not supported. Must be false.
+    check: bool,
 }
 
-/// Returns whether to wait for the outcome of the send before responding. The default is `true`. `wait` in the query
-/// takes precedence over `wait` in the body.
-fn should_wait(fields: &Fields, params: &Params) -> Result<bool, HttpError> {
-    match params.get("wait") {
-        Some(value) => Ok(!matches!(value, "0" | "false")),
-        None => Ok(!fields.has("wait") || fields.boolean("wait")?),
-    }
+#[derive(Serialize, ToSchema)]
+struct SendBatchResponse {
+    /// The recipients for whom the send failed.
+    fail_uids: Vec<String>,
+    /// The reason of each failure, in the order of `fail_uids`.
+    reason: Vec<String>,
 }
 
-/// The response body of `/message/send`. The outcome appears both at the top level and in `data`, so that callers
-/// written for any upstream version can find it.
-#[derive(Serialize)]
-struct SendResponse<'a> {
-    status: u16,
-    #[serde(flatten)]
-    flat: SendOutcomeJson<'a>,
-    data: SendOutcomeJson<'a>,
-}
-
-#[derive(Clone, Serialize)]
-struct SendOutcomeJson<'a> {
-    message_id: i64,
-    message_idstr: String,
-    message_seq: u64,
-    client_msg_no: &'a str,
-    reason: u8,
-}
-
-impl<'a> From<&'a SendResult> for SendResponse<'a> {
-    fn from(result: &'a SendResult) -> Self {
-        let outcome = SendOutcomeJson {
-            message_id: result.message_id,
-            message_idstr: result.message_id.to_string(),
-            message_seq: result.seq,
-            client_msg_no: result.client_msg_no.as_str(),
-            reason: result.reason.0,
-        };
-        Self { status: 200, flat: outcome.clone(), data: outcome }
-    }
-}
-
-/// Handles `POST /message/sendbatch`: sends the same message to each of several users, and returns the users for whom
-/// it failed.
-pub async fn send_batch(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    let fields = Fields::parse(&body)?;
-    if fields.boolean("check")? {
+/// Sends the same message to each of several users, and returns the users for whom it failed.
+#[utoipa::path(post, path = "/message/sendbatch")]
+async fn send_batch(api: ApiState, Body(body): Body<SendBatchRequest>) -> HandlerResult<SendBatchResponse> {
+    if body.check {
         return Err(HttpError::new(
             "check is not supported for batches; call /message/send with check for each recipient",
         ));
     }
-    let request = ApiRequest::SendBatch {
-        from_uid: Text::from(fields.text("from_uid")?),
-        subscribers: fields.texts("subscribers", limits::LIST_CHANGE_MAX)?,
-        flags: parse_flags(&fields)?,
-        payload: fields.bytes("payload")?.into(),
-    };
-    match call_shard(&api, request).await? {
-        ApiResponse::SentBatch(failures) => {
-            let uids: Vec<&str> = failures.iter().map(|(uid, _)| uid.as_str()).collect();
-            let reasons: Vec<String> = failures.iter().map(|(_, reason)| reason_name(*reason)).collect();
-            Ok(response::raw(&json!({"fail_uids": uids, "reason": reasons})))
-        }
-        _ => Err(unexpected_response()),
-    }
+    let (from_uid, subscribers) = (body.from_uid.0, body.subscribers.0);
+    let request = SendBatch { from_uid, subscribers, flags: body.flags.into(), payload: body.payload.0.into() };
+    let failures = call_shard(&api, request).await?;
+    let (fail_uids, reason) = failures.iter().map(|(uid, reason)| (uid.to_string(), reason_name(*reason))).unzip();
+    Ok(Json::new(&SendBatchResponse { fail_uids, reason }))
 }
 
 fn reason_name(reason: ReasonCode) -> String {
     reason.name().map_or_else(|| format!("reason {reason}"), str::to_owned)
 }
 
-/// Handles `POST /message/sync`: returns a user's unacknowledged commands.
-pub async fn command_sync(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    let fields = Fields::parse(&body)?;
-    let uid = Text::from(fields.required("uid")?);
-    let limit = match fields.i64("limit")? {
+#[derive(Deserialize, ToSchema)]
+struct SyncCommandsRequest {
+    /// The user's uid.
+    uid: Required,
+    /// The maximum number of commands. Default: 200.
+    #[schema(minimum = 0)]
+    limit: i64,
+}
+
+/// Returns a user's unacknowledged commands.
+#[utoipa::path(post, path = "/message/sync")]
+async fn sync_commands(api: ApiState, Body(body): Body<SyncCommandsRequest>) -> HandlerResult<Array<Message<'static>>> {
+    let limit = match body.limit {
         ..0 => return Err(HttpError::new("limit must not be negative")),
         0 => COMMAND_LIMIT_DEFAULT,
         n => n.min(limits::SYNC_MESSAGES_MAX) as u32,
     };
     if !api.settings.command_sync {
-        return Ok(response::raw(&json!([])));
+        return Ok(Json::new(&Array(Vec::new())));
     }
-    match streaming::call_with_reservation(&api, ApiRequest::CommandSync { uid, limit }).await? {
-        (ApiResponse::Commands(commands, events), reservation) => {
-            let encode_message = move |(channel, record): (ChannelKey, Record)| {
-                streaming::encode(&Message::with_events(&record, &command_id(&channel.id), channel.kind, &events, true))
-            };
-            Ok(streaming::json_list("[", commands.into_iter().map(encode_message), "]", reservation))
-        }
-        _ => Err(unexpected_response()),
-    }
+    let (CommandPage { commands, events }, reservation) =
+        streaming::call_with_reservation(&api, CommandSync { uid: body.uid.0, limit }).await?;
+    let messages = commands.into_iter().map(move |(channel, record)| {
+        streaming::encode(&Message::with_events(&record, &command_id(&channel.id), channel.kind, &events, true))
+    });
+    Ok(streaming::json_list(&Array(Vec::new()), messages, reservation))
 }
 
-/// Handles `POST /message/syncack`: acknowledges the commands that the last `/message/sync` returned.
-pub async fn command_ack(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
+#[derive(Deserialize, ToSchema)]
+struct AckCommandsRequest {
+    /// The user's uid.
+    uid: Required,
+    /// The seq of the last command in the response of `/message/sync`.
+    #[schema(minimum = 1)]
+    last_message_seq: u64,
+}
+
+/// Acknowledges the commands that the last `/message/sync` call returned.
+#[utoipa::path(post, path = "/message/syncack")]
+async fn ack_commands(api: ApiState, body: Result<Body<AckCommandsRequest>, HttpError>) -> HandlerResult {
     if !api.settings.command_sync {
         // Like upstream, do not validate the body if command sync is disabled.
-        return Ok(response::ok());
+        return Ok(ok());
     }
-    let fields = Fields::parse(&body)?;
-    let uid = Text::from(fields.required("uid")?);
-    if fields.u64("last_message_seq")? == 0 {
+    let Body(body) = body?;
+    if body.last_message_seq == 0 {
         return Err(HttpError::new("last_message_seq is required"));
     }
-    call_expect_done(&api, ApiRequest::CommandAck { uid }).await.map(super::ok_response)
+    call_ok(&api, CommandAck { uid: body.uid.0 }).await
 }

@@ -3,20 +3,18 @@
 //!
 //! Each shard records these steps, such as "sent" or "pushed", in an in-memory log of limited size: its *timeline*.
 
+use super::prelude::*;
 use super::rpc::ApiRpc;
-use super::stats::{monitor, positive_param, query_nodes};
-use super::{Api, Fields, HandlerResult, HttpError, Params, RouteTable, response};
+use super::stats::{monitor, query_nodes};
 use crate::monitor::limits::{TIMELINE_STEPS_DEFAULT, TIMELINE_STEPS_MAX};
-use crate::monitor::{TimelineQuery, TimelineResult, trace_id};
-use axum::extract::State;
-use axum::http::Uri;
-use bytes::Bytes;
-use serde_json::{Value, json};
-use std::sync::Arc;
+use crate::monitor::{TimelineQuery, TimelineResponse, TimelineResult, TraceResponse};
 use wukong_api::limits::TIMELINE_TEXT_MAX;
 
-pub(super) fn routes(table: RouteTable) -> RouteTable {
-    table.get("/timeline", timeline).post("/trace", trace)
+pub(super) fn routes() -> Vec<Route> {
+    routes! { "Node":
+        get_timeline.example("client_msg_no=n1&uid=ann&limit=50").console(&[Read(Messages)]),
+        export_trace.example(r#"{"client_msg_no":"n1"}"#),
+    }
 }
 
 /// Queries the timelines of this node's shards.
@@ -24,56 +22,62 @@ pub(super) async fn find_local(api: &Api, query: TimelineQuery) -> Result<Timeli
     monitor(api)?.query_timeline(query).await.map_err(HttpError::new)
 }
 
-/// Queries the timelines of all nodes. Returns the merged steps and a JSON summary. The summary says whether
-/// `query.limit` caused steps to be omitted. For each node, it also gives the time since which the node's timelines are
-/// complete: older steps may have been overwritten.
-async fn find_in_cluster(api: &Api, query: TimelineQuery) -> Result<(TimelineResult, Value), HttpError> {
+/// Queries the timelines of all nodes.
+async fn find_in_cluster(api: &Api, query: TimelineQuery) -> Result<TimelineResponse, HttpError> {
     if query.client_msg_no.len().max(query.uid.len()) > TIMELINE_TEXT_MAX {
         return Err(HttpError::new(format!("client_msg_no and uid must be at most {TIMELINE_TEXT_MAX} bytes")));
     }
     let limit = query.limit;
     let responses = query_nodes(api, 0, ApiRpc::Timeline(query.clone()), find_local(api, query)).await?;
-    let node_json = |(id, response): (&u64, &Result<TimelineResult, HttpError>)| match response {
-        Ok(result) => json!({"node_id": id, "since_ms": result.complete_since_ms, "error": ""}),
-        Err(error) => json!({"node_id": id, "since_ms": null, "error": error.msg}),
-    };
-    let (nodes, complete) = (responses.iter().map(node_json).collect::<Value>(), responses.values().all(Result::is_ok));
-    let mut merged = TimelineResult::default();
-    responses.into_values().flatten().for_each(|result| merged.merge(result, limit));
-    let summary = json!({
-        "more": merged.omitted > 0,
-        "complete_since_ms": complete.then_some(merged.complete_since_ms),
-        "nodes": nodes,
-    });
-    Ok((merged, summary))
+    let results = responses.into_iter().map(|(node, response)| (node, response.map_err(|error| error.msg)));
+    Ok(TimelineResponse::new(results.collect(), limit))
 }
 
-/// Handles `GET /timeline`: returns the steps that match a `message_id`, `client_msg_no` or `uid`.
-async fn timeline(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
-    let params = Params::from_uri(&uri);
+#[derive(Deserialize, ToSchema)]
+struct StepsQuery {
+    #[serde(rename = "..id")]
+    id: MessageIdParam,
+    /// Return the steps of the messages with this `client_msg_no`.
+    client_msg_no: String,
+    /// Return the steps of this user. Combined with a message, omits the steps of other recipients.
+    uid: String,
+    /// The maximum number of steps. The newest steps are returned. Default: 200, maximum: 2000.
+    #[schema(value_type = Option<u64>, minimum = 1)]
+    limit: Positive,
+}
+
+/// Returns the recent processing steps of a message or user from all nodes.
+///
+/// Specify `message_id`, `client_msg_no` or `uid`.
+#[utoipa::path(get, path = "/timeline")]
+async fn get_timeline(api: ApiState, Query(query): Query<StepsQuery>) -> HandlerResult<TimelineResponse> {
     let query = TimelineQuery {
-        message_id: Some(params.message_id("message_id")?).filter(|id| *id != 0),
-        client_msg_no: params.text("client_msg_no").to_owned(),
-        uid: params.text("uid").to_owned(),
-        limit: positive_param(&params, "limit")?
-            .map_or(TIMELINE_STEPS_DEFAULT, |limit| limit.min(TIMELINE_STEPS_MAX as u64) as usize),
+        message_id: Some(query.id.get()?).filter(|id| *id != 0),
+        client_msg_no: query.client_msg_no,
+        uid: query.uid,
+        limit: query.limit.0.map_or(TIMELINE_STEPS_DEFAULT, |limit| limit.min(TIMELINE_STEPS_MAX as u64) as usize),
     };
     if !query.has_message() && query.uid.is_empty() {
         return Err(HttpError::new("message_id, client_msg_no or uid is required"));
     }
-    let (result, mut summary) = find_in_cluster(&api, query).await?;
-    summary["steps"] = json!(result.rows);
-    Ok(response::raw(&summary))
+    Ok(Json::new(&find_in_cluster(&api, query).await?))
 }
 
-/// Handles `POST /trace`: exports the timeline steps of a message as trace spans.
-async fn trace(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    let client_msg_no = Fields::parse(&body)?.required("client_msg_no")?;
-    let id = trace_id(&client_msg_no);
-    let (result, mut summary) =
-        find_in_cluster(&api, TimelineQuery { client_msg_no, limit: TIMELINE_STEPS_MAX, ..TimelineQuery::default() })
-            .await?;
-    (summary["trace_id"], summary["spans"]) = (id.to_string().into(), result.rows.len().into());
-    monitor(&api)?.tracer.emit(result.rows).await.map_err(HttpError::new)?;
-    Ok(response::raw(&summary))
+#[derive(Deserialize, ToSchema)]
+struct TraceRequest {
+    /// The `client_msg_no` of the message.
+    client_msg_no: Required,
+}
+
+/// Exports the timeline of a recent message as trace spans.
+///
+/// The spans go to `trace.endpoint` if it is set, otherwise to this node's log.
+#[utoipa::path(post, path = "/trace")]
+async fn export_trace(api: ApiState, Body(body): Body<TraceRequest>) -> HandlerResult<TraceResponse> {
+    let client_msg_no = body.client_msg_no.0.to_string();
+    let query = TimelineQuery { client_msg_no: client_msg_no.clone(), limit: TIMELINE_STEPS_MAX, ..Default::default() };
+    let timeline = find_in_cluster(&api, query).await?;
+    let trace = TraceResponse::new(&client_msg_no, &timeline);
+    monitor(&api)?.tracer.emit(timeline.steps).await.map_err(HttpError::new)?;
+    Ok(Json::new(&trace))
 }

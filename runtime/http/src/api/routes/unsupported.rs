@@ -1,27 +1,41 @@
 //! Stubs for upstream features that this server does not have. Each route responds as the spec prescribes for a server
 //! without the feature (http-api 11.2, 12).
 
-use super::{HandlerResult, HttpError, RouteTable, response};
-use serde_json::json;
+use super::prelude::*;
 
-pub(super) fn routes(table: RouteTable) -> RouteTable {
-    table
-        .get("/migrate/result", migrate_result)
-        .get("/tag", || reject("tags are not supported; this server takes recipients from the channel's member list"))
-        .get("/tags", empty_list)
-        .post("/tag/remove", || async { response::ok() })
+pub(super) fn routes() -> Vec<Route> {
+    routes! { "Unsupported": get_migration_result, get_tag, list_tags, remove_tag }
 }
 
-/// Handles `GET /migrate/result`: always reports completion, because this server does not migrate data from upstream
-/// v1.
-async fn migrate_result() -> HandlerResult {
-    Ok(response::raw(&json!({"status": "completed", "step": "", "last_err": null, "try_count": 0})))
+#[derive(Serialize, ToSchema)]
+struct MigrationResult {
+    status: &'static str,
+    step: &'static str,
+    #[schema(required)]
+    last_err: Option<String>,
+    try_count: u8,
 }
 
-async fn empty_list() -> HandlerResult {
-    Ok(response::raw(&json!([])))
+/// Always reports completion, because this server does not migrate data from upstream v1.
+#[utoipa::path(get, path = "/migrate/result")]
+async fn get_migration_result() -> Json<MigrationResult> {
+    Json::new(&MigrationResult { status: "completed", step: "", last_err: None, try_count: 0 })
 }
 
-async fn reject(reason: &'static str) -> HandlerResult {
-    Err(HttpError::new(reason))
+/// Always fails, because this server has no tags.
+#[utoipa::path(get, path = "/tag")]
+async fn get_tag() -> HttpError {
+    HttpError::new("tags are not supported; this server takes recipients from the channel's member list")
+}
+
+/// Always returns an empty list, because this server has no tags.
+#[utoipa::path(get, path = "/tags")]
+async fn list_tags() -> Json<Array<String>> {
+    Json::new(&Array(Vec::new()))
+}
+
+/// Has no effect, because this server has no tags.
+#[utoipa::path(post, path = "/tag/remove")]
+async fn remove_tag() -> Json<Status> {
+    ok()
 }

@@ -3,136 +3,144 @@
 //! A *system account* is a user who is exempt from rate limits and from the member, deny and allow lists of channels
 //! (semantics 9.8). The routes use upstream's name, "system uid".
 
-use super::super::input::parse_text_list;
-use super::{
-    Api, Fields, HandlerResult, HttpError, RouteTable, call_expect_done, call_shard, response, unexpected_response,
-    without_blanks,
-};
-use axum::extract::State;
-use bytes::Bytes;
-use serde::Serialize;
-use std::sync::Arc;
-use wukong_api::api::{ApiRequest, ApiResponse, OnlineDevice};
+use super::prelude::*;
+use wukong_api::api::{ChangeSystemUids, OnlineStatus, QuitDevices, SetToken, SystemUids};
 use wukong_api::error::Refusal;
 use wukong_api::limits;
-use wukong_proto::{ReasonCode, Text};
+use wukong_proto::ReasonCode;
 
-pub(super) fn routes(table: RouteTable) -> RouteTable {
-    table
-        .post("/user/token", set_token)
-        .post("/user/device_quit", device_quit)
-        .post("/user/onlinestatus", online_status)
-        .post("/user/systemuids_add", system_uids_add)
-        .post("/user/systemuids_remove", system_uids_remove)
-        .get("/user/systemuids", system_uids)
-        .post("/user/systemuids_add_to_cache", system_uids_cache)
-        .post("/user/systemuids_remove_from_cache", system_uids_cache)
-}
-
-/// Parses a request that sets the token of a user's device.
-pub(super) fn parse_set_token(fields: &Fields) -> Result<ApiRequest, HttpError> {
-    Ok(ApiRequest::SetToken {
-        uid: Text::from(fields.required("uid")?),
-        token: Text::from(fields.required("token")?),
-        device_flag: fields.u8("device_flag")?,
-        device_level: fields.u8("device_level")?,
-    })
-}
-
-/// Handles `POST /user/token`: sets the login token of a user's device.
-pub async fn set_token(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    match call_shard(&api, parse_set_token(&Fields::parse(&body)?)?).await {
-        Ok(ApiResponse::Done) => Ok(response::ok()),
-        Ok(_) => Err(unexpected_response()),
-        // Like upstream, respond with HTTP 200 and a reason code if the user has the `ban` or `disband` flag.
-        Err(Refusal::Reason(reason)) if is_banned_or_disbanded(reason) => Ok(response::status(reason)),
-        Err(refusal) => Err(refusal.into()),
+pub(super) fn routes() -> Vec<Route> {
+    routes! { "Users":
+        set_token.example(r#"{"uid":"ann","token":"secret","device_flag":0,"device_level":0}"#),
+        quit_devices.example(r#"{"uid":"carl","device_flag":-1}"#),
+        get_online_status.example(r#"["ann"]"#).console(&[Read(Users)]),
+        list_system_uids,
+        add_system_uids.example(r#"{"uids":["robot"]}"#),
+        remove_system_uids.example(r#"{"uids":["robot"]}"#),
+        add_system_uids_to_cache.example(r#"{"uids":["robot"]}"#),
+        remove_system_uids_from_cache.example(r#"{"uids":["robot"]}"#),
     }
 }
 
-fn is_banned_or_disbanded(reason: ReasonCode) -> bool {
-    matches!(reason, ReasonCode::BAN | ReasonCode::DISBAND)
+#[derive(Deserialize, ToSchema)]
+pub(super) struct SetTokenRequest {
+    /// The user's uid.
+    uid: Required,
+    /// The login token.
+    token: Required,
+    /// The device type: 0 app, 1 web, 2 PC. Applications can define other values.
+    device_flag: u8,
+    /// 1 (master): only one device of this type can be connected at a time. 0 (slave): several can be connected.
+    device_level: u8,
 }
 
-/// Handles `POST /user/device_quit`: logs out a user's devices of the type `device_flag`. If `device_flag` is -1, logs
-/// out all of the user's devices.
-pub async fn device_quit(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    let fields = Fields::parse(&body)?;
-    let (uid, flag) = (fields.text("uid")?, fields.i64("device_flag")?);
-    let flags = match flag {
+impl From<SetTokenRequest> for SetToken {
+    fn from(SetTokenRequest { uid, token, device_flag, device_level }: SetTokenRequest) -> Self {
+        Self { uid: uid.0, token: token.0, device_flag, device_level }
+    }
+}
+
+/// Registers the token with which a device logs in.
+///
+/// If the user has the flag `ban` or `disband`, the response has HTTP status 200 and the reason code in `status`.
+#[utoipa::path(post, path = "/user/token")]
+async fn set_token(api: ApiState, Body(body): Body<SetTokenRequest>) -> HandlerResult {
+    let status = match call_shard(&api, SetToken::from(body)).await {
+        Err(Refusal::Reason(reason @ (ReasonCode::BAN | ReasonCode::DISBAND))) => reason.0.into(),
+        result => result.map(|()| 200)?,
+    };
+    Ok(Json::new(&Status { status }))
+}
+
+#[derive(Deserialize, ToSchema)]
+struct QuitDevicesRequest {
+    /// The user's uid.
+    uid: String,
+    /// The device type to log out, from 0 to 255. -1 means all types.
+    #[schema(minimum = -1, maximum = 255)]
+    device_flag: i64,
+}
+
+/// Logs out a user's devices and deletes their tokens.
+#[utoipa::path(post, path = "/user/device_quit")]
+async fn quit_devices(api: ApiState, Body(body): Body<QuitDevicesRequest>) -> HandlerResult {
+    let flags = match body.device_flag {
         // Include every possible value, because applications can define device types other than app, web and PC.
         -1 => (0..=u8::MAX).collect(),
         flag => vec![u8::try_from(flag).map_err(|_| HttpError::new("device_flag must be -1 (all) or from 0 to 255"))?],
     };
-    match call_shard(&api, ApiRequest::QuitDevices { uid: Text::from(uid), flags }).await {
+    match call_shard(&api, QuitDevices { uid: body.uid.into(), flags }).await {
         // An invalid uid has no devices, so there is nothing to do. Upstream also reports success.
-        Ok(ApiResponse::Done) | Err(Refusal::Invalid(_)) => Ok(response::ok()),
-        Ok(_) => Err(unexpected_response()),
+        Ok(()) | Err(Refusal::Invalid(_)) => Ok(ok()),
         Err(refusal) => Err(refusal.into()),
     }
 }
 
-/// An element of the `/user/onlinestatus` response.
-#[derive(Serialize)]
-struct OnlineDeviceJson<'a> {
-    uid: &'a str,
+/// One connection of a user.
+#[derive(Serialize, ToSchema)]
+struct OnlineDevice {
+    uid: String,
+    /// The device type: 0 app, 1 web, 2 PC.
     device_flag: u8,
+    /// Always 1.
     online: u8,
 }
 
-impl<'a> From<&'a OnlineDevice> for OnlineDeviceJson<'a> {
-    fn from(device: &'a OnlineDevice) -> Self {
-        Self { uid: device.uid.as_str(), device_flag: device.device_flag, online: 1 }
-    }
-}
-
-/// Handles `POST /user/onlinestatus`: returns one entry for each connection of the given users.
-pub async fn online_status(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    let uids = parse_text_list(&body, limits::ONLINE_UIDS_MAX)?;
-    if uids.is_empty() {
-        // Like upstream, return `{"status":200}` instead of an empty array.
-        return Ok(response::ok());
-    }
-    match call_shard(&api, ApiRequest::OnlineStatus { uids }).await? {
-        ApiResponse::Online(devices) => {
-            Ok(response::raw(&devices.iter().map(OnlineDeviceJson::from).collect::<Vec<_>>()))
-        }
-        _ => Err(unexpected_response()),
-    }
-}
-
-async fn change_system_uids(api: &Api, body: &[u8], add: bool) -> HandlerResult {
-    let uids = without_blanks(Fields::parse(body)?.texts("uids", limits::SYSTEM_UIDS_MAX)?);
-    if uids.is_empty() {
-        return Ok(response::ok());
-    }
-    call_expect_done(api, ApiRequest::ChangeSystemUids { uids, add }).await.map(super::ok_response)
-}
-
-/// Handles `POST /user/systemuids_add`: adds system accounts.
-pub async fn system_uids_add(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    change_system_uids(&api, &body, true).await
-}
-
-/// Handles `POST /user/systemuids_remove`: removes system accounts.
-pub async fn system_uids_remove(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
-    change_system_uids(&api, &body, false).await
-}
-
-/// Handles `GET /user/systemuids`: lists the uids of the system accounts.
-pub async fn system_uids(State(api): State<Arc<Api>>) -> HandlerResult {
-    match call_shard(&api, ApiRequest::SystemUids).await? {
-        ApiResponse::Uids(uids) => Ok(response::raw(&uids.iter().map(Text::as_str).collect::<Vec<_>>())),
-        _ => Err(unexpected_response()),
-    }
-}
-
-/// Handles `POST /user/systemuids_add_to_cache` and `POST /user/systemuids_remove_from_cache`: validates the body and
-/// does nothing else.
+/// Returns one entry for each connection of the given users.
 ///
-/// Upstream nodes call these routes to update each other's caches. This server does not need them, because every shard
-/// learns of a change before the change is acknowledged.
-pub async fn system_uids_cache(body: Bytes) -> HandlerResult {
-    Fields::parse(&body)?.texts("uids", limits::SYSTEM_UIDS_MAX)?;
-    Ok(response::ok())
+/// For an empty list of uids, returns `{"status":200}` instead of an empty array, as upstream WuKongIM does.
+#[utoipa::path(post, path = "/user/onlinestatus")]
+async fn get_online_status(
+    api: ApiState,
+    Body(uids): Body<Texts<{ limits::ONLINE_UIDS_MAX }>>,
+) -> Result<Either<Array<OnlineDevice>, Status>, HttpError> {
+    if uids.0.is_empty() {
+        return Ok(Either::Right(ok()));
+    }
+    let devices = call_shard(&api, OnlineStatus { uids: uids.0 }).await?.into_iter();
+    let devices = devices.map(|d| OnlineDevice { uid: d.uid.to_string(), device_flag: d.device_flag, online: 1 });
+    Ok(Either::Left(Json::new(&Array(devices.collect()))))
+}
+
+/// Lists the uids of the system accounts.
+#[utoipa::path(get, path = "/user/systemuids")]
+async fn list_system_uids(api: ApiState) -> HandlerResult<Array<String>> {
+    Ok(Json::new(&Array(call_shard(&api, SystemUids).await?.iter().map(Text::to_string).collect())))
+}
+
+type SystemUidList = Texts<{ limits::SYSTEM_UIDS_MAX }>;
+
+#[derive(Deserialize, ToSchema)]
+struct SystemUidsRequest {
+    /// The uids of the accounts.
+    uids: SystemUidList,
+}
+
+async fn change_system_uids(api: &Api, body: SystemUidsRequest, add: bool) -> HandlerResult {
+    let uids = body.uids.without_blanks();
+    if uids.is_empty() { Ok(ok()) } else { call_ok(api, ChangeSystemUids { uids, add }).await }
+}
+
+/// Adds system accounts, which are exempt from permission checks.
+#[utoipa::path(post, path = "/user/systemuids_add")]
+async fn add_system_uids(api: ApiState, Body(body): Body<SystemUidsRequest>) -> HandlerResult {
+    change_system_uids(&api, body, true).await
+}
+
+/// Turns system accounts back into ordinary users.
+#[utoipa::path(post, path = "/user/systemuids_remove")]
+async fn remove_system_uids(api: ApiState, Body(body): Body<SystemUidsRequest>) -> HandlerResult {
+    change_system_uids(&api, body, false).await
+}
+
+/// Has no effect, because every shard learns of a change to the system accounts before the change is acknowledged.
+#[utoipa::path(post, path = "/user/systemuids_add_to_cache")]
+async fn add_system_uids_to_cache(_: Body<SystemUidsRequest>) -> Json<Status> {
+    ok()
+}
+
+/// Has no effect. Exists for compatibility.
+#[utoipa::path(post, path = "/user/systemuids_remove_from_cache")]
+async fn remove_system_uids_from_cache(_: Body<SystemUidsRequest>) -> Json<Status> {
+    ok()
 }

@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::http::{Request, StatusCode};
 use serde_json::{Value, json};
 use std::sync::Mutex;
-use wukong_api::api::{ApiRequest, ApiResponse, ListChange};
+use wukong_api::api::{ApiRequest, ApiResponse, ChangeList, ListChange, SetChannel, SetToken};
 use wukong_api::error::Refusal;
 use wukong_api::ids::ChannelKey;
 use wukong_api::store::lists::{ChannelFlags, ListKind};
@@ -76,17 +76,21 @@ fn batch_sends_one_request_per_item() {
     let users = json!([{"uid": "u1", "token": "t", "device_flag": 1}, {"uid": "u2", "token": "t", "device_level": 1}]);
     for name in ["users", "items"] {
         assert_eq!(server.post("/bench/v1/users/tokens", batch(name, users.clone())).json(), accepted);
-        let expected =
-            ApiRequest::SetToken { uid: Text::from("u2"), token: Text::from("t"), device_flag: 0, device_level: 1 };
+        let expected = ApiRequest::SetToken(SetToken {
+            uid: Text::from("u2"),
+            token: Text::from("t"),
+            device_flag: 0,
+            device_level: 1,
+        });
         assert_eq!(server.pop_request(), expected);
-        assert!(matches!(server.pop_request(), ApiRequest::SetToken { uid, .. } if uid == "u1"));
+        assert!(matches!(server.pop_request(), ApiRequest::SetToken(SetToken { uid, .. }) if uid == "u1"));
     }
     let channels =
         json!([{"channel_id": "g1", "channel_type": 2}, {"channel_id": "g2", "channel_type": 2, "large": true}]);
     assert_eq!(server.post("/bench/v1/channels", batch("channels", channels)).json(), accepted);
     let channel = ChannelKey { id: Text::from("g2"), kind: 2 };
     let flags = ChannelFlags { large: true, ..ChannelFlags::default() };
-    assert_eq!(server.pop_request(), ApiRequest::SetChannel { channel: channel.clone(), flags });
+    assert_eq!(server.pop_request(), ApiRequest::SetChannel(SetChannel { channel: channel.clone(), flags }));
     server.pop_request();
     let items = json!([{"channel_id": "g2", "channel_type": 2, "subscribers": ["a", "b"]}]);
     let expected = json!({"run_id": "r", "batch_id": "b", "accepted": 1, "accepted_subscribers": 2});
@@ -97,7 +101,7 @@ fn batch_sends_one_request_per_item() {
         assert_eq!(response.json(), expected);
         assert_eq!(
             server.pop_request(),
-            ApiRequest::ChangeList { channel: channel.clone(), list: ListKind::Members, change }
+            ApiRequest::ChangeList(ChangeList { channel: channel.clone(), list: ListKind::Members, change })
         );
     }
     let no_subscribers = json!([{"channel_id": "g2", "channel_type": 2, "subscribers": []}]);

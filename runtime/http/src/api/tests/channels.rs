@@ -3,7 +3,10 @@
 use super::{server, texts};
 use axum::http::StatusCode;
 use serde_json::json;
-use wukong_api::api::{ApiRequest, ApiResponse, Conversation, CursorMove, Events, ListChange, ListEntry};
+use wukong_api::api::{
+    ApiRequest, ApiResponse, ChangeList, Conversation, CursorMove, Disband, Events, ListChange, ListEntry, ListPage,
+    MoveCursor, ReadList, SetChannel, SyncByChannels,
+};
 use wukong_api::ids::ChannelKey;
 use wukong_api::store::lists::{ChannelFlags, ListKind};
 use wukong_proto::Text;
@@ -13,7 +16,7 @@ fn key(id: &str, kind: u8) -> ChannelKey {
 }
 
 fn change_request(id: &str, kind: u8, list_kind: ListKind, change: ListChange) -> ApiRequest {
-    ApiRequest::ChangeList { channel: key(id, kind), list: list_kind, change }
+    ApiRequest::ChangeList(ChangeList { channel: key(id, kind), list: list_kind, change })
 }
 
 #[test]
@@ -24,7 +27,7 @@ fn create_channel_sets_all_flags_then_members() {
     let members = server.post_ok("/channel", body);
     assert_eq!(members, change_request("g", 2, ListKind::Members, ListChange::Add(texts(&["a", "b"]))));
     let flags = ChannelFlags { large: true, send_ban: true, ..ChannelFlags::default() };
-    assert_eq!(server.pop_request(), ApiRequest::SetChannel { channel: key("g", 2), flags });
+    assert_eq!(server.pop_request(), ApiRequest::SetChannel(SetChannel { channel: key("g", 2), flags }));
     let reset = server.post_ok("/channel", r#"{"channel_id":"g","channel_type":2,"reset":1}"#);
     assert_eq!(reset, change_request("g", 2, ListKind::Members, ListChange::Set(vec![])));
     server.pop_request();
@@ -32,14 +35,14 @@ fn create_channel_sets_all_flags_then_members() {
     for path in ["/channel", "/channel/info"] {
         let body = r#"{"channel_id":"g","channel_type":2,"disband":1,"allow_stranger":1}"#;
         let flags = ChannelFlags { disband: true, allow_stranger: true, ..ChannelFlags::default() };
-        assert_eq!(server.post_ok(path, body), ApiRequest::SetChannel { channel: key("g", 2), flags });
+        assert_eq!(server.post_ok(path, body), ApiRequest::SetChannel(SetChannel { channel: key("g", 2), flags }));
     }
     // With channel type 1, flags can be set on a single user (`u`) or on the channel between two users (`a@b`).
     let flags = ChannelFlags { ban: true, ..ChannelFlags::default() };
     let user_record = server.post_ok("/channel", r#"{"channel_id":"u","channel_type":1,"ban":1,"reset":1}"#);
-    assert_eq!(user_record, ApiRequest::SetChannel { channel: key("u", 1), flags });
+    assert_eq!(user_record, ApiRequest::SetChannel(SetChannel { channel: key("u", 1), flags }));
     let pair = server.post_ok("/channel/info", r#"{"channel_id":"a@b","channel_type":1,"ban":1}"#);
-    assert_eq!(pair, ApiRequest::SetChannel { channel: key("a@b", 1), flags });
+    assert_eq!(pair, ApiRequest::SetChannel(SetChannel { channel: key("a@b", 1), flags }));
     assert!(server.shards.requests.lock().unwrap().is_empty());
 
     for body in [
@@ -58,7 +61,7 @@ fn create_channel_sets_all_flags_then_members() {
 fn delete_disbands_channel() {
     let server = server(ApiResponse::Done);
     let request = server.post_ok("/channel/delete", r#"{"channel_id":"g","channel_type":2}"#);
-    assert_eq!(request, ApiRequest::Disband { channel: key("g", 2) });
+    assert_eq!(request, ApiRequest::Disband(Disband { channel: key("g", 2) }));
     server.assert_rejected("/channel/delete", r#"{"channel_id":"u","channel_type":1}"#);
     server.assert_rejected("/channel/delete", r#"{"channel_type":2}"#);
 }
@@ -104,7 +107,7 @@ fn large_list_changes_are_chunked_except_replacements() {
         assert_eq!(server.post("/channel/subscriber_add", body).json(), json!({"status": 200}));
         let requests = std::mem::take(&mut *server.shards.requests.lock().unwrap());
         let chunks = requests.into_iter().map(|request| match request {
-            ApiRequest::ChangeList { change: ListChange::Add(uids) | ListChange::Set(uids), .. } => uids,
+            ApiRequest::ChangeList(ChangeList { change: ListChange::Add(uids) | ListChange::Set(uids), .. }) => uids,
             other => panic!("{other:?}"),
         });
         let chunks: Vec<Vec<Text>> = chunks.collect();
@@ -156,7 +159,7 @@ fn blacklist_and_whitelist_routes_change_lists() {
 #[test]
 fn whitelist_returns_entries_as_objects() {
     let entry = ListEntry { uid: Text::from("a"), since_ms: 1_700_000_000_123 };
-    let server = server(ApiResponse::List { entries: vec![entry], more: false });
+    let server = server(ApiResponse::List(ListPage { entries: vec![entry], more: false }));
     let response = server.get("/channel/whitelist?channel_id=g&channel_type=2").json();
     let timestamp = "2023-11-14T22:13:20.123Z";
     assert_eq!(
@@ -169,9 +172,9 @@ fn whitelist_returns_entries_as_objects() {
     let (after, limit) = (Text::default(), 10_000);
     assert_eq!(
         server.pop_request(),
-        ApiRequest::ReadList { channel: key("g", 2), list: ListKind::Allowed, after, limit }
+        ApiRequest::ReadList(ReadList { channel: key("g", 2), list: ListKind::Allowed, after, limit })
     );
-    let empty = super::server(ApiResponse::List { entries: vec![], more: false });
+    let empty = super::server(ApiResponse::List(ListPage { entries: vec![], more: false }));
     assert_eq!(empty.get("/channel/whitelist?channel_id=g&channel_type=2").json(), json!([]));
     assert_eq!(empty.get("/channel/whitelist").code, StatusCode::BAD_REQUEST);
 }
@@ -191,8 +194,11 @@ fn sync_by_channels_and_channel_list_return_conversations() {
     let body = r#"{"uid":"a","channels":[{"channel_id":"g","channel_type":2}],"msg_count":0}"#;
     let response = server.post("/conversation/syncByChannels", body).json();
     assert_eq!((&response[0]["recents"], &response[0]["version"]), (&json!([]), &json!(0)));
-    let expected =
-        ApiRequest::SyncByChannels { uid: Text::from("a"), channels: vec![(Text::from("g"), 2)], msg_count: 15 };
+    let expected = ApiRequest::SyncByChannels(SyncByChannels {
+        uid: Text::from("a"),
+        channels: vec![(Text::from("g"), 2)],
+        msg_count: 15,
+    });
     assert_eq!(server.pop_request(), expected);
     server.assert_rejected("/conversation/syncByChannels", r#"{"uid":"a","channels":[]}"#);
     server.assert_rejected("/conversation/syncByChannels", r#"{"channels":[{"channel_id":"g","channel_type":2}]}"#);
@@ -210,7 +216,11 @@ fn conversation_routes_move_read_cursor() {
     let move_cursor = |path: &str, extra_fields: &str| {
         let body = format!(r#"{{"uid":"a","channel_id":"b","channel_type":1{extra_fields}}}"#);
         match server.post_ok(path, &body) {
-            ApiRequest::MoveCursor { uid, channel_id, channel_type: 1, to } if uid == "a" && channel_id == "b" => to,
+            ApiRequest::MoveCursor(MoveCursor { uid, channel_id, channel_type: 1, to })
+                if uid == "a" && channel_id == "b" =>
+            {
+                to
+            }
             other => panic!("{other:?}"),
         }
     };

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::api::BenchSettings;
-use crate::api::routes::route_table;
+use crate::api::routes;
 use wukong_util::access::CrossOriginPolicy;
 
 fn settings_with_bench() -> Settings {
@@ -10,10 +10,10 @@ fn settings_with_bench() -> Settings {
 }
 
 /// Returns the method and path of every route, including the bench routes.
-fn all_endpoints() -> Vec<(Method, &'static str)> {
+fn all_endpoints() -> Vec<(Method, String)> {
     let api =
         Api::new(server(ApiResponse::Done).shards, Default::default(), 1, Addresses::default(), Box::new(Vec::new));
-    route_table(&api.with_settings(settings_with_bench())).endpoints().to_vec()
+    routes::all(&api.with_settings(settings_with_bench())).iter().map(|route| route.endpoint()).collect()
 }
 
 /// Sends `request` and returns the status code and whether the response has CORS headers.
@@ -26,17 +26,17 @@ fn status_and_cors(server: &TestServer, request: Request<Body>) -> (StatusCode, 
 #[test]
 fn cross_origin_requests_are_rejected_except_on_public_paths() {
     let server = server_with_settings(fake_shards(ApiResponse::Done), None, settings_with_bench());
-    let public_paths = ["/route", "/health", "/healthz", "/readyz", "/docs", "/openapi.json"];
+    let public_paths = ["/route", "/health", "/healthz", "/readyz", "/docs", "/docs/{file}", "/openapi.json"];
     for (method, path) in all_endpoints() {
         for (name, value) in
             [("origin", "https://evil.example"), ("host", "evil.example"), ("sec-fetch-site", "cross-site")]
         {
             for method in [method.clone(), Method::OPTIONS] {
                 let request =
-                    Request::builder().method(&method).uri(path).header(name, value).body(Body::empty()).unwrap();
+                    Request::builder().method(&method).uri(&path).header(name, value).body(Body::empty()).unwrap();
                 let (code, has_cors) = status_and_cors(&server, request);
                 let refused = (code, has_cors) == (StatusCode::FORBIDDEN, false);
-                assert_eq!(refused, !public_paths.contains(&path), "{method} {path} {name}: {code}");
+                assert_eq!(refused, !public_paths.contains(&&*path), "{method} {path} {name}: {code}");
             }
         }
     }
@@ -53,7 +53,7 @@ fn get_requests_never_change_state() {
     for (_, path) in all_endpoints() {
         server.get(&format!("{path}?{query}"));
         for request in server.shards.requests.lock().unwrap().drain(..) {
-            assert!(!request.is_write() && !matches!(request, ApiRequest::CloseConn { .. }), "{path}");
+            assert!(!request.properties().is_write && !matches!(request, ApiRequest::CloseConn(_)), "{path}");
             request_count += 1;
         }
     }

@@ -3,7 +3,11 @@
 
 use super::*;
 use crate::api::BenchSettings;
-use crate::api::input::{Fields, parse_text_list};
+use crate::api::input::{self, AnyJson, Base64, LargeInteger, List, Required, Texts};
+use axum::extract::FromRequest;
+use futures_util::FutureExt;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use wukong_util::fuzz::{FuzzRng, run_rounds};
 
 const FIELD_NAMES: &[&str] = &[
@@ -132,32 +136,38 @@ fn random_body(g: &mut FuzzRng) -> Vec<u8> {
     body
 }
 
-/// Calls the accessors of `Fields` for the field `name`. Checks that their results agree with each other, and that the
-/// list accessors respect the given length limit.
-fn check_accessors(fields: &Fields, name: &str) {
-    let (text, number) = (fields.text(name), fields.u64(name));
-    assert!(text.is_ok() || number.is_ok() || fields.has(name));
-    if let Ok(text) = &text {
-        assert_eq!(fields.required(name).is_ok(), !text.trim().is_empty());
-    }
-    assert_eq!(fields.u8(name).is_ok(), number.as_ref().is_ok_and(|n| *n <= 255));
-    assert_eq!(fields.u32(name).is_ok(), number.is_ok_and(|n| n <= u64::from(u32::MAX)));
-    assert!(fields.flag(name).is_err() || fields.boolean(name) == fields.flag(name));
-    let assert_within_limit = |len: Option<usize>| assert!(len.is_none_or(|len| len <= 2));
-    assert_within_limit(fields.texts(name, 2).ok().map(|l| l.len()));
-    assert_within_limit(fields.i64s(name, 2).ok().map(|l| l.len()));
-    assert_within_limit(fields.objects(name, 2).ok().map(|l| l.len()));
-    let _ = (fields.bytes(name), fields.object(name));
+/// A request with one field, whose name the random bodies use.
+#[derive(Deserialize)]
+struct Probe<T> {
+    uid: T,
 }
 
+fn parse<T: DeserializeOwned>(body: &[u8]) -> Option<T> {
+    let result = input::Body::<T>::from_request(Request::new(body.to_vec().into()), &()).now_or_never();
+    result.expect("the body is in memory").ok().map(|body| body.0)
+}
+
+/// Parses a field as each type. Checks that the results agree with each other, and that lists respect their limit.
 #[test]
 fn fuzz_http_body() {
+    fn field<T: DeserializeOwned>(body: &[u8]) -> Option<T> {
+        parse::<Probe<T>>(body).map(|probe| probe.uid)
+    }
     run_rounds("http_body", |g| {
-        let body = random_body(g);
-        assert!(parse_text_list(&body, 2).is_ok_and(|l| l.len() <= 2) || parse_text_list(&body, 2).is_err());
-        if let Ok(fields) = Fields::parse(&body) {
-            FIELD_NAMES.iter().for_each(|name| check_accessors(&fields, name));
-        }
+        let body = &if g.one_in(2) { random_body(g) } else { format!("{{\"Uid\":{}}}", random_value(g, 3)).into() };
+        let (text, number, signed) = (field::<String>(body), field::<u64>(body), field::<i64>(body));
+        assert_eq!(field::<Required>(body).is_some(), text.is_some_and(|text| !text.trim().is_empty()));
+        assert_eq!(field::<u8>(body), number.and_then(|n| n.try_into().ok()));
+        assert_eq!(field::<u32>(body), number.and_then(|n| n.try_into().ok()));
+        assert!(signed.is_none_or(|n| field(body) == Some(n == 1) && field::<LargeInteger>(body).unwrap().0 == n));
+        let lengths = [
+            parse::<Texts<2>>(body).map(|list| list.0.len()),
+            field::<Texts<2>>(body).map(|list| list.0.len()),
+            field::<List<i64, 2>>(body).map(|list| list.0.len()),
+            field::<List<Probe<AnyJson>, 2>>(body).map(|list| list.0.len()),
+        ];
+        assert!(lengths.into_iter().flatten().all(|len| len <= 2));
+        let _ = field::<Base64>(body);
     });
 }
 
@@ -168,14 +178,12 @@ fn fuzz_http_routes() {
         .map(|a| server_with_settings(fake_shards(a), None, settings()));
     let api = Api::new(servers[0].shards.clone(), Default::default(), 1, Addresses::default(), Box::new(Vec::new))
         .with_settings(settings());
-    let table = crate::api::routes::route_table(&api);
-    let routes: Vec<&str> =
-        table.endpoints().iter().filter(|(m, _)| m == Method::POST).map(|(_, path)| *path).collect();
+    let all = crate::api::routes::all(&api);
+    let routes: Vec<&str> = all.iter().filter(|route| route.method == Method::POST).map(|r| &*r.path).collect();
     assert!(routes.len() > 40, "{routes:?}");
     run_rounds("http_routes", |g| {
         let response = servers[g.below(2)].post(g.one_of(&routes), random_body(g));
-        // 500 is allowed because the fake shard's response often does not match the request type.
-        let allowed_codes = [200, 400, 401, 403, 404, 409, 413, 422, 500, 501, 503];
+        let allowed_codes = [200, 400, 401, 403, 404, 409, 413, 422, 501, 503];
         assert!(
             allowed_codes.contains(&response.code.as_u16()) && !response.body.is_empty(),
             "{} {}",

@@ -3,7 +3,10 @@
 use super::{TestServer, server, server_with, texts};
 use axum::http::StatusCode;
 use serde_json::json;
-use wukong_api::api::{ApiRequest, ApiResponse, ChannelLocator, Events, MessagePage, SendRequest, SendResult};
+use wukong_api::api::{
+    ApiRequest, ApiResponse, ChannelLocator, CommandAck, CommandPage, CommandSync, Events, FindMessages, LastMessage,
+    MessagePage, SendBatch, SendRequest, SendResult,
+};
 use wukong_api::error::Refusal;
 use wukong_api::ids::{ChannelKey, Epoch};
 use wukong_api::store::Record;
@@ -168,12 +171,12 @@ fn send_batch_lists_failed_recipients() {
     let response = server.post("/message/sendbatch", body).json();
     assert_eq!(response["fail_uids"], json!(["x@y", "z"]));
     assert_eq!(response["reason"], json!([ReasonCode::CHANNEL_ID_ERROR.name().unwrap(), "reason 200"]));
-    let request = ApiRequest::SendBatch {
+    let request = ApiRequest::SendBatch(SendBatch {
         from_uid: Text::from("a"),
         subscribers: texts(&["x@y", "z", "b"]),
         flags: Flags::RED_DOT,
         payload: b"x".as_slice().into(),
-    };
+    });
     assert_eq!(server.pop_request(), request);
     let no_failures = super::server(ApiResponse::SentBatch(Vec::new())).post("/message/sendbatch", body).json();
     assert_eq!(no_failures, json!({"fail_uids": [], "reason": []}));
@@ -192,13 +195,14 @@ fn send_batch_lists_failed_recipients() {
 #[test]
 fn command_sync_returns_command_channel_ids() {
     let channel = ChannelKey { id: Text::from("a@b"), kind: 1 };
-    let server = server(ApiResponse::Commands(vec![(channel, record(4))], Events::new()));
+    let server =
+        server(ApiResponse::Commands(CommandPage { commands: vec![(channel, record(4))], events: Events::new() }));
     let response = server.post("/message/sync", r#"{"uid":"a"}"#).json();
     assert_eq!((&response[0]["message_seq"], &response[0]["channel_id"]), (&json!(4), &json!("b____cmd")));
     let effective_limit = |body: &str| {
         server.post("/message/sync", body.to_owned());
         match server.pop_request() {
-            ApiRequest::CommandSync { uid, limit } if uid == "a" => limit,
+            ApiRequest::CommandSync(CommandSync { uid, limit }) if uid == "a" => limit,
             other => panic!("{other:?}"),
         }
     };
@@ -211,7 +215,7 @@ fn command_sync_returns_command_channel_ids() {
 
     let server = super::server(ApiResponse::Done);
     let request = server.post_ok("/message/syncack", r#"{"uid":"a","last_message_seq":1}"#);
-    assert_eq!(request, ApiRequest::CommandAck { uid: Text::from("a") });
+    assert_eq!(request, ApiRequest::CommandAck(CommandAck { uid: Text::from("a") }));
     server.assert_rejected("/message/syncack", r#"{"uid":"a"}"#);
     server.assert_rejected("/message/syncack", r#"{"uid":"","last_message_seq":1}"#);
 }
@@ -238,7 +242,7 @@ fn messages_are_found_by_seq_id_and_client_msg_no() {
     let locator = make_locator("a", "b", 1);
     assert_eq!(
         server.pop_request(),
-        ApiRequest::FindMessages { locator, seqs, ids, client_msg_nos, from_uid: Text::EMPTY }
+        ApiRequest::FindMessages(FindMessages { locator, seqs, ids, client_msg_nos, from_uid: Text::EMPTY })
     );
     for body in [
         r#"{"channel_id":"b","channel_type":1}"#,
@@ -261,29 +265,29 @@ fn single_message_lookup_returns_message_or_status_404() {
     assert_eq!((&response["message_id"], &response["channel_id"]), (&json!(102), &json!("a")));
     assert!(matches!(
         found.pop_request(),
-        ApiRequest::FindMessages { ids, client_msg_nos, .. } if ids == [102] && client_msg_nos.is_empty()
+        ApiRequest::FindMessages(FindMessages { ids, client_msg_nos, .. }) if ids == [102] && client_msg_nos.is_empty()
     ));
     found.post("/message", r#"{"channel_id":"g","channel_type":2,"client_msg_no":"x"}"#);
     assert!(matches!(
         found.pop_request(),
-        ApiRequest::FindMessages { ids, client_msg_nos, .. } if ids.is_empty() && client_msg_nos == texts(&["x"])
+        ApiRequest::FindMessages(find) if find.ids.is_empty() && find.client_msg_nos == texts(&["x"])
     ));
     let by_msg_no_path = "/message/byclientmsgno?channel_id=a%40b&channel_type=1&client_msg_no=x";
     assert_eq!(found.get(by_msg_no_path).json()["message_seq"], json!(2));
     let (seqs, ids, client_msg_nos) = (vec![], vec![], texts(&["x"]));
     assert_eq!(
         found.pop_request(),
-        ApiRequest::FindMessages {
+        ApiRequest::FindMessages(FindMessages {
             locator: make_locator("", "a@b", 1),
             seqs,
             ids,
             client_msg_nos,
             from_uid: Text::EMPTY
-        }
+        })
     );
     let last_message_path = "/channel/last_message?login_uid=a&channel_id=b&channel_type=1";
     assert_eq!(found.get(last_message_path).json()["message_seq"], json!(2));
-    assert_eq!(found.pop_request(), ApiRequest::LastMessage { locator: make_locator("a", "b", 1) });
+    assert_eq!(found.pop_request(), ApiRequest::LastMessage(LastMessage { locator: make_locator("a", "b", 1) }));
     for response in [missing.post("/message", by_id), missing.get(by_msg_no_path), missing.get(last_message_path)] {
         assert_eq!((response.code, response.json()), (StatusCode::OK, json!({"status": 404})));
     }

@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 use tower::ServiceExt;
-use wukong_api::api::{ApiRequest, ApiResponse, ConversationSync, MessagePage, MessageSync};
+use wukong_api::api::{ApiRequest, ApiResponse, ConversationSync, MessagePage, MessageSync, SetToken};
 use wukong_api::error::{Refusal, StoreFault};
 use wukong_net::cluster::Addresses;
 use wukong_net::inbox::{ConnPage, ShardMetrics};
@@ -190,7 +190,7 @@ fn user_token_sends_set_token_request() {
     let response = server.post("/user/token", r#"{"UID":"u1","token":"t","device_flag":1,"device_level":1,"x":[]}"#);
     assert_eq!((response.code, response.json()), (StatusCode::OK, json!({"status": 200})));
     let (uid, token) = (Text::from("u1"), Text::from("t"));
-    assert_eq!(server.pop_request(), ApiRequest::SetToken { uid, token, device_flag: 1, device_level: 1 });
+    assert_eq!(server.pop_request(), ApiRequest::SetToken(SetToken { uid, token, device_flag: 1, device_level: 1 }));
 }
 
 #[test]

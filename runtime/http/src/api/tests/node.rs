@@ -5,10 +5,10 @@ use axum::http::StatusCode;
 use serde_json::{Value, json};
 use std::sync::Mutex;
 use std::time::Duration;
-use wukong_api::api::{ApiRequest, ApiResponse};
+use wukong_api::api::{ApiRequest, ApiResponse, CloseConn};
 use wukong_api::ids::ShardAddr;
 use wukong_api::ids::{ConnId, ConnRef};
-use wukong_api::state_machine::MetricsSnapshot;
+use wukong_api::state_machine::{ActivitySummary, MetricsSnapshot};
 use wukong_api::status::{ConnStats, Traffic};
 use wukong_api::time::Instant;
 use wukong_net::inbox::{ConnInfo, ConnPage, ShardMetrics};
@@ -45,15 +45,15 @@ fn conn_info(n: u64, uid: &str) -> ConnInfo {
 
 fn server_with_conns() -> TestServer {
     let state_machine = MetricsSnapshot {
-        counters: vec![("sends", 5), ("recvs", 6)],
-        gauges: vec![("connections", 3), ("users_online", 2), ("sockets", 4)],
+        summary: ActivitySummary { sends: 5, recvs: 6, connections: 3, users_online: 2, ..Default::default() },
         ..MetricsSnapshot::default()
     };
+    let gauges = wukong_net::stats::ReactorGauges { sockets: 4, ..Default::default() };
     let shards = FakeShardApi {
         response: ApiResponse::Done,
         requests: Mutex::default(),
         not_ready_reason: None,
-        metrics: ShardMetrics { state_machine, ..ShardMetrics::default() },
+        metrics: ShardMetrics { state_machine, gauges, ..ShardMetrics::default() },
         connections: ConnPage {
             rows: vec![conn_info(3, "ann"), conn_info(1, "bob"), conn_info(2, "anton")],
             next: None,
@@ -108,7 +108,10 @@ fn connection_is_closed_only_if_uid_matches() {
     let server = server_with_conns();
     for (path, kick) in [("/conn/kick", true), ("/conn/remove", false)] {
         let request = server.post_ok(path, r#"{"uid":"bob","conn_id":16,"node_id":1001}"#);
-        assert_eq!(request, ApiRequest::CloseConn { conn: ConnRef { shard: ShardAddr(0), id: ConnId(1) }, kick });
+        assert_eq!(
+            request,
+            ApiRequest::CloseConn(CloseConn { conn: ConnRef { shard: ShardAddr(0), id: ConnId(1) }, kick })
+        );
         for no_match in [r#"{"uid":"bob","conn_id":32}"#, r#"{"uid":"bo","conn_id":16}"#, r#"{"conn_id":16}"#] {
             assert_eq!(server.post(path, no_match).json(), json!({"status": 200}));
         }

@@ -4,7 +4,7 @@ use super::{server, texts};
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
 use serde_json::json;
-use wukong_api::api::{ApiRequest, ApiResponse, OnlineDevice};
+use wukong_api::api::{ApiRequest, ApiResponse, ChangeSystemUids, OnlineDevice, OnlineStatus, QuitDevices};
 use wukong_api::error::Refusal;
 use wukong_proto::Text;
 
@@ -13,7 +13,7 @@ fn device_quit_maps_flag_to_devices() {
     let server = server(ApiResponse::Done);
     let quit = |flag: &str| server.post_ok("/user/device_quit", &format!(r#"{{"uid":"u","device_flag":{flag}}}"#));
     // A `device_flag` of -1 selects all devices.
-    let expected = |flags: &[u8]| ApiRequest::QuitDevices { uid: Text::from("u"), flags: flags.to_vec() };
+    let expected = |flags: &[u8]| ApiRequest::QuitDevices(QuitDevices { uid: Text::from("u"), flags: flags.to_vec() });
     assert_eq!(quit("-1"), expected(&(0..=255).collect::<Vec<u8>>()));
     assert_eq!(quit("1"), expected(&[1]));
     assert_eq!(quit("null"), expected(&[0]));
@@ -33,7 +33,7 @@ fn online_status_lists_one_entry_per_connection() {
     let response = server.post("/user/onlinestatus", r#"["u","v"]"#).json();
     assert_eq!(response[0], json!({"uid": "u", "device_flag": 2, "online": 1}));
     assert_eq!(response.as_array().map(Vec::len), Some(2), "expected one entry per connection");
-    assert_eq!(server.pop_request(), ApiRequest::OnlineStatus { uids: texts(&["u", "v"]) });
+    assert_eq!(server.pop_request(), ApiRequest::OnlineStatus(OnlineStatus { uids: texts(&["u", "v"]) }));
     for empty_body in ["[]", "null"] {
         assert_eq!(server.post("/user/onlinestatus", empty_body).json(), json!({"status": 200}));
     }
@@ -52,7 +52,7 @@ fn system_uids_are_added_removed_and_listed() {
     let server = server(ApiResponse::Done);
     for (path, add) in [("/user/systemuids_add", true), ("/user/systemuids_remove", false)] {
         let request = server.post_ok(path, r#"{"uids":["s",""]}"#);
-        assert_eq!(request, ApiRequest::ChangeSystemUids { uids: texts(&["s"]), add });
+        assert_eq!(request, ApiRequest::ChangeSystemUids(ChangeSystemUids { uids: texts(&["s"]), add }));
         assert_eq!(server.post(path, r#"{"uids":[]}"#).json(), json!({"status": 200}));
         server.assert_rejected(path, r#"{"uids":"s"}"#);
     }

@@ -1,10 +1,10 @@
 //! The transport for message streams between two nodes: one gRPC method in production, and framed TCP in the simulator.
 //!
 //! The simulator's replacement for tonic passes objects instead of bytes, so it cannot carry these byte streams. Under
-//! `cfg(madsim)`, messages are sent with a length prefix over simulated TCP instead. The code that uses this module is
+//! `cfg(madsim)`, fragments are sent with a length prefix over simulated TCP instead. The code that uses this module is
 //! the same in both builds.
 
-mod framing;
+mod fragments;
 #[cfg(madsim)]
 mod tcp;
 #[cfg(not(madsim))]
@@ -33,6 +33,17 @@ pub type Listener = ::tokio::net::TcpListener;
 /// A callback that receives each inbound stream and the connection that carries it.
 pub(super) type StreamHandler = Arc<dyn Fn(PeerStream, Arc<InboundConn>) + Send + Sync>;
 
+/// The reason why no more messages can be received from a stream.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum ReceiveError {
+    /// A message is larger than the current limit, which is given in bytes.
+    #[error("a message exceeds the limit of {0} bytes")]
+    TooLarge(usize),
+    /// The connection failed, or the peer violated the protocol. Contains the cause.
+    #[error("{0}")]
+    Transport(String),
+}
+
 /// Both directions of a stream between two nodes.
 pub(super) struct PeerStream {
     pub out: Arc<SendQueue>,
@@ -42,14 +53,14 @@ pub(super) struct PeerStream {
 impl Incoming {
     /// Raises the message size limit after the peer has authenticated.
     pub fn mark_authenticated(&mut self) {
-        self.decoder.mark_authenticated();
+        self.reassembler.mark_authenticated();
     }
 
     /// Receives the next message. Returns `None` at the end of the stream.
     ///
     /// # Errors
-    /// Returns a description of the failure if the connection fails or the framing is invalid.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, String> {
+    /// Fails if the connection fails or a message is invalid.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, ReceiveError> {
         poll_fn(|cx| self.poll_next(cx)).await.transpose()
     }
 }

@@ -1,7 +1,7 @@
 //! Dials a peer with TLS, and detects a peer that requires TLS when this node has none.
 
 use crate::peers::LINGER_TIMEOUT;
-use crate::tls::Credentials;
+use crate::tls::{Credentials, TlsError};
 use hyper::Uri;
 use hyper_util::rt::TokioIo;
 use std::sync::Arc;
@@ -22,10 +22,10 @@ pub(super) struct Connector {
 
 impl Service<Uri> for Connector {
     type Response = TokioIo<TlsStream<TcpStream>>;
-    type Error = String;
-    type Future = BoxFuture<Self::Response, String>;
+    type Error = TlsError;
+    type Future = BoxFuture<Self::Response, TlsError>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), String>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), TlsError>> {
         Poll::Ready(Ok(()))
     }
 

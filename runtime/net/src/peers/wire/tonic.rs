@@ -1,22 +1,20 @@
 //! The production transport between nodes, which uses gRPC.
 //!
-//! The only method is `/wukong.peer.Peer/Link (stream bytes) returns (stream bytes)`.
-//!
-//! Messages are opaque bytes here. The `proto` and `core` crates decode them. Tonic provides the HTTP/2 streams, but
-//! this crate does the message framing itself. The reason is that the message size limit must be much lower until the
-//! peer has authenticated, and tonic cannot change the limit during a stream.
+//! `build.rs` generates the client and the server from `proto/protobuf/peer_service.proto`. Messages are opaque bytes
+//! here. The `proto` and `core` crates decode them.
 
-use super::framing::{MessageDecoder, encode_message};
+use super::fragments::{FRAGMENT_BYTES_MAX, Reassembler, split_fragment};
 use super::tls_connector::{Connector, requires_tls};
-use super::{Listener, PeerStream, StreamHandler};
+use super::{Listener, PeerStream, ReceiveError, StreamHandler};
+use crate::grpc::sanitize_response;
 use crate::peers::queue::SendQueue;
 use crate::peers::unauthenticated::{InboundConn, UnauthenticatedConns};
-use crate::peers::{CONNECT_TIMEOUT, HTTP2_WINDOW_BYTES, KEEPALIVE_TIMEOUT, handshake_queue_bytes};
+use crate::peers::{CONNECT_TIMEOUT, HANDSHAKE_QUEUE_BYTES, HTTP2_WINDOW_BYTES, KEEPALIVE_TIMEOUT};
 use crate::tls::{self, Credentials, explain};
-use bytes::{Bytes, BytesMut};
-use hyper::body::Frame;
-use std::convert::Infallible;
-use std::future::{Ready, poll_fn, ready};
+use bytes::Bytes;
+use generated::Fragment;
+use generated::peer_client::PeerClient;
+use generated::peer_server::{Peer, PeerServer};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,24 +24,24 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
-use tonic::Status;
-use tonic::body::Body;
+use tonic::codegen::BoxStream;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
-use tonic::codegen::{Body as _, Service, http};
+use tonic::codegen::tokio_stream::{Stream, StreamExt};
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Server};
-use wukong_api::ids::LinkClass;
+use tonic::{Code, Request, Response, Status, Streaming};
 use wukong_proto::ForeignProtocol;
 
-const METHOD: &str = "/wukong.peer.Peer/Link";
-/// Maximum number of HTTP/2 streams per connection. One is enough, because each [`LinkClass`] has its own connection.
+mod generated {
+    tonic::include_proto!("wukong.peer");
+}
+
+/// Maximum size of an encoded [`Fragment`] in bytes.
+const ENCODED_FRAGMENT_MAX: usize = FRAGMENT_BYTES_MAX + 16;
+/// Maximum number of HTTP/2 streams per connection. One is enough, because each stream has its own connection.
 const STREAMS_PER_CONNECTION: u32 = 1;
 /// Maximum HTTP/2 header list size in bytes. The headers that a node sends need only a few hundred bytes.
 const HEADER_BYTES_MAX: u32 = 4 * 1024;
-/// Queued messages are combined into one write until the write has at least this many bytes.
-const WRITE_BATCH_BYTES: usize = 32 * 1024;
-/// Initial capacity of the write buffer. Consecutive small writes use parts of the same allocation.
-const WRITE_BUFFER_BYTES: usize = 8 * 1024;
 /// Delay after a failed accept, which is usually caused by a lack of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Minimum interval between log lines about failed accepts.
@@ -51,26 +49,23 @@ const ACCEPT_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The receiving half of a stream.
 pub(in crate::peers) struct Incoming {
-    body: Body,
-    pub(super) decoder: MessageDecoder,
+    fragments: Streaming<Fragment>,
+    pub(super) reassembler: Reassembler,
     /// Keeps the connection of a dialed stream open. `None` for an accepted stream.
     _channel: Option<Channel>,
 }
 
 impl Incoming {
-    /// Returns the next message, a description of an error, or `None` at the end of the stream.
-    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, String>>> {
+    /// Returns the next message, an error, or `None` at the end of the stream.
+    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, ReceiveError>>> {
         loop {
-            match self.decoder.next_message() {
-                Ok(None) => {}
-                other => return Poll::Ready(other.transpose()),
-            }
-            match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
+            let result = match ready!(Pin::new(&mut self.fragments).poll_next(cx)) {
                 None => return Poll::Ready(None),
-                Some(Err(status)) => return Poll::Ready(Some(Err(status_text(&status)))),
-                // A frame without data holds the trailers. They are ignored, because they only say that the stream has
-                // ended.
-                Some(Ok(frame)) => frame.data_ref().into_iter().for_each(|data| self.decoder.push(data)),
+                Some(Err(status)) => Err(ReceiveError::Transport(status_text(&status))),
+                Some(Ok(Fragment { data, more })) => self.reassembler.push(data, more),
+            };
+            if let Some(result) = result.transpose() {
+                return Poll::Ready(Some(result));
             }
         }
     }
@@ -80,15 +75,14 @@ impl Incoming {
 /// Does not wait for the peer's first message.
 ///
 /// # Errors
-/// Returns a description of the failure if the connection or the stream cannot be opened.
+/// Fails if the connection or the stream cannot be opened.
 pub(in crate::peers) async fn dial(
     addr: &str,
     tls: Option<&Arc<Credentials>>,
-    _: LinkClass,
     out: Arc<SendQueue>,
-) -> Result<Incoming, String> {
-    let endpoint =
-        Endpoint::from_shared(format!("http://{addr}")).map_err(|e| format!("invalid address {addr}: {e}"))?;
+) -> io::Result<Incoming> {
+    let endpoint = Endpoint::from_shared(format!("http://{addr}"))
+        .map_err(|e| io::Error::other(format!("invalid address {addr}: {e}")))?;
     let endpoint = endpoint
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
@@ -102,26 +96,26 @@ pub(in crate::peers) async fn dial(
         Some(tls) => endpoint.connect_with_connector(Connector { tls: tls.clone(), addr: addr.to_owned() }).await,
         None => endpoint.connect().await,
     };
-    let result = open_stream(channel.map_err(|e| root_cause(&e))?, out).await;
+    let result = open_stream(channel.map_err(|e| io::Error::other(root_cause(&e)))?, out).await;
     if result.is_err() && tls.is_none() && requires_tls(addr).await {
-        return Err(explain::TLS_ONLY_REMOTE.to_owned());
+        return Err(io::Error::other(explain::TLS_ONLY_REMOTE));
     }
     result
 }
 
-async fn open_stream(mut channel: Channel, out: Arc<SendQueue>) -> Result<Incoming, String> {
-    poll_fn(|cx| channel.poll_ready(cx)).await.map_err(|e| root_cause(&e))?;
-    let request = http::Request::post(METHOD)
-        .header(http::header::TE, "trailers")
-        .header(http::header::CONTENT_TYPE, GRPC_CONTENT_TYPE)
-        .body(Body::new(Outgoing::new(out, false)))
-        .map_err(|e| root_cause(&e))?;
-    let response = channel.call(request).await.map_err(|e| root_cause(&e))?;
-    let status = response.status();
-    if status != http::StatusCode::OK {
-        return Err(format!("the address is not the peer port of a node: HTTP status {status}"));
+async fn open_stream(channel: Channel, out: Arc<SendQueue>) -> io::Result<Incoming> {
+    let transport = tower::util::MapResponse::new(channel.clone(), sanitize_response);
+    let mut client = PeerClient::new(transport).max_decoding_message_size(ENCODED_FRAGMENT_MAX);
+    let is_grpc = |response: &Response<Streaming<Fragment>>| {
+        response.metadata().get("content-type").is_some_and(|value| value == "application/grpc")
+    };
+    match client.link(Outgoing { out, rest: Bytes::new() }).await {
+        Ok(response) if is_grpc(&response) => {
+            Ok(Incoming { fragments: response.into_inner(), reassembler: Reassembler::new(), _channel: Some(channel) })
+        }
+        Err(status) if status.code() != Code::Unimplemented => Err(io::Error::other(status_text(&status))),
+        _ => Err(io::Error::other("the address is not the peer port of a node: it does not serve wukong.peer.Peer")),
     }
-    Ok(Incoming { body: response.into_body(), decoder: MessageDecoder::new(), _channel: Some(channel) })
 }
 
 /// Accepts streams until `shutdown` becomes `true`.
@@ -141,6 +135,7 @@ pub(in crate::peers) async fn serve(
         let _ = shutdown.wait_for(|shutdown| *shutdown).await;
     };
     let (sockets, incoming) = mpsc::channel(1);
+    let service = PeerServer::new(LinkService { on_stream }).max_decoding_message_size(ENCODED_FRAGMENT_MAX);
     let server = Server::builder()
         .initial_stream_window_size(HTTP2_WINDOW_BYTES)
         .initial_connection_window_size(HTTP2_WINDOW_BYTES)
@@ -148,7 +143,7 @@ pub(in crate::peers) async fn serve(
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_keepalive_interval(Some(KEEPALIVE_TIMEOUT / 3))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-        .serve_with_incoming_shutdown(PeerServer { on_stream }, ReceiverStream::new(incoming), shutdown_signal);
+        .serve_with_incoming_shutdown(service, ReceiverStream::new(incoming), shutdown_signal);
     tokio::select! {
         result = server => result.map_err(io::Error::other),
         () = accept_loop(&listener, tls, &unauthenticated, &sockets) => Ok(()),
@@ -286,9 +281,10 @@ impl AsyncWrite for InboundSocket {
 }
 
 fn status_text(status: &Status) -> String {
-    match status.message() {
-        "" => status.code().to_string(),
-        message => message.to_owned(),
+    match (std::error::Error::source(status), status.message()) {
+        (Some(source), _) => root_cause(source),
+        (None, "") => status.code().to_string(),
+        (None, message) => message.to_owned(),
     }
 }
 
@@ -297,45 +293,28 @@ fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     std::iter::successors(Some(error), |&e| e.source()).last().unwrap_or(error).to_string()
 }
 
-const GRPC_CONTENT_TYPE: &str = "application/grpc";
-
-/// The sending half of a stream: an HTTP request or response body that drains the send queue.
+/// The sending half of a stream, which drains the send queue. Tonic combines the available fragments into one write.
 struct Outgoing {
     out: Arc<SendQueue>,
-    buffer: BytesMut,
-    /// Whether the `grpc-status` trailer must still be sent. Only a response has this trailer.
-    trailers_pending: bool,
+    /// The part of the current message that is not sent yet.
+    rest: Bytes,
 }
 
-impl Outgoing {
-    fn new(out: Arc<SendQueue>, is_response: bool) -> Self {
-        Self { out, buffer: BytesMut::with_capacity(WRITE_BUFFER_BYTES), trailers_pending: is_response }
-    }
-}
+impl Stream for Outgoing {
+    type Item = Fragment;
 
-impl hyper::body::Body for Outgoing {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let this = &mut *self;
-        let Some(first) = ready!(this.out.poll_next(cx)) else {
-            let status_ok = http::HeaderValue::from_static("0");
-            let trailers = http::HeaderMap::from_iter([(http::HeaderName::from_static("grpc-status"), status_ok)]);
-            return Poll::Ready(std::mem::take(&mut this.trailers_pending).then(|| Ok(Frame::trailers(trailers))));
-        };
-        encode_message(&mut this.buffer, &first);
-        while this.buffer.len() < WRITE_BATCH_BYTES
-            && let Poll::Ready(Some(next)) = this.out.poll_next(cx)
-        {
-            encode_message(&mut this.buffer, &next);
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Fragment>> {
+        if self.rest.is_empty() {
+            let Some(message) = ready!(self.out.poll_next(cx)) else { return Poll::Ready(None) };
+            self.rest = message;
         }
-        Poll::Ready(Some(Ok(Frame::data(this.buffer.split().freeze()))))
+        let (data, more) = split_fragment(&mut self.rest);
+        Poll::Ready(Some(Fragment { data, more }))
     }
 }
 
 impl Drop for Outgoing {
-    /// Aborts the send queue. Tonic drops the body when the stream has ended or failed, so no queued message can be
+    /// Aborts the send queue. Tonic drops this value when the stream has ended or failed, so no queued message can be
     /// sent any more.
     fn drop(&mut self) {
         self.out.abort();
@@ -343,30 +322,20 @@ impl Drop for Outgoing {
 }
 
 /// The gRPC service that passes each inbound stream to a [`StreamHandler`].
-#[derive(Clone)]
-struct PeerServer {
+struct LinkService {
     on_stream: StreamHandler,
 }
 
-impl Service<http::Request<Body>> for PeerServer {
-    type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = Ready<Result<Self::Response, Infallible>>;
+#[tonic::async_trait]
+impl Peer for LinkService {
+    type LinkStream = BoxStream<Fragment>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+    async fn link(&self, request: Request<Streaming<Fragment>>) -> Result<Response<Self::LinkStream>, Status> {
         let conn = request.extensions().get::<Arc<InboundConn>>().cloned();
-        let Some(conn) = conn.filter(|_| request.uri().path() == METHOD) else {
-            return ready(Ok(Status::unimplemented("only the Link method is supported").into_http()));
-        };
-        let out = SendQueue::new(handshake_queue_bytes());
-        let incoming = Incoming { body: request.into_body(), decoder: MessageDecoder::new(), _channel: None };
+        let conn = conn.ok_or_else(|| Status::internal("the request has no connection"))?;
+        let out = SendQueue::new(HANDSHAKE_QUEUE_BYTES);
+        let incoming = Incoming { fragments: request.into_inner(), reassembler: Reassembler::new(), _channel: None };
         (self.on_stream)(PeerStream { out: out.clone(), incoming }, conn);
-        let mut response = http::Response::new(Body::new(Outgoing::new(out, true)));
-        response.headers_mut().insert(http::header::CONTENT_TYPE, http::HeaderValue::from_static(GRPC_CONTENT_TYPE));
-        ready(Ok(response))
+        Ok(Response::new(Box::pin(Outgoing { out, rest: Bytes::new() }.map(Ok))))
     }
 }

@@ -25,7 +25,10 @@ use crate::history::{Call, ChannelIx, Event, History, UserIx};
 use crate::scenario::fault::FaultKind;
 use register::{Change, Register};
 use std::collections::{BTreeMap, BTreeSet};
-use wukong_api::api::{ApiRequest, ApiResponse, ListChange};
+use wukong_api::api::{
+    ApiRequest, ApiResponse, ChangeList, ChangeSystemUids, Disband, ListChange, MoveCursor, QuitDevices, SetChannel,
+    SetToken,
+};
 use wukong_api::error::Refusal;
 use wukong_api::ids::{ChannelKey, channel, channel_type};
 use wukong_api::limits::{CALL_TIMEOUT, OUTBOX_WAIT_TIMEOUT};
@@ -70,7 +73,7 @@ fn may_be_overtaken(h: &History, key: &ChannelKey, op: Op) -> bool {
     let changes = |c: &Call| {
         matches!(
             &c.request,
-            ApiRequest::ChangeList { channel, list: ListKind::Members, .. } if channel == key
+            ApiRequest::ChangeList(ChangeList { channel, list: ListKind::Members, .. }) if channel == key
         )
     };
     h.is_cluster() && h.calls.iter().any(|c| (op.started..op.ended).contains(&c.started) && changes(c))
@@ -131,7 +134,9 @@ impl Model {
     /// rejects the call if another replacement overtakes this one. By then, the server may already have changed the
     /// membership rows of the users on the staged list.
     fn apply_staged(&mut self, h: &History, call: &Call) {
-        let ApiRequest::ChangeList { channel, list, change: change @ ListChange::Set(uids) } = &call.request else {
+        let ApiRequest::ChangeList(ChangeList { channel, list, change: change @ ListChange::Set(uids) }) =
+            &call.request
+        else {
             return;
         };
         let has_rows = !matches!(channel.kind, channel_type::PERSON | channel_type::LIVE) && *list != ListKind::Allowed;
@@ -168,39 +173,39 @@ impl Model {
 
     fn apply_call(&mut self, h: &History, call: &Call, op: Op) {
         match &call.request {
-            ApiRequest::SetChannel { channel, flags } => {
+            ApiRequest::SetChannel(SetChannel { channel, flags }) => {
                 self.flags.entry(channel.clone()).or_default().push(Change { op, value: FlagWrite::All(*flags) });
                 self.records.entry(channel.clone()).or_default().push(Change { op, value: true });
             }
-            ApiRequest::Disband { channel } => {
+            ApiRequest::Disband(Disband { channel }) => {
                 // Disbanding has no effect if the channel has no `ChannelRecord`, so the change is certain only if the
                 // channel certainly exists.
                 let exists = self.exists(channel, op.started, op.ended);
                 let op = Op { certain: op.certain && !exists.no, ..op };
                 self.flags.entry(channel.clone()).or_default().push(Change { op, value: FlagWrite::Disbanded });
             }
-            ApiRequest::ChangeList { channel, list, change } => {
+            ApiRequest::ChangeList(ChangeList { channel, list, change }) => {
                 self.apply_list_change(h, call, op, channel, *list, change)
             }
             ApiRequest::Send(send) if send.channel_id.is_empty() => {
                 self.temp_members.insert(channel::temp_channel_id(&send.subscribers), send.subscribers.clone());
             }
-            ApiRequest::ChangeSystemUids { uids, add } => {
+            ApiRequest::ChangeSystemUids(ChangeSystemUids { uids, add }) => {
                 for uid in uids {
                     self.system_uids.entry(uid.clone()).or_default().push(Change { op, value: *add });
                 }
             }
-            ApiRequest::SetToken { uid, token, device_flag, device_level } => {
+            ApiRequest::SetToken(SetToken { uid, token, device_flag, device_level }) => {
                 let value = (token.clone(), *device_level);
                 self.tokens.entry((uid.clone(), *device_flag)).or_default().push(Change { op, value });
             }
-            ApiRequest::QuitDevices { uid, flags } => {
+            ApiRequest::QuitDevices(QuitDevices { uid, flags }) => {
                 for flag in flags {
                     let value = (Text::default(), 0);
                     self.tokens.entry((uid.clone(), *flag)).or_default().push(Change { op, value });
                 }
             }
-            ApiRequest::MoveCursor { uid, channel_id, channel_type, to } => {
+            ApiRequest::MoveCursor(MoveCursor { uid, channel_id, channel_type, to }) => {
                 if let Some(key) = call.bounds.first().map(|b| h.channels[b.0 as usize].key.clone()) {
                     let change = rows::RowChange::moved(op, *to, call, &rows::hidden_seqs(h, call.bounds[0].0, uid));
                     self.rows.entry((uid.clone(), key)).or_default().push(change);

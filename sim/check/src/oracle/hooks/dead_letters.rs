@@ -69,11 +69,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
                 // corruption.
                 DeadLetterCause::Unreadable => false,
             };
-            // A deleted and recreated channel has several generations, and the oracle cannot tell which one the task
-            // belongs to. `facts` covers all generations, so in a run with deletions one justified fact is enough.
-            if let Some(fact) = facts.iter().find(|f| !is_justified(f))
-                && !(h.has_deletes && facts.iter().any(is_justified))
-            {
+            if let Some(fact) = facts.iter().find(|f| !is_justified(f)) {
                 return violation(
                     INVARIANT,
                     record.created_by,

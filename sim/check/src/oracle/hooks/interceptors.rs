@@ -135,11 +135,11 @@ impl<'a> InterceptorCalls<'a> {
     /// the server first received the message. `intercepted` says whether the message is subject to interceptors; if the
     /// oracle cannot tell, both `yes` and `no` are set.
     ///
-    /// A cluster calls the interceptors again each time it retries a SEND (semantics 4.4.7), so it is enough that the
+    /// The server calls the interceptors again each time it retries a SEND (semantics 4.4.7), so it is enough that the
     /// calls of one attempt justify the message.
     fn check_passed(&self, id: i64, passed: &PassedMessage, from: u64, intercepted: Maybe) -> Result<(), String> {
         let calls = self.by_message.get(&id).map_or(&[][..], Vec::as_slice);
-        if self.h.is_cluster()
+        if may_be_retried(self.h, calls)
             && possible_attempts(calls)
                 .iter()
                 .any(|attempt| self.check_chain(attempt, passed, from, intercepted).is_ok())
@@ -302,6 +302,13 @@ fn is_valid_call(h: &History, exchange: &HookExchange, first_call_at: u64) -> Op
 
 /// Checks all interceptor calls, the circuit breakers, and every message that was stored or delivered. Returns the
 /// number of these messages, or 0 if the run has no interceptors.
+/// Returns whether the `calls` for one message may belong to several attempts of its SEND. A standalone node loses no
+/// shard message, so the oracle assumes a retry there only if an interceptor was called twice.
+fn may_be_retried(h: &History, calls: &[&HookExchange]) -> bool {
+    let is_repeated = |at: usize| calls[..at].iter().any(|earlier| earlier.call.to == calls[at].call.to);
+    h.is_cluster() || (0..calls.len()).any(is_repeated)
+}
+
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     if h.hooks.interceptors.is_empty() {
         return Ok(0);
@@ -309,8 +316,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let (interceptor_calls, first_read_at, fault_windows) =
         (InterceptorCalls::new(h), first_read_times(h), FaultWindows::new(h));
     for calls in interceptor_calls.by_message.values() {
-        // In a cluster, each retry of a SEND has a new time budget, so any call may be the first of its attempt.
-        let budget_start = |exchange: &HookExchange| if h.is_cluster() { exchange.at } else { calls[0].at };
+        // Each retry of a SEND has a new time budget, so any call may be the first of its attempt.
+        let budget_start = |exchange: &HookExchange| if may_be_retried(h, calls) { exchange.at } else { calls[0].at };
         if let Some(exchange) =
             calls.iter().find(|exchange| is_valid_call(h, exchange, budget_start(exchange)) != Some(true))
         {

@@ -75,8 +75,7 @@ fn key_of(item: &HookItem) -> &Text {
     }
 }
 
-/// Returns the facts that a hook task covers. If the task's channel was deleted, returns the facts in the task's seq
-/// range from every generation of the channel.
+/// Returns the facts that a hook task covers.
 fn task_facts<'a>(h: &History, logs: &Logs, task: &'a HookTask) -> Vec<Fact<'a>> {
     match &task.subject {
         TaskSubject::Log { channel, offline, .. } => {

@@ -3,7 +3,7 @@
 //! only with a cause, such as a lost response.
 //!
 //! By default, a user counts as online only with a connection of the master device level. No report is required for a
-//! message that can expire, that the feed's filters exclude, or whose channel was deleted.
+//! message that can expire or that the feed's filters exclude.
 //!
 //! An *intent* is a message that a client or backend wanted to send, together with all its retries. The exact time at
 //! which the server checked a recipient is unknown, so conditions have the three-valued type `Maybe`.
@@ -19,7 +19,7 @@ use crate::scenario::hooks::Feed;
 use crate::scenario::retention::CHANNEL_PREFIX;
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::api::hooks::HookItem;
-use wukong_api::api::{ApiRequest, ListChange};
+use wukong_api::api::{ApiRequest, ChangeList, ListChange};
 use wukong_api::ids::channel::SYSTEM_UID;
 use wukong_api::ids::{ChannelKey, FeedKind};
 use wukong_api::limits::OFFLINE_RECIPIENTS_MAX;
@@ -61,7 +61,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
 /// Returns the uids to check: all simulated users, and a sample of the members who never connect.
 fn sampled_uids(h: &History) -> BTreeSet<&Text> {
     let listed = h.calls.iter().flat_map(|call| match &call.request {
-        ApiRequest::ChangeList { change: ListChange::Add(uids) | ListChange::Set(uids), .. } => &uids[..],
+        ApiRequest::ChangeList(ChangeList { change: ListChange::Add(uids) | ListChange::Set(uids), .. }) => &uids[..],
         _ => &[],
     });
     listed.filter(|uid| is_sampled(h, uid)).chain(&h.users).collect()
@@ -199,12 +199,7 @@ impl OfflineOracle<'_> {
             for uid in uids.iter().filter(|uid| record.is_none_or(|r| r.is_visible_to(uid))) {
                 let missing = match self.outcomes.get(&Fact::Offline(id, uid)) {
                     Some(outcome) if outcome.is_complete() => false,
-                    // Deleting a channel also deletes its pending hook tasks, so messages of a deleted generation need
-                    // no report.
-                    _ => {
-                        !h.generation_by_message.contains_key(&id)
-                            && self.should_be_reported(intent, uid, to).is_certain()
-                    }
+                    _ => self.should_be_reported(intent, uid, to).is_certain(),
                 };
                 if missing {
                     let message = format!("{uid} was offline for message {intent} (id {id}, seq {seq})");

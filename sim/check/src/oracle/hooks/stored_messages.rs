@@ -1,7 +1,7 @@
 //! Checks INV-23: each feed of stored messages delivers every message to its hook receiver in channel order, or turns
 //! the message into a dead letter. An accepted message may be delivered again only if the server could not know or
-//! record that it was accepted, or if the simulated operator retries a dead letter. A feed may skip the messages of
-//! deleted channels. It must skip expired messages, and the messages of channels that its configuration excludes.
+//! record that it was accepted, or if the simulated operator retries a dead letter. A feed
+//! must skip expired messages, and the messages of channels that its configuration excludes.
 //!
 //! Expiry excuses a missing message only if the message can have expired before the feed moved past it. The feed has
 //! moved past it when a later message of the channel is accepted, and at the latest when the feeds are drained.
@@ -69,12 +69,6 @@ fn check_channel(
             }
         }
         let Some(outcome) = outcome.filter(|f| f.is_complete()) else {
-            // Messages of a deleted generation of the channel need not be delivered. Such a message may have been a
-            // poison item, so it may have blocked the later messages.
-            if h.generation_by_message.contains_key(&r.message_id) {
-                may_follow_poison = true;
-                continue;
-            }
             if !r.is_expired(h.hooks.final_wall_max_ms) {
                 return fail(u64::MAX, "neither accepted nor a dead letter");
             }

@@ -3,7 +3,7 @@
 use super::{AppendedEvent, INVARIANT, Messages, lane_of};
 use crate::history::{Call, Event, History, Violation};
 use crate::oracle::{is_recipient, violation};
-use wukong_api::api::{ApiRequest, ApiResponse, EventRequest, Events};
+use wukong_api::api::{ApiRequest, ApiResponse, EventRequest, Events, LanePage};
 use wukong_api::store::Record;
 use wukong_api::store::events::{Lane, is_private};
 
@@ -22,7 +22,9 @@ pub(super) fn check<'a>(h: &'a History, messages: &Messages<'a>) -> Result<(), V
             (_, Some(ApiResponse::Conversations(list))) => {
                 list.iter().try_for_each(|chat| check_sync(call, messages, &chat.recents, &chat.events))?;
             }
-            (ApiRequest::EventSync(query), Some(ApiResponse::Events(lanes, _))) if !query.include_private => {
+            (ApiRequest::EventSync(query), Some(ApiResponse::Events(LanePage { lanes, .. })))
+                if !query.include_private =>
+            {
                 check_lanes(call, messages.events_of(&query.client_msg_no, &query.from_uid), lanes)?;
             }
             _ => {}

@@ -1,0 +1,14 @@
+//! Limits of elections and replication.
+
+pub(crate) use wukong_base::limits::*;
+
+use core::time::Duration;
+
+/// Maximum number of entry bytes in one message to an unresponsive follower, that is, one whose retry backoff has
+/// reached its maximum. At least one entry is sent.
+pub const PROBE_BYTES: usize = 4 * KIB;
+/// Delay between the election campaigns of two followers whose links to the leader broke. The followers start one after
+/// the other, which avoids split votes.
+pub const ELECTION_STAGGER: Duration = Duration::from_millis(50);
+/// Multiplier of `SLOT_LOG_MAX` for a replica that was sent a snapshot and has not caught up yet.
+pub const SNAPSHOT_CATCH_UP_FACTOR: u64 = 20;

@@ -1,0 +1,35 @@
+//! Limits of API calls.
+
+pub(crate) use crate::limits::*;
+
+use core::time::Duration;
+
+/// Number of rows that `/message/eventsync` returns if the caller gives no limit.
+pub const EVENTS_DEFAULT: u32 = 200;
+/// Maximum number of rows that `/message/eventsync` returns.
+pub const EVENTS_MAX: u32 = 2_000;
+/// Maximum number of messages per conversation in one response.
+pub const CONVERSATION_MESSAGES_MAX: i64 = 1_000;
+/// Maximum number of a user's channels that one search covers.
+pub const READABLE_CHANNELS_MAX: usize = 100_000;
+/// Maximum time in milliseconds by which the clock of the server that exported the messages may be ahead of the local
+/// clock.
+pub const IMPORT_CLOCK_SKEW_MAX_MS: u64 = 5_000;
+/// Number of messages per channel that `/conversation/syncByChannels` returns if the caller gives no count.
+pub const SYNC_BY_CHANNELS_MESSAGES_DEFAULT: i64 = 15;
+/// Number of commands that `/message/sync` returns if the caller gives no limit.
+pub const COMMANDS_DEFAULT: u32 = 200;
+/// Maximum number of commands that `/message/sync` returns.
+pub const COMMANDS_MAX: u32 = 10_000;
+/// Maximum number of channels for which one `/message/sync` records which commands it returned. The client's
+/// acknowledgment covers only these channels, so the commands of further channels are returned again.
+pub const COMMAND_SYNC_CHANNELS_MAX: usize = 4_000;
+/// Maximum offset of a page of conversations. Pages beyond it are empty.
+pub const CONVERSATIONS_PAGED_MAX: usize = 100_000;
+/// Maximum number of bytes of commands in one read of one channel.
+pub const COMMAND_READ_BYTES: u32 = MIB as u32;
+/// Age above which a distributed message is assumed to be in no push queue and in no queue of RECV retries.
+pub const PUSH_AGE_MAX: Duration = Duration::from_secs(3_600);
+/// Maximum number of channels with deleted messages in one response to such a request. This limits the size of the
+/// response, because each of these channels can have `DELETED_RANGES_MAX` ranges.
+pub const LOG_STATES_WITH_DELETIONS_MAX: usize = 8;

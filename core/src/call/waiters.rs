@@ -1,0 +1,37 @@
+//! The timers and storage waiters of API calls, and their dispatch.
+
+use super::{CallEnv, Calls};
+use crate::store::QueryResult;
+use alloc::vec::Vec;
+
+/// A timer of the API calls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CallTimer {
+    /// The deadline of the oldest call.
+    Deadlines,
+}
+
+impl CallTimer {
+    /// Calls the handler of the timer.
+    pub fn dispatch(self, calls: &mut Calls, env: &mut CallEnv<'_>) {
+        match self {
+            Self::Deadlines => calls.on_timer(env.ctx, env.newest_syncs),
+        }
+    }
+}
+
+/// A load of an API call.
+#[derive(Clone, Debug)]
+pub enum CallLoad {
+    /// Rows for the call with this number.
+    Rows { call: u64 },
+}
+
+impl CallLoad {
+    /// Passes the results to their handler. `results` is `None` if the load failed.
+    pub fn dispatch(self, calls: &mut Calls, env: &mut CallEnv<'_>, results: Option<Vec<QueryResult>>) {
+        match self {
+            Self::Rows { call } => calls.on_rows(env, call, results),
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! The metrics of the channels.
+
+crate::counters! {
+    /// The counters of the channels.
+    ChannelCounters:
+    /// Resent messages recognized as duplicates by their client_msg_no.
+    dedup_hits,
+    /// Deduplication keys looked up in storage after a cache miss.
+    dedup_loads,
+    /// Message events dropped without being pushed, because their channel was overloaded or this shard did not lead it.
+    events_dropped,
+    /// Pushes (batches of messages for the recipients' slots) sent to another node.
+    pushes_remote,
+    /// Pushes that could not be sent to every recipient slot immediately.
+    pushes_deferred,
+    /// Pushes scheduled to be sent to a slot again.
+    pushes_retried,
+    /// Reads of the channel log to reload the messages of a pending push.
+    pushes_from_log,
+    /// Batches of messages appended to channel logs by their leaders.
+    appends,
+    /// Messages appended to channel logs by their leaders.
+    appended_entries,
+    /// Channels loaded into memory.
+    channels_activated,
+    /// Times that an idle channel quiesced its Raft group.
+    channels_quiesced,
+    /// Idle channels evicted from memory.
+    channels_evicted,
+    /// Reads of a quiesced channel served from storage without waking its Raft group.
+    reads_quiesced,
+    /// Requests that ask other voters where their logs of quiesced channels end. The responses confirm reads of these
+    /// channels.
+    head_requests,
+    /// Reads of a quiesced channel that no quorum confirmed, and that therefore fell back to a Raft read.
+    reads_unconfirmed,
+    /// Local channel logs marked as obsolete because their channel was deleted.
+    generations_ended,
+    /// Deleted messages whose rows were removed from storage.
+    messages_pruned,
+    /// Tombstones (empty log entries) sent to followers in place of pruned messages.
+    tombstones_sent,
+}

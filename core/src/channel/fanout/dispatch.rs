@@ -1,0 +1,331 @@
+//! Turns a channel's queued deliveries into pushes, and tracks them in `PendingPushes` (semantics 5.9).
+//!
+//! A *push* is a batch of messages for the slots of the channel's members. It is sent along each slot's *route*, that
+//! is, to the slot's current leader. Sending needs *credit* from the target shard, which provides backpressure.
+//!
+//! A slot has *missed* a push if the push could not be sent to the slot's leader or was not accepted there. Missed
+//! pushes are resent when a route changes, credit returns or an ack arrives. Their messages come from memory or are
+//! read again from the log.
+
+use super::direct::NO_CHANNEL;
+use super::hook_tasks::{PendingHookTasks, TaskQueues};
+use super::pending::{PendingPushes, PushSource};
+use super::recipients::{PushTargets, Recipients, group_by_slot, slots_of};
+use crate::channel::limits;
+use crate::channel::log::decode_for_push;
+use crate::channel::{Channel, ChannelLoad, ChannelTimer, Channels};
+use crate::ctx::{Ctx, TimerState};
+use crate::error::StoreFault;
+use crate::hook::offline;
+use crate::ids::{ShardAddr, SlotSet, kind};
+use crate::map::BTreeSet;
+use crate::router::Router;
+use crate::shard_msg::{PushAck, WorkClass};
+use crate::store::QueryResult;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+/// Maximum number of empty [`PendingPushes`] that a shard keeps for reuse.
+const SPARE_PENDING_MAX: usize = 128;
+
+/// Tracks which channels of a shard have pushes that wait for a timer or for credit.
+///
+/// The sets may contain stale slab indexes. These are harmless and only cause an extra check.
+#[derive(Clone, Debug, Default)]
+pub(super) struct PushScheduler {
+    /// Pushes that belong to no channel (see `direct.rs`).
+    pub without_channel: PendingPushes,
+    /// Empty queues. Most channels have a pending push only briefly, so reusing the queues saves three allocations per
+    /// push, and an idle channel needs no memory for one.
+    #[expect(clippy::vec_box, reason = "the boxes are reused")]
+    spare: Vec<Box<PendingPushes>>,
+    /// Channels to check on the next timer tick.
+    needs_timer: BTreeSet<u32>,
+    timer: TimerState,
+    /// (remote shard, channel) pairs where the channel has a push for the shard but no credit.
+    waiting_for_credit: BTreeSet<(ShardAddr, u32)>,
+    /// When credit returns, the search for a waiting channel starts at this slab index. This gives the channels credit
+    /// in round-robin order.
+    credit_cursor: u32,
+}
+
+impl PushScheduler {
+    pub fn arm(&mut self, ctx: &mut Ctx) {
+        ctx.arm_by(ChannelTimer::PendingPushes, &mut self.timer, ctx.now.mono + limits::PENDING_PUSH_TICK);
+    }
+}
+
+impl Channels {
+    /// Sends all pushes of the channel that can be sent now. If other pushes remain, registers the channel to continue
+    /// on the next timer tick or when credit returns.
+    pub(in crate::channel) fn dispatch(&mut self, ctx: &mut Router, index: u32) {
+        let Some(channel) = self.slab.get_mut(index as usize).filter(|channel| channel.replica.is_leader()) else {
+            return;
+        };
+        // A channel is *managed* while this shard, as the slot leader, is responsible for it. The channel's leader and
+        // the slot's leader are then on the same node.
+        if channel.lifecycle.is_managed() {
+            channel.replica.mark_colocated();
+        }
+        if channel.fanout.is_drained() {
+            return;
+        }
+        let must_wait = channel.is_waiting_for_slot_leader();
+        if must_wait {
+            channel.retry_at = channel.retry_at.min(ctx.now.mono + limits::READ_RETRY_INTERVAL);
+            return channel.arm(ctx, index);
+        }
+        let (scheduler, tasks) = (&mut self.fanout.pushes, &mut self.fanout.hook_batcher.queues);
+        let mut pending = channel.fanout.pending.take().or_else(|| scheduler.spare.pop()).unwrap_or_default();
+        channel.complete_accepted(ctx, tasks, index, &mut pending);
+        while channel.can_push() && channel.step_dispatch(ctx, index, &mut pending) {
+            channel.complete_accepted(ctx, tasks, index, &mut pending);
+        }
+        if pending.is_empty() {
+            if scheduler.spare.len() < SPARE_PENDING_MAX && pending.reset_for_reuse() {
+                scheduler.spare.push(pending);
+            }
+            return;
+        }
+        if pending.needs_timer() {
+            scheduler.waiting_for_credit.extend(pending.shards_without_credit(ctx).map(|to| (to, index)));
+            scheduler.needs_timer.insert(index);
+            scheduler.arm(ctx);
+        }
+        channel.fanout.pending = Some(pending);
+    }
+
+    /// Resumes a channel whose push credit from a local shard has arrived.
+    ///
+    /// Always returns 1, so that the shard's run loop counts this call as one handled event.
+    pub(in crate::channel) fn on_local_credit(&mut self, ctx: &mut Router, index: u32) -> usize {
+        if let Some(channel) = self.slab.get_mut(index as usize) {
+            channel.fanout.queue.on_credit();
+            self.dispatch(ctx, index);
+        }
+        1
+    }
+
+    /// Returns the number of pushes that at least one slot has not accepted. Iterates over all channels.
+    #[must_use]
+    pub fn pending_push_count(&self) -> usize {
+        let per_channel = self.slab.iter().filter_map(|(_, channel)| channel.fanout.pending.as_deref());
+        per_channel.chain([&self.fanout.pushes.without_channel]).map(PendingPushes::len).sum()
+    }
+
+    fn pending_mut(&mut self, index: u32) -> Option<&mut PendingPushes> {
+        self.slab.get_mut(index as usize)?.fanout.pending.as_deref_mut()
+    }
+
+    /// Handles a push ack, in which a slot leader reports the outcome of a push for some of its slots.
+    pub fn on_push_ack(&mut self, ctx: &mut Router, ack: PushAck) {
+        let channel_ref = ack.id.reply_to.id;
+        if channel_ref == NO_CHANNEL {
+            self.fanout.pushes.without_channel.on_ack(ctx, ack);
+            self.dispatch_without_channel(ctx);
+        } else if let Some(pending) =
+            self.get(channel_ref.index, channel_ref.activation).and_then(|c| c.fanout.pending.as_mut())
+        {
+            pending.on_ack(ctx, ack);
+            self.dispatch(ctx, channel_ref.index);
+        }
+    }
+
+    /// Resumes the channels that wait for push credit from the shard `from`, in round-robin order.
+    pub fn on_push_credit(&mut self, ctx: &mut Router, from: ShardAddr) {
+        while !self.fanout.pushes.waiting_for_credit.is_empty() && ctx.has_credit(from, WorkClass::Push) {
+            let PushScheduler { waiting_for_credit, credit_cursor, .. } = &mut self.fanout.pushes;
+            let first_waiter = |index| waiting_for_credit.range((from, index)..=(from, u32::MAX)).next().copied();
+            let Some((_, index)) = first_waiter(*credit_cursor).or_else(|| first_waiter(0)) else { return };
+            waiting_for_credit.remove(&(from, index));
+            *credit_cursor = index + 1;
+            self.dispatch(ctx, index);
+        }
+    }
+
+    /// Sends missed pushes to the new slot leaders after routes have changed.
+    pub fn reroute_pushes(&mut self, ctx: &mut Router) {
+        self.update_pending(ctx, 0..self.slab.capacity() as u32, |pending, ctx| pending.on_routes_changed(ctx));
+    }
+
+    /// Fails the unacknowledged pushes to `process`. The link to that process went down, so their acks will never
+    /// arrive.
+    pub fn fail_pushes_to(&mut self, ctx: &mut Router, process: ShardAddr) {
+        self.fanout.pushes.waiting_for_credit.retain(|(to, _)| !to.is_same_process(process));
+        self.update_pending(ctx, 0..self.slab.capacity() as u32, |pending, ctx| pending.on_link_down(ctx, process));
+    }
+
+    /// Handles the push timer: fails the pushes whose acks are overdue, and retries the pushes that slots have missed.
+    pub(in crate::channel) fn on_pushes_timer(&mut self, ctx: &mut Router) {
+        self.fanout.pushes.timer.mark_fired();
+        let needs_timer = core::mem::take(&mut self.fanout.pushes.needs_timer);
+        self.update_pending(ctx, needs_timer.into_iter(), PendingPushes::on_timer);
+    }
+
+    /// Applies `update` to the pending pushes of each channel in `indexes`, and to the pushes that belong to no
+    /// channel. After each update, sends the pushes that can now be sent.
+    fn update_pending(
+        &mut self,
+        ctx: &mut Router,
+        indexes: impl Iterator<Item = u32>,
+        update: impl Fn(&mut PendingPushes, &mut Router),
+    ) {
+        update(&mut self.fanout.pushes.without_channel, ctx);
+        self.dispatch_without_channel(ctx);
+        for index in indexes {
+            if let Some(pending) = self.pending_mut(index) {
+                update(pending, ctx);
+                self.dispatch(ctx, index);
+            }
+        }
+    }
+
+    /// Handles messages that were read from the log for slots that missed them.
+    ///
+    /// `results` is `None` if the read failed. A corrupt row stops the channel; other failures are retried.
+    pub(in crate::channel) fn on_missed_loaded(
+        &mut self,
+        ctx: &mut Router,
+        index: u32,
+        load_id: u64,
+        results: Option<Vec<QueryResult>>,
+    ) {
+        let Some(channel) = self.slab.get_mut(index as usize) else { return };
+        let Some(pending) = channel.fanout.pending.as_mut().filter(|p| p.is_loading(load_id)) else { return };
+        let (fault, records) = (QueryResult::fault(results.as_deref()), decode_for_push(results));
+        // Retry the read if possible, because stopping the channel would drop its queued deliveries.
+        let is_retryable = fault != StoreFault::Corrupt;
+        if records.is_none() && !is_retryable {
+            return self.stop(ctx, index, Some(fault));
+        }
+        pending.on_loaded(ctx, &channel.key, records);
+        self.dispatch(ctx, index);
+    }
+}
+
+impl Channel {
+    /// Returns `true` if this channel leader must not push because another node leads the slot. The messages then wait
+    /// until the slot leader takes over the channel.
+    ///
+    /// An election chooses the replica with the most up-to-date channel log, even if that node is far behind in the
+    /// slot's log. The member list on that node may therefore be older than the messages. Person and agent channels do
+    /// not wait, because the channel ID names their two recipients.
+    pub(in crate::channel) fn is_waiting_for_slot_leader(&self) -> bool {
+        self.replica.is_non_colocated() && !self.fanout.is_empty() && kind::pair(&self.key).is_none()
+    }
+
+    /// Starts redelivering the entries above `distributed` that were appended before this replica became the leader.
+    pub(in crate::channel) fn start_redelivery(&mut self, ctx: &Ctx) {
+        let seqs = self.distributed() + 1..self.replica.group().and_then(|g| g.marker_index()).unwrap_or(0) + 1;
+        if !seqs.is_empty() {
+            self.fanout.pending.get_or_insert_default().add_redelivery(ctx, seqs);
+        }
+    }
+
+    /// Returns `true` unless the channel waits for credit, or for hook tasks to be committed.
+    fn can_push(&self) -> bool {
+        !self.fanout.queue.is_waiting_for_credit()
+            && !self.fanout.hook_tasks.as_deref().is_some_and(PendingHookTasks::is_full)
+    }
+
+    /// Completes, in order, the pushes that all slots have accepted.
+    fn complete_accepted(
+        &mut self,
+        ctx: &mut Router,
+        queues: &mut TaskQueues,
+        index: u32,
+        pending: &mut PendingPushes,
+    ) {
+        while let Some(push) = pending.pop_accepted() {
+            offline::report_transient(ctx, &push.deliveries, &push.offline);
+            let tasks = offline::build_task_changes(
+                ctx,
+                (&self.key, self.replica.head().row().generation),
+                &push.seqs,
+                &push.offline,
+            );
+            self.on_accepted_by_all(ctx, queues, index, push.seqs.end.saturating_sub(1), tasks);
+        }
+    }
+
+    /// Returns the position in `pending` of the oldest missed push that is in memory and can be resent now.
+    ///
+    /// Other missed pushes have their messages only in the log. This function also starts loading the oldest of those
+    /// that can be resent now.
+    fn next_missed(&self, ctx: &mut Router, index: u32, pending: &mut PendingPushes) -> Option<usize> {
+        let [in_memory, in_log] = pending.next_missed(ctx);
+        if let Some((load_id, seqs)) = in_log.and_then(|position| pending.start_load(ctx, position, self.hw())) {
+            let queries = self.push_queries(ctx, seqs);
+            ctx.load(ChannelLoad::MissedPushes { index, load_id }, queries);
+        }
+        in_memory
+    }
+
+    fn push_source(&self, index: u32) -> PushSource<'_> {
+        PushSource { channel: self.to_ref(index), slot: self.slot, visitor: kind::visitor(&self.key) }
+    }
+
+    /// Sends one missed or new push. If the member list is too large to cache, each call sends the push to one page of
+    /// that list. Returns `false` if nothing more can be sent now.
+    fn step_dispatch(&mut self, ctx: &mut Router, index: u32, pending: &mut PendingPushes) -> bool {
+        if self.fanout.members.is_scanning() {
+            return self.dispatch_page(ctx, index, pending);
+        }
+        let (missed, ready_count) =
+            (self.next_missed(ctx, index, pending), self.fanout.queue.batch_len(ctx, self.hw()));
+        if missed.is_none() && (ready_count == 0 || pending.is_full()) {
+            return false;
+        }
+        let first_record = match missed {
+            Some(position) => pending.get(position).deliveries.first().map(|d| &d.record),
+            None => self.fanout.queue.front(),
+        };
+        // A message with an *audience* (an explicit list of the users who may see it) goes to all these users, whether
+        // or not they are members (semantics 4.11.7).
+        let audience = first_record.filter(|r| !r.audience().is_empty()).map(|r| group_by_slot(ctx, r.viewers()));
+        let all_targets = match (&audience, self.fanout.members.recipients()) {
+            (Some(targets), _) | (None, Recipients::Cached(targets, _)) => Some(targets),
+            (None, Recipients::TooMany) => None,
+            (None, Recipients::Loading) => return false,
+            (None, Recipients::Unknown) => {
+                self.fanout.members.load(ctx, (self.slot, &self.key), index, self.write.policy());
+                return false;
+            }
+        };
+        if all_targets.is_some_and(|targets| self.fanout.queue.wait_if_no_credit(ctx, index, targets)) {
+            return false;
+        }
+        let position = missed.unwrap_or_else(|| {
+            // If the member list is read in pages, the members' slots are not known yet, so assume all slots.
+            let missing_slots = all_targets.map_or_else(|| SlotSet::all(ctx.config.slots), slots_of);
+            pending.add(ctx, self.fanout.queue.take(ready_count), missing_slots, PushTargets::new())
+        });
+        if let Some(all_targets) = all_targets {
+            pending.send_single_page(ctx, position, self.push_source(index), all_targets);
+        } else if pending.start_send(ctx, position, None) {
+            self.fanout.members.start_scan(self.write.policy());
+            self.fanout.members.load_next_page(ctx, (self.slot, &self.key), index);
+        } else {
+            pending.finish_send();
+        }
+        true
+    }
+
+    /// Sends the current push to the loaded page of members and starts loading the next page. Returns `true` if the
+    /// push is finished.
+    fn dispatch_page(&mut self, ctx: &mut Router, index: u32, pending: &mut PendingPushes) -> bool {
+        let Some((scan, page)) = self.fanout.members.loaded_page() else { return false };
+        if self.fanout.queue.wait_if_no_credit(ctx, index, page) {
+            return false;
+        }
+        pending.send_page(ctx, self.push_source(index), page, scan.previous_last_uid());
+        if pending.is_sending() && !scan.is_last_page() {
+            self.fanout.members.drop_page();
+            self.fanout.members.load_next_page(ctx, (self.slot, &self.key), index);
+            return false;
+        }
+        pending.finish_send();
+        self.fanout.members.end_scan();
+        true
+    }
+}

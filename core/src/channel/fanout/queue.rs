@@ -1,0 +1,89 @@
+//! The queue of a channel's deliveries that have not been pushed yet.
+//!
+//! Sending a push needs *credit* from the shard of each target, which provides backpressure.
+
+use super::recipients::PushTargets;
+use crate::channel::ChannelRun;
+use crate::ctx::Ctx;
+use crate::ids::ShardAddr;
+use crate::router::Router;
+use crate::shard_msg::{Deliveries, Delivery, WorkClass};
+use crate::store::Record;
+use alloc::collections::VecDeque;
+use alloc::sync::Arc;
+
+/// A channel's messages and events that wait for distribution.
+#[derive(Clone, Debug, Default)]
+pub(super) struct OutgoingQueue {
+    deliveries: VecDeque<Arc<Delivery>>,
+    /// `true` while the channel waits for push credit from a local shard.
+    waiting_for_credit: bool,
+}
+
+/// Returns whether `shard` is on this node and has no push credit left.
+pub(super) fn is_out_of_local_credit(ctx: &Router, shard: ShardAddr) -> bool {
+    ctx.is_local(shard) && !ctx.has_credit(shard, WorkClass::Push)
+}
+
+impl OutgoingQueue {
+    pub fn push(&mut self, delivery: Arc<Delivery>) {
+        self.deliveries.push_back(delivery);
+    }
+
+    pub fn len(&self) -> usize {
+        self.deliveries.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.deliveries.is_empty()
+    }
+
+    pub fn clear(&mut self) {
+        self.deliveries.clear();
+    }
+
+    /// Returns how many deliveries at the front of the queue form the next push. They are committed (up to the high
+    /// watermark `hw`) and have the same recipients. They are either all stored or all transient, because only stored
+    /// ones can be read again from the log.
+    pub fn batch_len(&self, ctx: &Ctx, hw: u64) -> usize {
+        let Some(first) = self.deliveries.front().map(|d| &d.record) else { return 0 };
+        let records = self.deliveries.iter().take(ctx.config.page_sizes.push as usize).map(|d| &d.record);
+        let committed = records.take_while(|record| record.seq <= hw && (record.seq > 0) == (first.seq > 0));
+        if first.audience().is_empty() {
+            committed.take_while(|record| record.audience().is_empty()).count()
+        } else {
+            committed.take_while(|record| record.viewers().eq(first.viewers())).count()
+        }
+    }
+
+    /// Returns the oldest message.
+    pub fn front(&self) -> Option<&Record> {
+        self.deliveries.front().map(|d| &d.record)
+    }
+
+    pub fn take(&mut self, count: usize) -> Deliveries {
+        self.deliveries.drain(..count).collect()
+    }
+
+    /// Makes the channel wait if push credit is missing for a target's shard on this node. Returns `true` if the
+    /// channel is waiting.
+    ///
+    /// Missing credit for a shard on another node never blocks the channel. The push is sent to that shard later
+    /// instead.
+    pub fn wait_if_no_credit(&mut self, ctx: &mut Router, index: u32, targets: &PushTargets) -> bool {
+        let mut shards = targets.iter().map(|(slot, _)| ctx.slot_leader(*slot).shard);
+        if let Some(blocked_shard) = shards.find(|shard| is_out_of_local_credit(ctx, *shard)) {
+            self.waiting_for_credit = true;
+            ctx.wait_for_credit(blocked_shard, WorkClass::Push, ChannelRun::Credit { index });
+        }
+        self.waiting_for_credit
+    }
+
+    pub const fn is_waiting_for_credit(&self) -> bool {
+        self.waiting_for_credit
+    }
+
+    pub const fn on_credit(&mut self) {
+        self.waiting_for_credit = false;
+    }
+}

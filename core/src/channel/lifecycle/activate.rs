@@ -1,0 +1,259 @@
+//! Activates a channel, that is, loads it from storage into memory (cluster-and-raft 4.18, 4.19). An idle channel is
+//! later *evicted*, that is, removed from memory.
+//!
+//! Every replica reads the *head row* (a stored summary of the log) and then restores its Raft group from the log (see
+//! `replica/restore.rs`).
+//!
+//! The slot leader also reads the channel's metadata from the slot's tables. This metadata includes the *assignment*
+//! ([`Assignment`]), which names the channel's generation, epoch and leader. A channel that is deleted and created
+//! again gets a new generation.
+//!
+//! Each activation has a unique number. Every read from storage (a *load*) carries this number. If another channel has
+//! reused the slab index in the meantime, the numbers differ and the result of the load is ignored.
+
+use super::Phase;
+use crate::channel::replica::start_head_load;
+use crate::channel::{Channel, ChannelLoad, Channels};
+use crate::ctx::Ctx;
+use crate::error::StoreFault;
+use crate::ids::channel::base_key;
+use crate::ids::{ChannelKey, slot_of};
+use crate::observation::Observation;
+use crate::router::Router;
+use crate::slot::Slots;
+use crate::store::lists::ChannelRecord;
+use crate::store::rows::{Assignment, ChannelMeta, CorruptRow, RowFormat};
+use crate::store::{Family, Query, QueryResult, keys};
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+impl Channels {
+    /// Returns the slab index of the channel, and starts loading the channel if it is not in memory.
+    ///
+    /// Returns `None` if the slot is not loaded or there is no capacity for another channel.
+    pub(in crate::channel) fn ensure_loaded(
+        &mut self,
+        ctx: &mut Ctx,
+        slots: &mut Slots,
+        key: &ChannelKey,
+    ) -> Option<u32> {
+        if let Some(index) = self.by_key.get(key) {
+            return Some(*index);
+        }
+        // The channels of a slot cannot be loaded while the slot itself is being loaded or restored from a snapshot.
+        if !slots.is_loaded(slot_of(&key.id, ctx.config.slots)) || !self.ensure_capacity(ctx) {
+            return None;
+        }
+        let key = ChannelKey { id: key.id.detached(), kind: key.kind };
+        let activation = self.activations.next_number();
+        let channel = Channel::new(ctx, key.clone(), activation);
+        let slot = channel.slot;
+        let index = self.slab.insert(channel) as u32;
+        ctx.load(ChannelLoad::Head { index, activation }, start_head_load(slots, slot, &key));
+        ctx.counters.channel.channels_activated += 1;
+        self.by_key.insert(key, index);
+        Some(index)
+    }
+
+    /// Like `ensure_loaded`, but also starts *managing* the channel. This means that this shard, as the slot leader,
+    /// loads the channel's metadata and makes this node the channel's leader. A channel that does not exist is created.
+    ///
+    /// Returns the slab index, or `None` if there is no capacity for another channel or this shard does not lead the
+    /// channel's slot.
+    pub(in crate::channel) fn ensure_leader(
+        &mut self,
+        ctx: &mut Ctx,
+        slots: &mut Slots,
+        key: &ChannelKey,
+    ) -> Option<u32> {
+        let existing = self.by_key.get(key).copied();
+        if let Some(control) =
+            existing.map(|index| &mut self.slab[index as usize].lifecycle.control).filter(|c| c.is_managed())
+        {
+            control.allow_create();
+            return existing;
+        }
+        if !slots.leads(slot_of(&key.id, ctx.config.slots)) {
+            return None;
+        }
+        let index = self.ensure_loaded(ctx, slots, key)?;
+        let channel = &mut self.slab[index as usize];
+        channel.lifecycle.control.start_managing();
+        channel.lifecycle.loads_in_flight += 1;
+        channel.last_active = ctx.now.mono;
+        let (slot, activation) = (channel.slot, channel.activation);
+        let row_keys = metadata_keys(channel);
+        for row_key in &row_keys {
+            slots.start_read(slot, row_key);
+        }
+        let get = |key| Query::Get { family: Family::Meta, key };
+        ctx.load(ChannelLoad::Metadata { index, activation }, row_keys.map(get));
+        Some(index)
+    }
+
+    /// Activates dirty channels, which may have undistributed messages after a crash. If there is no capacity for a
+    /// channel, it waits in `Activations::backlog`.
+    pub(super) fn activate_dirty(
+        &mut self,
+        ctx: &mut Ctx,
+        slots: &mut Slots,
+        channels: impl IntoIterator<Item = ChannelKey>,
+    ) {
+        for key in channels {
+            match self.ensure_leader_if_exists(ctx, slots, &key) {
+                Some(index) => self.slab[index as usize].lifecycle.from_dirty_list = true,
+                None if slots.leads(slot_of(&key.id, ctx.config.slots)) => self.activations.backlog.push_back(key),
+                // This shard lost the slot's leadership while the list of dirty channels was being read. The new leader
+                // reads that list itself.
+                None => {}
+            }
+        }
+    }
+
+    /// Handles the loaded head row, dirty row and assignment, then starts reading the log if there is one.
+    ///
+    /// `results` is `None` if the read failed. A failed read or a corrupt row stops the channel.
+    pub(in crate::channel) fn on_head_loaded(
+        &mut self,
+        ctx: &mut Router,
+        slots: &mut Slots,
+        index: u32,
+        activation: u64,
+        results: Option<Vec<QueryResult>>,
+    ) {
+        let Some(channel) = self.get(index, activation) else { return };
+        channel.lifecycle.loads_in_flight -= 1;
+        let fault = QueryResult::fault(results.as_deref());
+        let rows = QueryResult::rows(results).ok();
+        let assignment_key = keys::assignment(channel.slot, &channel.key);
+        let assignment_row =
+            slots.finish_read(channel.slot, &assignment_key, rows.as_ref().map(|rows| rows[2].clone()));
+        if channel.lifecycle.phase == Phase::Stopped {
+            // The metadata load failed in the meantime. The channel will be evicted and later loaded from scratch.
+            return;
+        }
+        let recovered =
+            rows.ok_or(CorruptRow).and_then(|r| channel.replica.on_head_loaded(&r, assignment_row.as_ref()));
+        if recovered.is_err() {
+            return self.stop(ctx, index, Some(fault));
+        }
+        self.end_generation_if_stale(ctx, index);
+        let channel = &mut self.slab[index as usize];
+        if channel.replica.head().exists() {
+            channel.load_log(ctx, index, true);
+        } else {
+            self.finish_loading(ctx, slots, index);
+        }
+        self.reconcile(ctx, slots, index);
+    }
+
+    /// Handles the channel's metadata from the slot's tables: its [`Assignment`], [`ChannelMeta`] and
+    /// [`ChannelRecord`].
+    ///
+    /// `results` is `None` if the read failed. A failed read or a corrupt row stops the channel.
+    pub(in crate::channel) fn on_metadata_loaded(
+        &mut self,
+        ctx: &mut Router,
+        slots: &mut Slots,
+        index: u32,
+        activation: u64,
+        results: Option<Vec<QueryResult>>,
+    ) {
+        let Some(channel) = self.get(index, activation) else { return };
+        let keys = metadata_keys(channel);
+        channel.lifecycle.loads_in_flight -= 1;
+        let fault = QueryResult::fault(results.as_deref());
+        let loaded = QueryResult::rows(results).ok();
+        let applied: Vec<Option<Bytes>> = (0..keys.len())
+            .map(|i| slots.finish_read(channel.slot, &keys[i], loaded.as_ref().map(|rows| rows[i].clone())))
+            .collect();
+        if channel.lifecycle.phase == Phase::Stopped {
+            return;
+        }
+        if loaded.is_none() || channel.apply_metadata(&applied).is_err() {
+            return self.stop(ctx, index, Some(fault));
+        }
+        if self.try_open(ctx, index) {
+            self.slab[index as usize].ensure_directory(ctx, index);
+            self.reconcile(ctx, slots, index);
+        }
+    }
+
+    /// Handles a loaded page of the log. Reads the next page, or restores the Raft group if this page was the last.
+    ///
+    /// `results` is `None` if the read failed. A failed read or a corrupt row stops the channel.
+    pub(in crate::channel) fn on_log_loaded(
+        &mut self,
+        ctx: &mut Router,
+        slots: &mut Slots,
+        index: u32,
+        activation: u64,
+        results: Option<Vec<QueryResult>>,
+    ) {
+        let Some(channel) = self.get(index, activation).filter(|c| c.lifecycle.phase == Phase::Loading) else { return };
+        let fault = QueryResult::fault(results.as_deref());
+        match results.ok_or(CorruptRow).and_then(|pages| channel.apply_log_pages(pages)) {
+            Err(CorruptRow) => self.stop(ctx, index, Some(fault)),
+            Ok(true) => channel.load_log(ctx, index, false),
+            Ok(false) => match self.restore_group(ctx, index) {
+                Ok(()) => self.finish_loading(ctx, slots, index),
+                Err(CorruptRow) => self.stop(ctx, index, Some(StoreFault::Corrupt)),
+            },
+        }
+    }
+
+    /// Moves the channel to `Phase::Running` and handles the inputs that were buffered during loading.
+    fn finish_loading(&mut self, ctx: &mut Router, slots: &mut Slots, index: u32) {
+        let channel = &mut self.slab[index as usize];
+        channel.lifecycle.phase = Phase::Running;
+        channel.last_active = ctx.now.mono;
+        // The channel may have been deleted while its log was being read.
+        self.end_generation_if_stale(ctx, index);
+        self.replay_buffered_inputs(ctx, slots, index);
+        self.install_assignment(ctx, slots, index);
+        self.slab[index as usize].arm(ctx, index);
+    }
+
+    /// Stops the channel. A stopped channel rejects all requests until it is evicted. The next request after the
+    /// eviction loads it again.
+    ///
+    /// `fault` is the storage error that caused the stop. It is `None` if the cause is a failed proposal of the
+    /// channel's assignment.
+    pub(in crate::channel) fn stop(&mut self, ctx: &mut Router, index: u32, fault: Option<StoreFault>) {
+        self.stop_replica(ctx, index);
+        let channel = &mut self.slab[index as usize];
+        if let Some(fault) = fault {
+            ctx.observe(Observation::ChannelStopped { channel: channel.key.clone(), fault });
+        }
+        channel.lifecycle.phase = Phase::Stopped;
+        channel.lifecycle.fault = fault;
+        channel.lifecycle.control.drop_controller();
+        channel.last_active = ctx.now.mono;
+        self.abandon_sends(ctx, index);
+        let channel = &mut self.slab[index as usize];
+        // Stream events (updates to sent messages) and transient (not stored) messages can be queued even while the
+        // channel is loading. `step_down` clears the queue only on a leader, so clear it here too.
+        channel.fanout.clear();
+        channel.arm(ctx, index);
+        self.fail_reads(ctx, index);
+    }
+}
+
+/// Returns the keys of the channel's rows in the slot's tables: [`Assignment`], [`ChannelMeta`] and [`ChannelRecord`].
+fn metadata_keys(channel: &Channel) -> [Bytes; 3] {
+    let (slot, key) = (channel.slot, &channel.key);
+    [keys::assignment(slot, key), keys::channel_meta(slot, key), keys::record(slot, &base_key(key))]
+}
+
+impl Channel {
+    /// Decodes and caches the channel's metadata. `rows` must be in the order of `metadata_keys`.
+    fn apply_metadata(&mut self, rows: &[Option<Bytes>]) -> Result<(), CorruptRow> {
+        let [assignment, meta, record] = rows else { return Err(CorruptRow) };
+        let record = record.as_ref().map(ChannelRecord::decode).transpose()?;
+        self.write.on_metadata_loaded(record.as_ref(), meta.as_ref().map(ChannelMeta::decode).transpose()?.as_ref());
+        let assignment = assignment.as_ref().map(Assignment::decode).transpose()?;
+        self.replica.record_deletions(assignment.as_ref().is_some_and(|a| a.has_deletions));
+        self.lifecycle.control.set_assignment(assignment);
+        Ok(())
+    }
+}

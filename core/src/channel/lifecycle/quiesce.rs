@@ -1,0 +1,211 @@
+//! The per-channel timer, the shutdown flush, and the eviction of quiesced channels from memory (cluster-and-raft
+//! 4.19).
+//!
+//! A channel's *head row* is the stored summary of its log. It includes `distributed`, the seq up to which messages
+//! have been pushed to their recipients. A channel is *dirty* while its log may contain entries that the head row does
+//! not reflect. An idle channel *quiesces*: its Raft group stops its timers and messages, and the channel is no longer
+//! dirty.
+//!
+//! The timer drives the Raft replica and, on the slot leader, the *controller* that assigns the channel's leader. It
+//! also writes the `distributed` seq to the head row, and retries failed or deferred work.
+
+use super::Phase;
+use crate::channel::limits;
+use crate::channel::{Channel, ChannelTimer, Channels};
+use crate::ctx::Ctx;
+use crate::error::StoreFault;
+use crate::raft::group::Input;
+use crate::router::Router;
+use crate::slot::Slots;
+use crate::time::Instant;
+
+impl Channels {
+    /// Runs all work that is due for the channel at `index`. Then evicts the channel if it is idle, or rearms its
+    /// timer.
+    pub fn on_timer(&mut self, ctx: &mut Router, slots: &mut Slots, index: u32) {
+        let now = ctx.now.mono;
+        let Some(channel) = self.slab.get_mut(index as usize) else { return };
+        channel.lifecycle.timer.mark_fired();
+        channel.on_directory_timer(ctx, index);
+        channel.on_head_timer(ctx);
+        self.on_control_timer(ctx, slots, index);
+        if self.slab[index as usize].replica.group().is_some_and(|g| g.deadline() <= now) {
+            self.step(ctx, slots, index, Input::Tick);
+        }
+        self.retry_reads(ctx, slots, index);
+        self.retry_members(ctx, index);
+        let channel = &mut self.slab[index as usize];
+        if channel.retry_at <= now {
+            channel.retry_at = Instant::NEVER;
+            if channel.is_waiting_for_slot_leader() {
+                channel.report_ready_to_slot_leader(ctx, slots);
+            }
+            channel.schedule(ctx, index);
+            self.on_opening_timer(ctx, slots, index);
+            self.retry_reconcile(ctx, slots, index);
+        }
+        let channel = &mut self.slab[index as usize];
+        if channel.should_evict(now) {
+            ctx.counters.channel.channels_evicted += u64::from(channel.lifecycle.phase != Phase::Stopped);
+            return self.evict_and_refill(ctx, slots, index);
+        }
+        channel.arm(ctx, index);
+    }
+
+    /// Flushes a limited number of dirty channels during shutdown, starting at slab index `from`.
+    ///
+    /// Each channel quiesces immediately if it can. If its head row is still behind after that, the row is written, so
+    /// that messages that were already distributed are not redelivered after the restart.
+    ///
+    /// Returns two values:
+    ///
+    /// - The index at which to continue, or `None` if no channels remain.
+    /// - `true` if work remains: a visited channel still has work in flight, or a dirty channel waits to be loaded.
+    pub fn flush_for_shutdown(&mut self, ctx: &mut Router, slots: &mut Slots, from: u32) -> (Option<u32>, bool) {
+        self.fanout.start_shutdown();
+        let (mut flushed_count, mut has_pending) =
+            (0, !self.activations.backlog.is_empty() || !self.activations.dirty_queue.is_empty());
+        for index in from..self.slab.capacity() as u32 {
+            let Some(channel) = self
+                .slab
+                .get_mut(index as usize)
+                .filter(|c| c.replica.head().is_dirty() && c.lifecycle.phase != Phase::Stopped)
+            else {
+                continue;
+            };
+            if flushed_count >= ctx.config.page_sizes.shutdown_flush {
+                return (Some(index), has_pending);
+            }
+            flushed_count += 1;
+            if channel.replica.is_leader() && (channel.is_appending() || channel.distributed() < channel.hw())
+                || !channel.replica.is_leader() && channel.lifecycle.control.needs_no_election()
+            {
+                has_pending = true;
+            } else if channel.replica.is_leader() {
+                self.quiesce(ctx, slots, index);
+            }
+            if let Some(channel) = self.slab.get_mut(index as usize) {
+                channel.write_head_if_behind(ctx);
+            }
+        }
+        (None, has_pending)
+    }
+
+    /// Ensures that there is capacity for one more channel, evicting a quiesced channel if necessary.
+    ///
+    /// Returns `false` if the shard is full and a scan of limited length finds no channel to evict.
+    pub(super) fn ensure_capacity(&mut self, ctx: &mut Ctx) -> bool {
+        if self.slab.len() < ctx.config.channels_max {
+            return true;
+        }
+        for _ in 0..limits::EVICT_SCAN_MAX {
+            self.activations.evict_cursor = if self.activations.evict_cursor < self.slab.capacity() {
+                self.activations.evict_cursor + 1
+            } else {
+                0
+            };
+            let now = ctx.now.mono;
+            if self.slab.get(self.activations.evict_cursor).is_some_and(|c| c.can_evict_early(now)) {
+                ctx.counters.channel.channels_evicted += 1;
+                self.evict(ctx, self.activations.evict_cursor as u32);
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Removes the channel from memory.
+    fn evict(&mut self, ctx: &mut Ctx, index: u32) {
+        let mut channel = self.slab.remove(index as usize);
+        debug_assert!(channel.write.is_idle(), "a channel with unacknowledged SENDs must not be evicted");
+        ctx.arm(ChannelTimer::Deadline { index }, &mut channel.lifecycle.timer, Instant::NEVER);
+        self.by_key.remove(&channel.key);
+        self.activations.open_limiter.remove((index, channel.activation));
+    }
+
+    /// Evicts the channel and uses the free capacity to activate (load) channels from `Activations::backlog`.
+    ///
+    /// If the evicted channel had been activated because it was dirty, and an I/O error stopped it, it is activated
+    /// again before the backlog.
+    fn evict_and_refill(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
+        let channel = &self.slab[index as usize];
+        let retry_key = (channel.lifecycle.from_dirty_list && channel.lifecycle.fault == Some(StoreFault::Io))
+            .then(|| channel.key.clone());
+        self.evict(ctx, index);
+        self.activate_dirty(ctx, slots, retry_key);
+        while let Some(key) = self.activations.backlog.pop_front() {
+            let Some(index) = self.ensure_leader_if_exists(ctx, slots, &key) else {
+                self.activations.backlog.push_front(key);
+                break;
+            };
+            self.slab[index as usize].lifecycle.from_dirty_list = true;
+        }
+    }
+}
+
+impl Channel {
+    /// Returns whether the channel has no queued SENDs, pending acks, pushes, reads or delete requests.
+    fn has_no_pending_work(&self) -> bool {
+        self.write.is_idle() && self.fanout.is_drained() && self.read_queue.is_empty()
+    }
+
+    fn is_group_idle(&self) -> bool {
+        self.replica.group().is_none_or(|g| g.is_idle() && !g.is_handing_over() && (g.is_quiesced() || !g.is_leader()))
+    }
+
+    /// Returns whether the channel can be evicted before `limits::EVICT_IDLE_TIMEOUT`, to free capacity for another
+    /// one. It must have been idle for some time and have no state that would be lost.
+    fn can_evict_early(&self, now: Instant) -> bool {
+        let idle = self.lifecycle.phase == Phase::Running && now >= self.last_active + limits::QUIESCE_IDLE_TIMEOUT;
+        idle && self.is_group_idle()
+            && !self.replica.head().is_dirty()
+            && !self.replica.is_writing()
+            && self.lifecycle.loads_in_flight == 0
+            && self.has_no_pending_work()
+    }
+
+    fn should_evict(&self, now: Instant) -> bool {
+        // A follower whose leader died before quiescing would stay dirty forever. A follower may therefore be evicted
+        // while dirty, unless this shard manages the channel as its slot leader. The row that marks the channel as
+        // dirty stays on disk, as it does across a restart.
+        let orphaned = !self.replica.is_leader() && !self.lifecycle.control.is_managed();
+        let group_idle = self.is_group_idle() && (orphaned || !self.replica.head().is_dirty());
+        let expired = match self.lifecycle.phase {
+            Phase::Loading => false,
+            Phase::Stopped => now >= self.last_active + limits::READ_RETRY_INTERVAL && !self.replica.is_writing(),
+            Phase::Running => now >= self.last_active + limits::EVICT_IDLE_TIMEOUT && group_idle,
+        };
+        expired && self.lifecycle.loads_in_flight == 0 && self.has_no_pending_work()
+    }
+
+    /// Arms the channel's single timer for the earliest of all its deadlines. The timer may fire early, but never late.
+    pub(in crate::channel) fn arm(&mut self, ctx: &mut Ctx, index: u32) {
+        let group_at = self.replica.group().map_or(Instant::NEVER, |g| g.deadline());
+        let directory_at = if self.lifecycle.phase == Phase::Stopped { Instant::NEVER } else { self.write.deadline() };
+        let evict_at = match self.lifecycle.phase {
+            Phase::Loading => Instant::NEVER,
+            Phase::Stopped => self.last_active + limits::READ_RETRY_INTERVAL,
+            Phase::Running => self.last_active + limits::EVICT_IDLE_TIMEOUT,
+        };
+        // Schedule a retry for the reads for which this replica could not confirm its leadership.
+        let retry_reads_at = if self.replica.is_leader() && self.read_queue.has_waiting() {
+            ctx.now.mono + limits::READ_RETRY_INTERVAL
+        } else {
+            Instant::NEVER
+        };
+        // If the eviction is overdue because the channel is still busy, check again later.
+        let evict_at = if evict_at <= ctx.now.mono { ctx.now.mono + limits::QUIESCE_IDLE_TIMEOUT } else { evict_at };
+        let at = group_at
+            .min(self.lifecycle.control.deadline())
+            .min(directory_at)
+            .min(self.replica.head().flush_at())
+            .min(retry_reads_at)
+            .min(self.fanout.retry_at())
+            .min(self.retry_at)
+            .min(evict_at);
+        // If the deadline only moved later, keep the armed timer. It fires early and is then armed again.
+        if at < self.lifecycle.timer.deadline() || self.lifecycle.timer.deadline() <= ctx.now.mono {
+            ctx.arm(ChannelTimer::Deadline { index }, &mut self.lifecycle.timer, at);
+        }
+    }
+}

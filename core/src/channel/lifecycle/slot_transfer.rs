@@ -1,0 +1,49 @@
+//! Prepares the channels of a slot for a transfer of the slot's leadership (cluster-and-raft 4.23).
+//!
+//! If there is time before the transfer, the old slot leader *quiesces* the channels: their Raft groups store their
+//! final state and stop their timers. Channels that were not quiesced remain [dirty](super::dirty), and the new slot
+//! leader must *activate* them (load them and give them a leader). It does so immediately for a channel that a request
+//! needs, and at a limited rate for the others.
+
+use crate::channel::limits;
+use crate::channel::{Channel, Channels};
+use crate::ids::SlotId;
+use crate::map::BTreeSet;
+use crate::raft::config::Replica;
+use crate::router::Router;
+use crate::slot::Slots;
+use alloc::vec::Vec;
+
+impl Channels {
+    /// Returns the slots in which a channel has an unacked SEND, or a message whose push to the recipients is not
+    /// complete. Scans all channels in memory.
+    #[must_use]
+    pub fn busy_slots(&self) -> BTreeSet<SlotId> {
+        let idle = |c: &Channel| c.write.is_idle() && c.fanout.is_drained();
+        self.slab.iter().filter(|(_, c)| !idle(c)).map(|(_, c)| c.slot).collect()
+    }
+
+    /// Returns whether the replica `member` is more than `limits::BALANCE_LAG_MAX` entries behind the commit index in
+    /// any channel of `slot`. Considers only channels that this shard leads and that are not quiesced. Scans all
+    /// channels in memory.
+    #[must_use]
+    pub fn is_member_lagging(&self, slot: SlotId, member: Replica) -> bool {
+        let mut groups = self.slab.iter().filter(|(_, c)| c.slot == slot).filter_map(|(_, c)| c.replica.group());
+        groups.any(|g| {
+            !g.is_quiesced()
+                && g.peer_durable(member).is_some_and(|durable| durable.index + limits::BALANCE_LAG_MAX < g.hw())
+        })
+    }
+
+    /// Quiesces the channels of `slot` that this shard leads and that have no pending work, without waiting for their
+    /// idle timeout.
+    ///
+    /// The slot's next leader then does not have to elect leaders for these channels or redeliver their last messages.
+    pub fn quiesce_slot(&mut self, ctx: &mut Router, slots: &mut Slots, slot: SlotId) {
+        let led =
+            self.slab.iter().filter(|(_, c)| c.slot == slot && c.replica.is_leader() && c.replica.head().is_dirty());
+        for index in led.map(|(index, _)| index).collect::<Vec<_>>() {
+            self.quiesce(ctx, slots, index as u32);
+        }
+    }
+}

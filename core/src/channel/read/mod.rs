@@ -1,0 +1,346 @@
+//! Serves reads of a channel's log at its authority (the shard that leads the channel's slot). Reads return only
+//! committed entries (semantics 6.4, 6.6).
+//!
+//! A read has these steps. The *viewer* is the user on whose behalf the channel is read.
+//!
+//! 1. `member_check.rs` decides whether the viewer has access to the channel.
+//! 2. The read determines the last committed seq: from stored rows if the channel is idle (`quiesced.rs`), and from the
+//!    channel's Raft group otherwise (`queue.rs`).
+//! 3. If the channel has deleted messages, their seqs are loaded.
+//! 4. `range.rs`, `find.rs` or `find_message.rs` loads the messages through a [`LogReader`].
+//! 5. `event_summary.rs` adds the stream events of the messages.
+
+mod event_summary;
+mod find;
+mod find_message;
+mod member_check;
+mod queue;
+mod quiesced;
+mod range;
+mod recent_cache;
+
+pub(super) use queue::ReadQueue;
+pub(super) use quiesced::voter_shard;
+pub(super) use recent_cache::CachedRowIds;
+
+use super::log::{LogId, LogReader};
+use super::{ChannelLoad, Channels};
+use crate::ctx::Ctx;
+use crate::error::{Refusal, StoreFault};
+use crate::ids::{ChannelKey, SlotId, slot_of};
+use crate::map::BTreeMap;
+use crate::router::Router;
+use crate::shard_msg::{ReadJob, ReadKind, ReadResponse, ShardResponse};
+use crate::slot::Slots;
+use crate::store::retention::{Deletions, SeqSet};
+use crate::store::rows::ChannelHead;
+use crate::store::{Family, Query, QueryResult, keys};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use event_summary::EventSummaryRead;
+use find::FindRead;
+use find_message::FindMessage;
+use member_check::MemberCheck;
+use quiesced::QuiescedReads;
+use range::RangeRead;
+use recent_cache::RecentCache;
+
+const CORRUPT: Refusal = Refusal::Store(StoreFault::Corrupt);
+
+/// The load that a read waits for.
+#[derive(Clone, Debug)]
+enum ReadStage {
+    /// Looks up the viewer in this generation of the member list.
+    Member(u64),
+    /// Loads the channel's head row, dirty row and assignment.
+    Head,
+    /// Loads the set of deleted seqs. Holds the log's head row and the last committed seq.
+    Deletions(Box<ChannelHead>, u64),
+    /// Loads messages, or the index rows that select them.
+    Log(Box<LogRead>),
+    /// Loads the stream events of the messages.
+    Events(Box<EventSummaryRead>),
+    /// Messages were deleted during the read, so the read restarts when its current load completes.
+    Outdated,
+}
+
+/// A read that loads its messages.
+#[derive(Clone, Debug)]
+struct LogRead {
+    log: LogReader,
+    selection: Selection,
+    /// The part of the response that is loaded so far.
+    response: ReadResponse,
+}
+
+/// The state that is specific to a read's [`ReadKind`].
+#[derive(Clone, Debug)]
+enum Selection {
+    Range(RangeRead),
+    Find(FindRead),
+    Message(FindMessage),
+}
+
+/// The channel reads of one shard that are in flight.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Reads {
+    /// Reads that wait for a load, by read id.
+    in_flight: BTreeMap<u64, (Box<ReadJob>, ReadStage)>,
+    next_id: u64,
+    quiesced: QuiescedReads,
+    recent_cache: RecentCache,
+}
+
+impl Reads {
+    /// Prevents the reads in flight from returning newly deleted messages of channel `key`. Reads that are loading the
+    /// deleted seqs or the messages restart. Reads that have not reached the log yet will load the deleted seqs.
+    pub fn invalidate(&mut self, key: &ChannelKey) {
+        self.quiesced.record_deletions(key);
+        for (job, stage) in self.in_flight.values_mut() {
+            if job.channel == *key && matches!(stage, ReadStage::Deletions(..) | ReadStage::Log(_)) {
+                *stage = ReadStage::Outdated;
+            }
+        }
+    }
+
+    /// Sends the requests to other voters that the reads of this turn need.
+    pub fn flush(&mut self, ctx: &mut Router) {
+        self.quiesced.flush(ctx);
+    }
+
+    /// Returns the number of reads in flight.
+    pub fn len(&self) -> usize {
+        self.in_flight.len() + self.quiesced.len()
+    }
+
+    fn load(&mut self, ctx: &mut Ctx, job: Box<ReadJob>, stage: ReadStage, queries: Vec<Query>) {
+        ctx.load(ChannelLoad::Read { read_id: self.next_id }, queries);
+        self.in_flight.insert(self.next_id, (job, stage));
+        self.next_id += 1;
+    }
+}
+
+fn respond(ctx: &mut Router, job: &ReadJob, mut response: ReadResponse) {
+    if job.is_outsider() {
+        (response.is_outsider, response.deleted_to) = (true, 0);
+    }
+    let reader = job.reply_to.id.clone();
+    ctx.respond(job.reply_to.shard, ShardResponse::Read { reader, response: Box::new(response) });
+}
+
+fn refuse(ctx: &mut Router, job: &ReadJob, refusal: Refusal) {
+    respond(ctx, job, ReadResponse::empty(Err(refusal)));
+}
+
+/// Returns a query whose result is not used, and that makes its load see all earlier writes.
+///
+/// A load that only looks up index rows may miss writes in flight. A read must see those writes, because committed
+/// entries may not be durable on this replica yet. A load that also reads a row of another column family sees them.
+fn barrier_query(slot: SlotId, job: &ReadJob) -> Query {
+    Query::Get { family: Family::Raft, key: keys::dirty(slot, &job.channel) }
+}
+
+impl Channels {
+    /// Handles a read that arrived at the channel's authority. The response is sent to `job.reply_to`.
+    pub fn on_read(&mut self, ctx: &mut Router, slots: &mut Slots, job: Box<ReadJob>) {
+        if job.access.needs_member_list() {
+            self.check_member(ctx, slots, job, 0);
+        } else if let Some(response) = self.read_recent(&job) {
+            respond(ctx, &job, response);
+        } else if self.find(&job.channel).is_some_and(|c| c.replica.head().is_dirty() || c.lifecycle.is_stopped()) {
+            self.read_via_raft(ctx, slots, job);
+        } else {
+            self.reads.quiesced.start(ctx, slots, job);
+        }
+    }
+
+    /// Starts to look up the viewer in generation `generation` of the member list.
+    fn check_member(&mut self, ctx: &mut Router, slots: &Slots, job: Box<ReadJob>, generation: u64) {
+        let slot = slot_of(&job.channel.id, ctx.config.slots);
+        if !slots.leads(slot) {
+            return refuse(ctx, &job, Refusal::Busy);
+        }
+        let queries = member_check::queries(slot, &job, generation);
+        self.reads.load(ctx, job, ReadStage::Member(generation), queries);
+    }
+
+    /// Advances read `read_id` after its load has completed.
+    ///
+    /// `results` is `None` if the load failed. The read then fails with `Refusal::Store`.
+    pub(super) fn on_read_loaded(
+        &mut self,
+        ctx: &mut Router,
+        slots: &mut Slots,
+        read_id: u64,
+        results: Option<Vec<QueryResult>>,
+    ) {
+        let Some((job, stage)) = self.reads.in_flight.remove(&read_id) else { return };
+        let slot = slot_of(&job.channel.id, ctx.config.slots);
+        let fault = QueryResult::fault(results.as_deref());
+        let is_readable = results.as_ref().is_some_and(|results| results.iter().all(QueryResult::is_readable));
+        let assignment_row = matches!(stage, ReadStage::Head).then(|| {
+            let loaded = results.as_ref().and_then(|results| results.get(2)?.clone().into_row().ok());
+            slots.finish_read(slot, &keys::assignment(slot, &job.channel), loaded)
+        });
+        let results = results.unwrap_or_default();
+        match stage {
+            // This stage has pinned rows, which it must release even after a failure.
+            ReadStage::Events(summary) => self.on_events_loaded(ctx, slots, job, summary, results),
+            _ if !is_readable => refuse(ctx, &job, Refusal::Store(fault)),
+            ReadStage::Member(generation) => match member_check::evaluate(&job, generation, results) {
+                Ok(MemberCheck::Decided(access)) => {
+                    self.on_read(ctx, slots, Box::new(ReadJob { access, ..*job }));
+                }
+                Ok(MemberCheck::Reload(generation)) => self.check_member(ctx, slots, job, generation),
+                Err(_) => refuse(ctx, &job, CORRUPT),
+            },
+            ReadStage::Head => self.on_read_head_loaded(ctx, slots, job, &results, assignment_row.flatten().as_ref()),
+            // This shard no longer leads the slot, so the loaded row of deleted seqs is unreliable: a Raft snapshot of
+            // the slot may be replacing it.
+            ReadStage::Deletions(..) if !slots.leads(slot) => refuse(ctx, &job, Refusal::Busy),
+            ReadStage::Deletions(mut head, last_seq) => {
+                let Ok(row) = QueryResult::decode_row::<Deletions>(results.into_iter().next()) else {
+                    return refuse(ctx, &job, CORRUPT);
+                };
+                let (deleted, non_expiring_to) = row.map(|row| (row.seqs, row.non_expiring_to)).unwrap_or_default();
+                // If all messages with an expiry time are deleted, the read need not look for expired ones.
+                if head.expiring_to <= non_expiring_to {
+                    head.expiring_to = 0;
+                }
+                self.read_messages(ctx, slots, job, &head, last_seq, deleted);
+            }
+            ReadStage::Log(read) => self.on_messages_loaded(ctx, slots, job, read, results),
+            ReadStage::Outdated => self.on_read(ctx, slots, job),
+        }
+    }
+
+    /// Reads a log that is committed up to `last_seq`. Loads the deleted seqs first if the read needs them.
+    fn read_log(
+        &mut self,
+        ctx: &mut Router,
+        slots: &mut Slots,
+        job: Box<ReadJob>,
+        head: &ChannelHead,
+        last_seq: u64,
+        has_deletions: bool,
+    ) {
+        if !has_deletions || job.kind == ReadKind::END {
+            return self.read_messages(ctx, slots, job, head, last_seq, SeqSet::default());
+        }
+        let key = keys::deletions(slot_of(&job.channel.id, ctx.config.slots), head.generation);
+        let stage = ReadStage::Deletions(Box::new(head.clone()), last_seq);
+        self.reads.load(ctx, job, stage, alloc::vec![Query::Get { family: Family::Meta, key }]);
+    }
+
+    /// Starts to load the messages for the job's `ReadKind`. Responds immediately if no rows are needed.
+    fn read_messages(
+        &mut self,
+        ctx: &mut Router,
+        slots: &mut Slots,
+        job: Box<ReadJob>,
+        head: &ChannelHead,
+        last_seq: u64,
+        deleted: SeqSet,
+    ) {
+        let last_seq = job.kind.last_visible_seq(head.generation, last_seq);
+        let mut response = ReadResponse { last: last_seq, ..ReadResponse::empty(Ok(())) };
+        let selection = match &job.kind {
+            ReadKind::Find { .. } => Selection::Find(FindRead::default()),
+            ReadKind::Message(query) => Selection::Message(FindMessage::new(query, head.generation)),
+            _ => {
+                let Some(range) = RangeRead::new(&job, head, last_seq) else { return respond(ctx, &job, response) };
+                response.deleted_to = deleted.prefix_end();
+                if range.needs_sender_row() {
+                    // The channel in memory may know of a message that is newer than the stored sender row.
+                    response.own_last =
+                        self.find(&job.channel).and_then(|c| c.replica.head().last_seq_of(&job.viewer)).unwrap_or(0);
+                }
+                Selection::Range(range)
+            }
+        };
+        let id = LogId { slot: slot_of(&job.channel.id, ctx.config.slots), channel_no: head.channel_no };
+        let read = LogRead { log: LogReader { id, last_seq, deleted }, selection, response };
+        self.continue_read(ctx, slots, job, Box::new(read));
+    }
+
+    fn on_messages_loaded(
+        &mut self,
+        ctx: &mut Router,
+        slots: &mut Slots,
+        job: Box<ReadJob>,
+        mut read: Box<LogRead>,
+        results: Vec<QueryResult>,
+    ) {
+        let LogRead { log, selection, response } = &mut *read;
+        // If the log was deleted during the load, the results may be incomplete.
+        if self.find(&job.channel).is_some_and(|c| c.replica.head().is_loaded() && c.channel_no() != log.id.channel_no)
+        {
+            return refuse(ctx, &job, Refusal::Busy);
+        }
+        let result = match selection {
+            Selection::Range(range) => range.on_loaded(ctx, &job, log, response, results).map_err(|_| CORRUPT),
+            Selection::Find(find) => find.on_loaded(ctx, &job, log, response, results).map_err(|_| CORRUPT),
+            Selection::Message(find) => find.on_loaded(ctx, &job, log, response, results),
+        };
+        match result {
+            Ok(()) => self.continue_read(ctx, slots, job, read),
+            Err(refusal) => refuse(ctx, &job, refusal),
+        }
+    }
+
+    /// Starts the read's next load of messages, or finishes the read if it needs none.
+    fn continue_read(&mut self, ctx: &mut Router, slots: &mut Slots, job: Box<ReadJob>, mut read: Box<LogRead>) {
+        let LogRead { log, selection, response } = &mut *read;
+        let queries = match selection {
+            Selection::Range(range) => range.next_queries(ctx, &job, log, response),
+            Selection::Find(find) => find.next_queries(ctx, &job, log),
+            Selection::Message(find) => find.next_queries(log),
+        };
+        if !queries.is_empty() {
+            return self.reads.load(ctx, job, ReadStage::Log(read), queries);
+        }
+        match read.selection {
+            Selection::Range(_) => self.finish_range_read(ctx, slots, job, read.response),
+            Selection::Find(_) => respond(ctx, &job, read.response),
+            Selection::Message(find) => self.finish_message_read(ctx, slots, job, &find, read.response),
+        }
+    }
+
+    /// Completes a read after its range of messages was loaded. Before it responds, the read may have to wait for a
+    /// commit, continue with the next page, or load event summaries.
+    fn finish_range_read(&mut self, ctx: &mut Router, slots: &mut Slots, job: Box<ReadJob>, response: ReadResponse) {
+        if response.own_last > response.last
+            && let Some(index) = self.by_key.get(&job.channel).copied()
+        {
+            // The viewer's newest message is not committed yet. Messages up to the viewer's own last one count as read,
+            // so the response needs that seq. Retry the read later, when the message is committed or has been
+            // discarded.
+            let channel = &mut self.slab[index as usize];
+            if !channel.replica.is_leader() {
+                // A read of a quiesced channel does not start an election, so this replica may never become the leader,
+                // and a deferred read would wait forever. `read_via_raft` arranges for a leader.
+                return self.read_via_raft(ctx, slots, job);
+            }
+            channel.read_queue.defer(job);
+            return channel.arm(ctx, index);
+        }
+        match skip_hidden_page(&job, &response) {
+            Some(next_job) => self.on_read(ctx, slots, next_job),
+            None => self.respond_with_events(ctx, slots, job, response),
+        }
+    }
+}
+
+/// Returns a job for the next page if a `Window` read reached its limit, but all messages that it scanned are hidden,
+/// for example because they have expired (semantics 6.6.3).
+///
+/// An empty page would give the client no seq from which to continue.
+fn skip_hidden_page(job: &ReadJob, response: &ReadResponse) -> Option<Box<ReadJob>> {
+    let ReadKind::Window { end, limit, pull_up, bytes, .. } = job.kind else { return None };
+    let (first, last) = response.scanned;
+    if !response.full || !response.records.is_empty() || last == 0 || (!pull_up && first == 1) {
+        return None;
+    }
+    let kind = ReadKind::Window { start: if pull_up { last + 1 } else { first - 1 }, end, limit, pull_up, bytes };
+    Some(Box::new(ReadJob { kind, ..job.clone() }))
+}

@@ -1,0 +1,462 @@
+//! Serves the reads that select or count a range of messages: [`ReadKind::Window`], [`ReadKind::Newest`],
+//! [`ReadKind::Latest`], [`ReadKind::Unread`] and [`ReadKind::Log`] (semantics 6.4, 6.6).
+//!
+//! Messages that are hidden from the *viewer* (the user on whose behalf the log is read) do not count toward a read's
+//! limit, or as unread. A read therefore selects the seqs to return before it loads them. It finds most hidden messages
+//! without a read of the log:
+//!
+//! - The set of deleted seqs is in memory.
+//! - The *audience index* lists the seqs of all messages that have an audience. For each user, it also lists which of
+//!   those seqs the user may see. The head row has the last such seq, and the index is not loaded for later ones.
+//! - Only a log row shows whether its message has expired. The head row has the last seq with an expiry time, and later
+//!   messages are counted without their rows. A read examines at most `EXPIRY_SCAN_ROWS_MAX` additional rows. The next
+//!   retention pass deletes the expired messages beyond this limit.
+//!
+//! A read that meets no hidden message thus needs one load per page of the log.
+
+use crate::channel::limits;
+use crate::channel::log::{LogReader, SeqRange, Visibility, decode_point, decode_row};
+use crate::ctx::Ctx;
+use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
+use crate::store::rows::{ChannelHead, CorruptRow, Counter};
+use crate::store::{Family, Page, Query, QueryResult, Record, keys};
+use alloc::collections::VecDeque;
+use alloc::vec;
+use alloc::vec::Vec;
+
+/// Minimum size of a log page while a read skips expired messages.
+const SKIP_PAGE_BYTES_MIN: usize = 64 * 1_024;
+
+/// The phases of a read, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RangePhase {
+    /// Selecting the seqs to return.
+    Selecting,
+    /// Reading the selected messages from the log.
+    Reading,
+    /// Counting how many of the viewer's unread messages are hidden or have expired.
+    Counting,
+}
+
+/// The state of a read of a range of messages.
+#[derive(Clone, Debug)]
+pub(super) struct RangeRead {
+    phase: RangePhase,
+    /// The seqs that are not selected or counted yet.
+    unscanned: SeqRange,
+    /// Number of visible messages still to find.
+    remaining: u64,
+    /// The ranges to read from the log. Ranges separated by only a few hidden messages are merged, because reading
+    /// those messages is cheaper than another load.
+    selected: VecDeque<SeqRange>,
+    /// Remaining size budget of the response.
+    bytes_left: usize,
+    /// `true` until the viewer's sender row is loaded, which holds the seq of the viewer's last own message.
+    needs_sender_row: bool,
+    /// The highest seq among the viewer's own messages read so far, or 0.
+    own_seen_seq: u64,
+    /// No message above this seq is hidden from the viewer for any other reason than deletion or expiry.
+    restricted_to: u64,
+    /// No message above this seq has an expiry time.
+    expiring_to: u64,
+    /// Number of log rows that the read may still examine to find expired messages.
+    expiry_rows_left: u64,
+}
+
+/// Returns the seqs from which a `Window` read selects, in a log that ends at `last_seq` (semantics 6.6).
+///
+/// The window extends from `start` (inclusive) toward `end` (exclusive; 0 means no bound). It extends toward newer
+/// messages if `pull_up` is `true`, and toward older ones otherwise. If `start` and `end` are both 0, it begins with
+/// the newest message.
+fn window_range(start: u64, end: u64, pull_up: bool, last_seq: u64) -> SeqRange {
+    if start == 0 && end == 0 {
+        SeqRange::descending(1, last_seq)
+    } else if pull_up {
+        SeqRange::ascending(start.max(1), if end == 0 { last_seq } else { last_seq.min(end - 1) })
+    } else {
+        SeqRange::descending(end.saturating_add(1), start.min(last_seq))
+    }
+}
+
+impl RangeRead {
+    /// Creates a read of a log that is committed up to `last_seq`. Returns `None` if the job selects no seq.
+    pub fn new(job: &ReadJob, head: &ChannelHead, last_seq: u64) -> Option<Self> {
+        let newest = |from: u64| SeqRange::descending(from.max(1), last_seq);
+        let (unscanned, remaining, bytes) = match job.kind {
+            ReadKind::Window { start, end, limit, pull_up, bytes } => {
+                (window_range(start, end, pull_up, last_seq), limit, bytes)
+            }
+            ReadKind::Newest { from, count, bytes, .. } => (newest(from), count, bytes),
+            // A size limit of 0 ends the read after its first message.
+            ReadKind::Latest { from, count } => (newest(from), count, 0),
+            ReadKind::Unread { count } => (newest(1), count, 0),
+            ReadKind::Log { from, to, .. } => (
+                SeqRange::ascending(from.max(1), to.min(last_seq)),
+                limits::DELETE_PAGE as u64,
+                limits::HOOK_READ_BYTES,
+            ),
+            ReadKind::Find { .. } | ReadKind::Message(_) => return None,
+        };
+        // Audiences do not apply to a read without a viewer.
+        let audience_to = if job.viewer.is_empty() { 0 } else { head.audience_to };
+        let read = Self {
+            phase: if matches!(job.kind, ReadKind::Unread { .. }) {
+                RangePhase::Counting
+            } else {
+                RangePhase::Selecting
+            },
+            unscanned,
+            remaining,
+            selected: VecDeque::new(),
+            bytes_left: bytes as usize,
+            needs_sender_row: matches!(job.kind, ReadKind::Newest { .. }),
+            own_seen_seq: 0,
+            restricted_to: if job.is_outsider() { last_seq } else { audience_to },
+            expiring_to: head.expiring_to,
+            expiry_rows_left: limits::EXPIRY_SCAN_ROWS_MAX,
+        };
+        (!read.is_scan_done()).then_some(read)
+    }
+
+    /// Returns whether the next load includes the viewer's sender row.
+    pub const fn needs_sender_row(&self) -> bool {
+        self.needs_sender_row
+    }
+
+    /// Returns the queries for the next load, or an empty list if the response is complete.
+    pub fn next_queries(
+        &mut self,
+        ctx: &Ctx,
+        job: &ReadJob,
+        log: &LogReader,
+        response: &mut ReadResponse,
+    ) -> Vec<Query> {
+        let page_sizes = &ctx.config.page_sizes;
+        let mut queries = loop {
+            if self.phase == RangePhase::Counting && self.expiry_rows_left == 0 {
+                self.selected.clear();
+            }
+            match (self.phase, self.selected.front().copied()) {
+                (RangePhase::Reading, Some(seqs)) => break vec![self.log_query(ctx, log, seqs, response)],
+                (RangePhase::Reading, None) if self.needs_sender_row => {
+                    break vec![super::barrier_query(log.id.slot, job)];
+                }
+                (RangePhase::Reading, None) => self.finish_reading(ctx, job, response),
+                (RangePhase::Counting, Some(seqs)) => {
+                    break vec![log.id.scan(seqs, page_sizes.log, page_sizes.scan_bytes as usize)];
+                }
+                (RangePhase::Counting, None) if self.is_scan_done() => return Vec::new(),
+                (RangePhase::Selecting, _) if self.is_scan_done() => {
+                    (self.phase, response.full) = (RangePhase::Reading, self.remaining == 0);
+                }
+                _ if self.unscanned.first() > self.restricted_to => {
+                    let unrestricted = SeqRange { lo: self.unscanned.lo.max(self.restricted_to + 1), ..self.unscanned };
+                    response.hidden += self.select(ctx, log, unrestricted.len());
+                }
+                _ => break ["", &job.viewer].map(|uid| self.index_query(ctx, log, uid, response.hidden)).into(),
+            }
+        };
+        if self.needs_sender_row {
+            let key = keys::sender(log.id.slot, log.id.channel_no, &job.viewer);
+            queries.push(Query::Get { family: Family::Index, key });
+        }
+        queries
+    }
+
+    const fn is_scan_done(&self) -> bool {
+        self.remaining == 0 || self.unscanned.len() == 0
+    }
+
+    /// Returns the query for the next page of the selected messages `seqs`.
+    fn log_query(&self, ctx: &Ctx, log: &LogReader, seqs: SeqRange, response: &ReadResponse) -> Query {
+        // Expired messages do not use up the size budget, so a read that skips them needs pages of a minimum size.
+        let is_skipping = response.records.is_empty() && response.scanned.1 > 0;
+        let bytes_max = self.bytes_left.max(if is_skipping { SKIP_PAGE_BYTES_MIN } else { 0 });
+        // A point lookup is much cheaper than a scan that returns one row.
+        if bytes_max == 0 { log.id.get(seqs.first()) } else { log.id.scan(seqs, self.page_rows(ctx, log), bytes_max) }
+    }
+
+    /// Returns the row limit for one page of the selected messages. If neither an audience nor a deletion can hide any
+    /// of them, the request's own limits bound the page, so that a common read needs only one load.
+    fn page_rows(&self, ctx: &Ctx, log: &LogReader) -> u32 {
+        let is_unfiltered = self.restricted_to == 0 && log.deleted == Default::default();
+        let selected = self.selected.front().filter(|_| is_unfiltered);
+        selected.map_or(ctx.config.page_sizes.log, |seqs| u32::try_from(seqs.len() + 1).unwrap_or(u32::MAX))
+    }
+
+    /// Returns the query for the next page of the audience index of `uid`. The index of the empty uid lists all
+    /// messages that have an audience. `hidden` is the number of hidden messages found so far.
+    fn index_query(&self, ctx: &Ctx, log: &LogReader, uid: &str, hidden: u64) -> Query {
+        let (page_sizes, SeqRange { lo, hi, reverse }) = (&ctx.config.page_sizes, self.unscanned);
+        // Request only a few extra rows at first, so that a small read stays cheap. The page size roughly doubles after
+        // each page of hidden messages.
+        let rows = self.remaining.saturating_add(hidden + u64::from(page_sizes.hidden));
+        let (rows_max, bytes_max) = (rows.min(u64::from(page_sizes.audience)) as u32, limits::AUDIENCE_PAGE_BYTES);
+        let key = |seq| keys::audience(log.id.slot, log.id.channel_no, uid, seq);
+        Query::Range { family: Family::Index, from: key(lo), to: key(hi + 1), rows_max, bytes_max, reverse }
+    }
+
+    /// Ends the `Reading` phase. If a read of the newest messages has found only expired ones, selects older messages.
+    ///
+    /// Otherwise starts to count the viewer's unread messages, which are those after both the read position and the
+    /// viewer's last own message. Only a `Newest` read has such a range. For other reads, the range is empty.
+    fn finish_reading(&mut self, ctx: &Ctx, job: &ReadJob, response: &mut ReadResponse) {
+        if let ReadKind::Newest { count, .. } | ReadKind::Latest { count, .. } = job.kind {
+            // A repeated selection can find more messages than were requested. The newest ones come first.
+            response.records.truncate(count as usize);
+            let page = u64::from(ctx.config.page_sizes.find).min(self.expiry_rows_left);
+            if response.records.is_empty() && page > 0 && self.unscanned.len() > 0 {
+                (self.phase, self.remaining) = (RangePhase::Selecting, page);
+                self.expiry_rows_left -= page;
+                return;
+            }
+        }
+        response.records.sort_unstable_by_key(|record| record.seq);
+        // The viewer's last own message may be uncommitted. If so, use the viewer's newest message among those that
+        // this read has seen, which are all committed. If there is none, the read is retried later.
+        if response.own_last > response.last && self.own_seen_seq > 0 {
+            response.own_last = self.own_seen_seq;
+        }
+        let read_to = if let ReadKind::Newest { read_to, .. } = job.kind { read_to } else { response.last };
+        self.unscanned = SeqRange::ascending(read_to.max(response.own_last).min(response.last) + 1, response.last);
+        (self.phase, self.remaining, response.hidden) = (RangePhase::Counting, u64::MAX, 0);
+    }
+
+    /// Handles the results of the queries from [`Self::next_queries`].
+    pub fn on_loaded(
+        &mut self,
+        ctx: &Ctx,
+        job: &ReadJob,
+        log: &LogReader,
+        response: &mut ReadResponse,
+        mut results: Vec<QueryResult>,
+    ) -> Result<(), CorruptRow> {
+        if core::mem::take(&mut self.needs_sender_row) {
+            let stored = QueryResult::decode_row::<Counter>(results.pop())?.map_or(0, |counter| counter.value);
+            response.own_last = response.own_last.max(stored);
+        }
+        match (self.phase, self.selected.front().copied()) {
+            // The result belongs to the barrier.
+            (RangePhase::Reading, None) => {}
+            (RangePhase::Reading, Some(seqs)) if matches!(results[..], [QueryResult::Point(_)]) => {
+                let record = decode_point(seqs.first(), results.pop())?;
+                self.advance_past(seqs.first(), seqs.len() > 1);
+                record.into_iter().for_each(|record| _ = self.add_record(ctx, job, log, response, record));
+            }
+            (RangePhase::Reading, Some(_)) => self.on_log_page(ctx, job, log, response, pop_page(&mut results)?)?,
+            (RangePhase::Counting, Some(_)) => {
+                response.hidden += self.count_expired(ctx, job, log, pop_page(&mut results)?)?;
+            }
+            _ if job.is_outsider() => response.hidden += self.on_outsider_page(ctx, log, pop_page(&mut results)?)?,
+            _ => {
+                let (visible, all) = (pop_page(&mut results)?, pop_page(&mut results)?);
+                response.hidden += self.on_index_page(ctx, log, all, visible)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Advances the scan for a viewer without access to the channel, who may see only the messages in `visible_rows`, a
+    /// page of the viewer's audience index. Returns the number of hidden messages that the scan has passed.
+    fn on_outsider_page(&mut self, ctx: &Ctx, log: &LogReader, (visible_rows, more): Page) -> Result<u64, CorruptRow> {
+        let mut hidden = 0;
+        for (key, _) in &visible_rows {
+            let (_, seq) = keys::parse_audience(key).ok_or(CorruptRow)?;
+            hidden += self.unscanned.take(self.unscanned.offset_of(seq)).len() + self.select(ctx, log, 1);
+            if self.remaining == 0 {
+                return Ok(hidden);
+            }
+        }
+        Ok(hidden + if more { 0 } else { self.unscanned.take(u64::MAX).len() })
+    }
+
+    /// Advances the scan using two pages of the audience index. `audience_rows` lists all messages that have an
+    /// audience, and `visible_rows` lists those that the viewer may see. Returns the number of hidden messages that the
+    /// scan has passed.
+    ///
+    /// Both pages have the same start and row limit, and the viewer's index is a subset of the full index. So
+    /// `visible_rows` reaches at least as far in the scan order as `audience_rows`.
+    fn on_index_page(
+        &mut self,
+        ctx: &Ctx,
+        log: &LogReader,
+        (audience_rows, more): Page,
+        (visible_rows, _): Page,
+    ) -> Result<u64, CorruptRow> {
+        let mut visible_rows = visible_rows.iter().filter_map(|(key, _)| keys::parse_audience(key)).peekable();
+        let mut hidden = 0;
+        for (key, _) in &audience_rows {
+            let (_, seq) = keys::parse_audience(key).ok_or(CorruptRow)?;
+            let visible = visible_rows.next_if(|(_, at)| *at == seq).is_some();
+            hidden += self.select(ctx, log, self.unscanned.offset_of(seq) + u64::from(visible));
+            if self.remaining == 0 {
+                return Ok(hidden);
+            }
+            hidden += self.unscanned.take(u64::from(!visible)).len();
+        }
+        Ok(hidden + if more { 0 } else { self.select(ctx, log, self.unscanned.len()) })
+    }
+
+    /// Consumes the next `count` seqs, and returns how many of them are deleted. The caller has checked that no
+    /// audience excludes the viewer from them.
+    fn select(&mut self, ctx: &Ctx, log: &LogReader, mut count: u64) -> u64 {
+        let mut hidden = 0;
+        while count > 0 && !self.is_scan_done() {
+            let SeqRange { lo, hi, reverse } = self.unscanned;
+            let (deleted, run) = log.deleted.run_at(self.unscanned.first());
+            let run_len = count.min(if reverse { hi + 1 - run.start } else { run.end - lo });
+            if deleted {
+                hidden += self.unscanned.take(run_len).len();
+            } else {
+                self.select_run(ctx, run_len);
+            }
+            count -= run_len;
+        }
+        hidden
+    }
+
+    /// Consumes the next `count` seqs, which are all visible. Selects them for reading, unless they are only counted
+    /// and cannot have expired.
+    fn select_run(&mut self, ctx: &Ctx, count: u64) {
+        let next = self.unscanned.take(count.min(self.remaining));
+        self.remaining -= next.len();
+        let is_selecting = self.phase == RangePhase::Selecting;
+        let next = SeqRange { hi: if is_selecting { next.hi } else { next.hi.min(self.expiring_to) }, ..next };
+        if next.len() == 0 {
+            return;
+        }
+        if let Some(previous) = self.selected.back_mut() {
+            let merged = SeqRange { lo: previous.lo.min(next.lo), hi: previous.hi.max(next.hi), ..next };
+            if merged.len() - previous.len() - next.len() <= u64::from(ctx.config.page_sizes.hidden) {
+                *previous = merged;
+                return;
+            }
+        }
+        self.selected.push_back(next);
+    }
+
+    /// Removes the seqs up to `seq` from the first selected range, or the whole range if it has no `more` rows.
+    fn advance_past(&mut self, seq: u64, more: bool) {
+        match self.selected.front_mut() {
+            Some(seqs) if more => _ = seqs.take(seqs.offset_of(seq) + 1),
+            _ => _ = self.selected.pop_front(),
+        }
+    }
+
+    /// Adds the visible messages of a log page to the response.
+    fn on_log_page(
+        &mut self,
+        ctx: &Ctx,
+        job: &ReadJob,
+        log: &LogReader,
+        response: &mut ReadResponse,
+        (rows, more): Page,
+    ) -> Result<(), CorruptRow> {
+        let (len_before, mut seq) = (response.records.len(), 0);
+        response.records.reserve(rows.len());
+        for row in &rows {
+            let record = decode_row(row)?;
+            seq = record.seq;
+            if !self.add_record(ctx, job, log, response, record) {
+                return Ok(());
+            }
+        }
+        // If the size limit ended a page that has no skipped row, the next message does not fit in the response either.
+        let is_at_size_limit = more && rows.len() < self.page_rows(ctx, log) as usize;
+        self.advance_past(seq, more);
+        if is_at_size_limit && response.records.len() - len_before == rows.len() {
+            self.stop_reading(response);
+        }
+        Ok(())
+    }
+
+    /// Adds `record` to the response if it is visible and fits. Returns `false` if the response is full.
+    fn add_record(
+        &mut self,
+        ctx: &Ctx,
+        job: &ReadJob,
+        log: &LogReader,
+        response: &mut ReadResponse,
+        record: Record,
+    ) -> bool {
+        let visibility = log.visibility(ctx, job, &record);
+        if visibility == Visibility::Hidden {
+            return true;
+        }
+        if record.size() <= self.bytes_left || response.records.is_empty() {
+            // An expired message still counts toward a window (semantics 6.6.3).
+            let (seq, (first, last)) = (record.seq, response.scanned);
+            response.scanned = (if last == 0 { seq } else { first.min(seq) }, last.max(seq));
+            if record.from_uid == job.viewer {
+                self.own_seen_seq = self.own_seen_seq.max(seq);
+            }
+            if visibility == Visibility::Expired {
+                return true;
+            }
+            self.bytes_left = self.bytes_left.saturating_sub(record.size());
+            response.records.push(record);
+            if self.bytes_left > 0 {
+                return true;
+            }
+        }
+        self.stop_reading(response);
+        false
+    }
+
+    fn stop_reading(&mut self, response: &mut ReadResponse) {
+        response.full = true;
+        self.selected.clear();
+    }
+
+    /// Returns the number of expired messages in a log page. These messages were counted as visible before.
+    fn count_expired(
+        &mut self,
+        ctx: &Ctx,
+        job: &ReadJob,
+        log: &LogReader,
+        (rows, more): Page,
+    ) -> Result<u64, CorruptRow> {
+        let (mut expired, mut seq) = (0, 0);
+        for row in &rows {
+            let record = decode_row(row)?;
+            seq = record.seq;
+            // Large messages use up the limit faster, so that the limit also bounds the bytes that are read.
+            self.expiry_rows_left = self.expiry_rows_left.saturating_sub(1 + row.1.len() as u64 / 4_096);
+            expired += u64::from(log.visibility(ctx, job, &record) == Visibility::Expired);
+        }
+        self.advance_past(seq, more);
+        self.remaining = self.remaining.saturating_add(expired);
+        Ok(expired)
+    }
+}
+
+fn pop_page(results: &mut Vec<QueryResult>) -> Result<Page, CorruptRow> {
+    results.pop().and_then(|result| result.into_page().ok()).ok_or(CorruptRow)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::window_range;
+
+    #[test]
+    fn window_range_matches_spec_examples() {
+        let range = |start, end, limit, pull_up| {
+            let seqs = window_range(start, end, pull_up, 100).take(limit);
+            (seqs.len() > 0).then_some((seqs.lo, seqs.hi))
+        };
+        assert_eq!(range(0, 0, 30, false), Some((71, 100)));
+        assert_eq!(range(0, 0, 30, true), Some((71, 100)));
+        assert_eq!(range(10, 0, 5, true), Some((10, 14)));
+        assert_eq!(range(10, 12, 5, true), Some((10, 11)));
+        assert_eq!(range(99, 500, 5, true), Some((99, 100)));
+        assert_eq!(range(101, 0, 5, true), None);
+        assert_eq!(range(0, 50, 5, false), None);
+        assert_eq!(range(10, 20, 5, false), None);
+        assert_eq!(range(50, 0, 5, false), Some((46, 50)));
+        assert_eq!(range(500, 0, 5, false), Some((96, 100)));
+        assert_eq!(range(50, 48, 5, false), Some((49, 50)));
+        assert_eq!(range(50, 50, 5, false), None);
+        assert_eq!(range(3, 0, 5, false), Some((1, 3)));
+        assert_eq!(window_range(0, 0, false, 0).len(), 0);
+    }
+}

@@ -1,0 +1,119 @@
+//! Caches the log rows that the channel leaders of a shard appended most recently, so that hook feeds can read them
+//! from memory.
+//!
+//! A hook feed sends one kind of event to one hook receiver, such as stored messages to the webhook. Feeds read most
+//! messages within seconds of the append. Loading those messages from the store would account for about 5% of the cost
+//! of processing a message. The cache does not change the result of any read.
+
+use super::Reads;
+use crate::channel::Channels;
+use crate::channel::fanout::Fanout;
+use crate::channel::limits;
+use crate::ctx::Ctx;
+use crate::ids::FeedKind;
+use crate::router::Router;
+use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
+use crate::store::Record;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+/// The cached rows of all channels. Rows have consecutive ids in insertion order.
+#[derive(Clone, Debug, Default)]
+pub(super) struct RecentCache {
+    /// Each row, with the number of feeds that have not read it yet. The row's bytes are released when that number is
+    /// 0.
+    rows: VecDeque<(Bytes, u32)>,
+    /// The id of the oldest row.
+    first_id: u64,
+    bytes: usize,
+}
+
+/// The cache ids of the last rows of one log.
+///
+/// The ids are dropped when the replica stops leading, so they never refer to a truncated entry.
+#[derive(Clone, Debug, Default)]
+pub(in crate::channel) struct CachedRowIds {
+    ids: VecDeque<u64>,
+    /// The seq of the last row in `ids`.
+    last_seq: u64,
+}
+
+/// Returns the number of feeds that are expected to read a newly appended row. Feeds whose last hook call failed are
+/// not counted, because they are unlikely to read the row soon.
+fn reader_count(ctx: &Ctx) -> u32 {
+    let feeds = ctx.config.hooks.feeds.iter().map(|config| config.feed);
+    let log_feeds = feeds.filter(|feed| matches!(feed.kind, FeedKind::Stored | FeedKind::Offline));
+    log_feeds.filter(|feed| !ctx.failing_feeds.contains(feed)).count() as u32
+}
+
+impl RecentCache {
+    /// Caches the row for `seq`, which `readers` feeds are expected to read, and adds its id to `cached`. Evicts the
+    /// oldest rows if all feeds have read them or the cache is over its limits.
+    fn add(&mut self, ctx: &Ctx, cached: &mut CachedRowIds, seq: u64, row: &Bytes, readers: u32) {
+        if cached.last_seq + 1 != seq {
+            cached.ids.clear();
+        }
+        while cached.ids.pop_front_if(|id| *id < self.first_id).is_some() {}
+        cached.ids.push_back(self.first_id + self.rows.len() as u64);
+        cached.last_seq = seq;
+        self.bytes += row.len();
+        self.rows.push_back((row.clone(), readers));
+        while self.rows.front().is_some_and(|(_, readers)| *readers == 0)
+            || self.bytes > limits::RECENT_CACHE_BYTES
+            || self.rows.len() > ctx.config.page_sizes.recent_cache as usize
+        {
+            self.bytes -= self.rows.pop_front().map_or(0, |(row, _)| row.len());
+            self.first_id += 1;
+        }
+    }
+
+    /// Returns the cached row for `seq`, and counts it as read by one feed. The last feed's read releases the row, so
+    /// the cache stays small while the feeds keep up.
+    fn take(&mut self, cached: &CachedRowIds, seq: u64) -> Option<Bytes> {
+        let at = (cached.ids.len() as u64).checked_sub(cached.last_seq.checked_sub(seq)? + 1)?;
+        let (row, readers) = self.rows.get_mut(cached.ids[at as usize].checked_sub(self.first_id)? as usize)?;
+        *readers = readers.checked_sub(1)?;
+        if *readers > 0 {
+            return Some(row.clone());
+        }
+        self.bytes -= row.len();
+        Some(core::mem::take(row))
+    }
+}
+
+impl Reads {
+    /// Caches the row that a channel's leader has appended at `seq`, if a feed is expected to read it.
+    pub fn cache_row(&mut self, ctx: &Router, fanout: &mut Fanout, seq: u64, row: &Bytes) {
+        if let readers @ 1.. = reader_count(ctx) {
+            self.recent_cache.add(ctx, fanout.cached_rows_mut(), seq, row, readers);
+        }
+    }
+}
+
+impl Channels {
+    /// Serves a feed's read from the cache, or returns `None` on a miss.
+    ///
+    /// Committed entries never change, so the Raft group does not need to confirm this read.
+    pub(super) fn read_recent(&mut self, job: &ReadJob) -> Option<ReadResponse> {
+        let ReadKind::Log { from, to, .. } = job.kind else { return None };
+        let channel = &self.slab[*self.by_key.get(&job.channel)? as usize];
+        let last_seq = job.kind.last_visible_seq(channel.replica.head().row().generation, channel.hw());
+        let cached =
+            channel.fanout.cached_rows().filter(|_| to <= last_seq && !channel.replica.head().has_deletions())?;
+        let (mut rows, mut bytes) = (Vec::with_capacity(cached.ids.len().min((to + 1 - from) as usize)), 0);
+        for seq in from..=to {
+            let row = self.reads.recent_cache.take(cached, seq)?;
+            bytes += row.len();
+            rows.push(row);
+            if bytes >= limits::HOOK_READ_BYTES as usize {
+                break;
+            }
+        }
+        Some(ReadResponse {
+            last: last_seq,
+            records: Record::decode_unchecked(from, &rows).ok()?,
+            ..ReadResponse::empty(Ok(()))
+        })
+    }
+}

@@ -1,0 +1,301 @@
+//! The head row of a channel's log on this replica, and the rows that are written with it (docs/internals/storage.md).
+//!
+//! - The *head row* summarizes the log: its end, its high watermark and its `distributed` watermark, which is the seq
+//!   up to which messages have been pushed to their recipients. This row is not rewritten on every append.
+//! - The *dirty row* marks a log that may contain entries that its head row does not reflect. The channel is *dirty*
+//!   while this row exists.
+//! - A *sender row* holds the seq of one user's last message in the channel. Sender rows are written together with the
+//!   head row.
+
+use crate::channel::limits;
+use crate::ctx::Ctx;
+use crate::ids::{ChannelKey, ChannelNo, Position, SlotId};
+use crate::map::BTreeMap;
+use crate::raft::group::RaftGroup;
+use crate::slot::Slots;
+use crate::store::rows::{Assignment, ChannelHead, CorruptRow, Counter, RowFormat};
+use crate::store::{Family, Query, keys};
+use crate::time::Instant;
+use bytes::Bytes;
+use smallvec::{SmallVec, smallvec};
+use wukong_proto::Text;
+
+/// The in-memory copy of a channel's head row, and the state that decides when to write it.
+#[repr(C)]
+#[derive(Clone, Debug)]
+pub(in crate::channel) struct HeadState {
+    /// `true` once the row has been looked up in storage.
+    loaded: bool,
+    /// `true` if the row is on disk or in a write batch.
+    exists: bool,
+    /// `true` if the head row must be added to the current write batch.
+    write_needed: bool,
+    /// `true` if the dirty row is on disk or in a write batch.
+    dirty: bool,
+    /// `true` if messages may have been deleted. Reads must then check the set of deleted seqs, and log rows may be
+    /// missing.
+    has_deletions: bool,
+    /// The last log index at the time the row was last written.
+    written_end: u64,
+    /// Message seqs that are not in the sender rows yet, by sender. Each list holds the sender's last committed seq and
+    /// any later seqs, which may still be truncated. Only a committed seq is written to a sender row.
+    senders: BTreeMap<Text, SmallVec<[u64; 2]>>,
+    /// When to write the head row, so that its stored `distributed` watermark catches up. `Instant::NEVER` if no flush
+    /// is scheduled.
+    flush_at: Instant,
+    row: ChannelHead,
+    /// Generations up to and including this one are deleted. A channel that is deleted and created again gets a higher
+    /// generation.
+    last_stale_generation: u64,
+}
+
+impl Default for HeadState {
+    fn default() -> Self {
+        Self {
+            loaded: false,
+            exists: false,
+            write_needed: false,
+            dirty: false,
+            has_deletions: false,
+            written_end: 0,
+            senders: BTreeMap::new(),
+            flush_at: Instant::NEVER,
+            row: ChannelHead::default(),
+            last_stale_generation: 0,
+        }
+    }
+}
+
+impl HeadState {
+    pub const fn is_loaded(&self) -> bool {
+        self.loaded
+    }
+
+    pub const fn exists(&self) -> bool {
+        self.exists
+    }
+
+    pub(super) const fn needs_write(&self) -> bool {
+        self.write_needed
+    }
+
+    pub const fn is_dirty(&self) -> bool {
+        self.dirty
+    }
+
+    /// Returns the in-memory head row. Its log positions date from the last time that the row was loaded or written, so
+    /// they may be behind the log.
+    pub const fn row(&self) -> &ChannelHead {
+        &self.row
+    }
+
+    /// Returns the last seq that the head row shows to be committed. All entries of a quiesced log are committed.
+    pub(super) const fn stored_hw(&self) -> u64 {
+        if self.dirty { self.row.hw } else { self.row.end.index }
+    }
+
+    /// Restores the state from the stored head row, dirty row and assignment (the slot's row that names the channel's
+    /// generation, epoch and leader). Fails if a row cannot be decoded, or if there is a dirty row without a head row.
+    pub(super) fn recover(
+        &mut self,
+        head: Option<&Bytes>,
+        dirty: bool,
+        assignment: Option<&Bytes>,
+    ) -> Result<(), CorruptRow> {
+        let assignment = assignment.map(Assignment::decode).transpose()?.unwrap_or_default();
+        self.mark_stale(assignment.last_stale_generation());
+        self.record_deletions(assignment.has_deletions);
+        self.dirty = dirty;
+        match head {
+            Some(row) => {
+                self.row = ChannelHead::decode(row)?;
+                self.exists = true;
+                self.written_end = self.row.end.index;
+            }
+            None if self.dirty => return Err(CorruptRow),
+            None => {}
+        }
+        self.loaded = true;
+        Ok(())
+    }
+
+    /// Resets the row for a new, empty log. The seqs up to `start` count as deleted messages.
+    pub(super) fn start_log(&mut self, channel_no: ChannelNo, generation: u64, start: u64) {
+        let end = Position { index: start, ..Position::default() };
+        self.row = ChannelHead { channel_no, generation, end, hw: start, distributed: start, ..ChannelHead::default() };
+        self.record_deletions(start > 0);
+    }
+
+    /// Deletes the head row and the dirty row, and resets the state. Returns the old head row if one was stored.
+    pub(super) fn end_log(&mut self, ctx: &mut Ctx, slot: SlotId, key: &ChannelKey) -> Option<ChannelHead> {
+        let old = core::mem::take(&mut self.row);
+        (self.write_needed, self.written_end, self.flush_at) = (false, 0, Instant::NEVER);
+        self.senders.clear();
+        self.clear_dirty(ctx, slot, key);
+        core::mem::take(&mut self.exists).then(|| {
+            ctx.batch().delete(Family::Raft, &keys::head(slot, key));
+            old
+        })
+    }
+
+    /// Marks generations up to and including `generation` as deleted.
+    pub(super) fn mark_stale(&mut self, generation: u64) {
+        self.last_stale_generation = self.last_stale_generation.max(generation);
+    }
+
+    pub(super) const fn is_stale(&self, generation: u64) -> bool {
+        generation <= self.last_stale_generation
+    }
+
+    /// Requests that the head row be added to the current write batch.
+    pub(super) const fn request_write(&mut self) {
+        self.write_needed = true;
+    }
+
+    /// Records that the log now ends at `end`, and marks the channel as dirty.
+    ///
+    /// Requests a write of the head row on the log's first append, and after that once per `page_sizes.head` entries.
+    /// Also schedules a delayed flush.
+    pub(super) fn on_append(&mut self, ctx: &mut Ctx, slot: SlotId, key: &ChannelKey, end: u64) {
+        if !self.dirty {
+            self.dirty = true;
+            ctx.batch().put(Family::Raft, &keys::dirty(slot, key), &[]);
+        }
+        self.write_needed |= !self.exists || end - self.written_end >= u64::from(ctx.config.page_sizes.head);
+        self.schedule_flush(ctx.now.mono);
+    }
+
+    /// Schedules a flush of the row after `HEAD_FLUSH_INTERVAL`, unless one is already scheduled.
+    pub(super) fn schedule_flush(&mut self, now: Instant) {
+        if self.flush_at == Instant::NEVER {
+            self.flush_at = now + limits::HEAD_FLUSH_INTERVAL;
+        }
+    }
+
+    /// Records that the message at `seq` has an audience (a restricted set of viewers). Reads use `audience_to` to
+    /// decide whether they must filter messages, so the head row must be written in the same batch as the message.
+    pub(super) fn record_audience(&mut self, seq: u64) {
+        self.row.audience_to = self.row.audience_to.max(seq);
+        self.write_needed = true;
+    }
+
+    /// Records that the message at `seq` expires after `expire` seconds. 0 means that it never expires.
+    pub(super) fn record_expiry(&mut self, seq: u64, expire: u32) {
+        if expire > 0 {
+            self.row.expiring_to = self.row.expiring_to.max(seq);
+        }
+    }
+
+    pub const fn has_deletions(&self) -> bool {
+        self.has_deletions
+    }
+
+    pub(super) const fn record_deletions(&mut self, has_deletions: bool) {
+        self.has_deletions |= has_deletions;
+    }
+
+    /// Deletes the dirty row. The head row must be up to date with the log.
+    pub(super) fn clear_dirty(&mut self, ctx: &mut Ctx, slot: SlotId, key: &ChannelKey) {
+        if core::mem::take(&mut self.dirty) {
+            ctx.batch().delete(Family::Raft, &keys::dirty(slot, key));
+        }
+    }
+
+    pub const fn flush_at(&self) -> Instant {
+        self.flush_at
+    }
+
+    /// Returns `true` if the scheduled flush is due, and clears the schedule in that case.
+    pub(super) fn take_flush_due(&mut self, now: Instant) -> bool {
+        let due = self.flush_at <= now;
+        if due {
+            self.flush_at = Instant::NEVER;
+        }
+        due
+    }
+
+    /// Returns `true` if the channel is dirty and the stored row's watermark is below `distributed`.
+    pub const fn is_behind(&self, distributed: u64) -> bool {
+        self.exists && self.dirty && distributed > self.row.distributed
+    }
+
+    /// Records that `uid` sent the message at `seq`. `hw` is the current high watermark.
+    pub(super) fn record_sender_seq(&mut self, uid: &Text, seq: u64, hw: u64) {
+        let Some(seqs) = self.senders.get_mut(uid) else {
+            self.senders.insert(uid.detached(), smallvec![seq]);
+            return;
+        };
+        // Of the committed seqs, keep only the last one.
+        while seqs.get(1).is_some_and(|next| *next <= hw) {
+            seqs.remove(0);
+        }
+        // The same seq is reported again when the log is reloaded.
+        if seqs.last().is_none_or(|last| *last < seq) {
+            seqs.push(seq);
+        }
+    }
+
+    /// Drops the sender seqs above `last_kept` after the log was truncated.
+    pub(super) fn truncate(&mut self, last_kept: u64) {
+        self.senders.values_mut().for_each(|seqs| seqs.retain(|seq| *seq <= last_kept));
+    }
+
+    /// Returns the last seq sent by `uid` if it is not in the sender row yet. That seq may be uncommitted.
+    pub fn last_seq_of(&self, uid: &Text) -> Option<u64> {
+        self.senders.get(uid)?.last().copied()
+    }
+
+    /// Adds the head row, updated from `group`, and the changed sender rows to the write batch. Writes nothing if there
+    /// is no group.
+    pub(super) fn write(&mut self, ctx: &mut Ctx, slot: SlotId, key: &ChannelKey, group: Option<&RaftGroup>) {
+        self.write_needed = false;
+        let Some(group) = group else { return };
+        self.row.epoch = group.epoch();
+        self.row.end = group.log().end();
+        self.row.hw = group.hw();
+        self.row.distributed = group.distributed();
+        self.exists = true;
+        self.written_end = self.row.end.index;
+        // If the channel is dirty, write only the committed seqs. The later seqs are not lost in a crash, because
+        // loading a dirty channel rereads the entries above the high watermark.
+        let final_up_to = self.stored_hw();
+        for (uid, mut seqs) in core::mem::take(&mut self.senders) {
+            if let Some(value) = seqs.iter().copied().rfind(|seq| *seq <= final_up_to) {
+                let key = keys::sender(slot, self.row.channel_no, &uid);
+                ctx.batch().put_with(Family::Index, &key, |out| Counter { value }.encode(out));
+            }
+            seqs.retain(|seq| *seq > final_up_to);
+            if !seqs.is_empty() {
+                self.senders.insert(uid, seqs);
+            }
+        }
+        ctx.batch().put_with(Family::Raft, &keys::head(slot, key), |out| self.row.encode(out));
+    }
+
+    /// Returns `true` if the channel can continue in its epoch without an election. This is the case when this process
+    /// led the channel, evicted it from memory while it was quiesced (idle and not dirty), and has now loaded it again.
+    pub fn can_resume(&self, ctx: &Ctx, assignment: &Assignment) -> bool {
+        self.exists && !self.dirty && is_led_locally(ctx, &self.row, assignment)
+    }
+}
+
+/// Returns the queries for a channel's head row, dirty row and assignment, in that order.
+///
+/// The assignment shows whether the log has been deleted. The store may lack a change to this row that is applied but
+/// not durable yet, so this function pins the row. The caller must pass the loaded row to `Slots::finish_read`.
+pub(in crate::channel) fn start_head_load(slots: &mut Slots, slot: SlotId, key: &ChannelKey) -> [Query; 3] {
+    let (get, assignment_key) = (|family, key| Query::Get { family, key }, keys::assignment(slot, key));
+    slots.start_read(slot, &assignment_key);
+    [
+        get(Family::Raft, keys::head(slot, key)),
+        get(Family::Raft, keys::dirty(slot, key)),
+        get(Family::Meta, assignment_key),
+    ]
+}
+
+/// Returns `true` if `assignment` names this process as the leader and `row` is from the same generation and epoch.
+pub(in crate::channel) fn is_led_locally(ctx: &Ctx, row: &ChannelHead, assignment: &Assignment) -> bool {
+    let same_epoch =
+        row.generation == assignment.generation && row.epoch == assignment.epoch && row.end.epoch == assignment.epoch;
+    same_epoch && !assignment.deleted && assignment.leader == Some((ctx.replica(), ctx.incarnation))
+}

@@ -1,0 +1,128 @@
+//! Reads channel logs from the store for lagging followers (cluster-and-raft 4.21).
+//!
+//! Each read can return 1 MiB, and a node that was offline lags in all channels at once. The number of concurrent reads
+//! is therefore limited, to bound the memory that they use.
+
+use crate::channel::log::decode_row;
+use crate::channel::{ChannelLoad, Channels};
+use crate::ctx::Ctx;
+use crate::map::BTreeMap;
+use crate::raft::group::Input;
+use crate::raft::message::{Body, Entry};
+use crate::router::Router;
+use crate::slot::Slots;
+use crate::store::{Query, QueryResult, Record};
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use core::ops::RangeInclusive;
+
+/// Identifies a log read: the channel's slab index, its `ReplicaState::instance`, and the Raft group's request id.
+pub(super) type LogReadId = (u32, u64, u64);
+
+/// The log reads that the channels of one shard make for their followers.
+#[derive(Clone, Debug, Default)]
+pub(super) struct FollowerReads {
+    /// Reads that were sent to the store, with the seqs that each one requests.
+    in_flight: BTreeMap<LogReadId, RangeInclusive<u64>>,
+    /// Reads that wait because the concurrency limit is reached, oldest first.
+    waiting: VecDeque<LogReadId>,
+}
+
+impl FollowerReads {
+    /// Starts the read, or queues its id if the concurrency limit is reached.
+    pub fn start(&mut self, ctx: &mut Ctx, read_id: LogReadId, seqs: RangeInclusive<u64>, query: Query) {
+        if self.in_flight.len() >= ctx.config.page_sizes.log_reads as usize {
+            return self.waiting.push_back(read_id);
+        }
+        self.in_flight.insert(read_id, seqs);
+        ctx.load(ChannelLoad::Entries { index: read_id.0, replica_instance: read_id.1, request: read_id.2 }, [query]);
+    }
+
+    /// Returns the number of reads in flight and the number of queued reads.
+    pub fn in_flight_counts(&self) -> (usize, usize) {
+        (self.in_flight.len(), self.waiting.len())
+    }
+}
+
+impl Channels {
+    /// Passes the loaded log entries to the Raft group that requested them, then resumes queued reads.
+    ///
+    /// `results` is `None` if the load failed.
+    pub(in crate::channel) fn on_entries_loaded(
+        &mut self,
+        ctx: &mut Router,
+        slots: &mut Slots,
+        read_id: LogReadId,
+        results: Option<Vec<QueryResult>>,
+    ) {
+        let decode_entry = |row: (bytes::Bytes, bytes::Bytes)| {
+            let Record { seq, epoch, .. } = decode_row(&row).ok()?;
+            Some(Entry { index: seq, epoch, body: Body::Data(row.1) })
+        };
+        let entries = QueryResult::page(results).ok().and_then(|(rows, more)| {
+            let entries = rows.into_iter().map(decode_entry).collect::<Option<_>>()?;
+            self.fill_tombstones(ctx, read_id, entries, more)
+        });
+        self.complete_log_read(ctx, slots, read_id, entries);
+        self.replicas.log_reads.in_flight.remove(&read_id);
+        // Answer the queued reads with an empty result instead of starting them, because their seq ranges may be out of
+        // date. Each Raft group then requests the entries that its follower needs now, unless the link to that follower
+        // has become full.
+        while self.replicas.log_reads.in_flight.len() < ctx.config.page_sizes.log_reads as usize
+            && let Some(next) = self.replicas.log_reads.waiting.pop_front()
+        {
+            self.complete_log_read(ctx, slots, next, Some(Vec::new()));
+        }
+    }
+
+    /// Returns `stored` with a *tombstone* (an empty entry) in place of each pruned entry, so that replication always
+    /// sees a contiguous log. An entry is pruned when its message was deleted and its row has been removed from the
+    /// store.
+    ///
+    /// `more` is `true` if the loaded page ended before the requested range did. A result of `None` fails the read.
+    fn fill_tombstones(
+        &mut self,
+        ctx: &mut Ctx,
+        read_id: LogReadId,
+        stored: Vec<Entry>,
+        more: bool,
+    ) -> Option<Vec<Entry>> {
+        let channel = self
+            .slab
+            .get(read_id.0 as usize)
+            .filter(|c| c.replica.instance == read_id.1 && c.replica.head.has_deletions());
+        let Some(group) = channel.and_then(|channel| channel.replica.group.as_ref()) else { return Some(stored) };
+        let (mut stored, mut entries) = (stored.into_iter().peekable(), Vec::new());
+        for index in self.replicas.log_reads.in_flight.get(&read_id)?.clone() {
+            if let Some(entry) = stored.next_if(|entry| entry.index == index) {
+                entries.push(entry);
+            } else if (more && stored.peek().is_none()) || index > group.distributed() {
+                // Do not treat this entry as pruned. Either it is beyond the loaded page, or it has not been
+                // distributed to its recipients yet, and only distributed entries are pruned.
+                break;
+            } else {
+                let epoch = group.log().epoch_of(index);
+                entries.push(Entry {
+                    index,
+                    epoch,
+                    body: Body::Data(self.replicas.row_encoder.encode(&Record::tombstone(index, epoch))),
+                });
+                ctx.counters.channel.tombstones_sent += 1;
+            }
+        }
+        Some(entries)
+    }
+
+    fn complete_log_read(
+        &mut self,
+        ctx: &mut Router,
+        slots: &mut Slots,
+        read_id: LogReadId,
+        entries: Option<Vec<Entry>>,
+    ) {
+        let (index, replica_instance, request) = read_id;
+        if self.get_by_instance(index, replica_instance).is_some() {
+            self.step(ctx, slots, index, Input::LogRead { request, entries });
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! The local replica of a channel: its Raft group and the rows in which it is stored.
+//!
+//! The other modules of `channel` can read the group and the head row (the stored summary of the log). They change
+//! them only through inputs to the group and through the methods in this file.
+
+mod generation;
+mod head;
+mod log_reads;
+mod peer_up;
+mod restore;
+mod rows;
+mod step;
+
+pub(super) use head::{is_led_locally, start_head_load};
+
+use super::{Channel, Channels};
+use crate::ctx::{Ctx, PersistWaiter};
+use crate::ids::{ChannelKey, ChannelNo};
+use crate::map::BTreeSet;
+use crate::output::PersistClass;
+use crate::raft::group::{GroupConfig, Input, Mode, RaftGroup};
+use crate::store::Record;
+use crate::store::rows::CorruptRow;
+use crate::time::Instant;
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::sync::Arc;
+use bytes::{Bytes, BytesMut};
+use head::HeadState;
+use log_reads::FollowerReads;
+use peer_up::PeerUpNotifier;
+use restore::LogTail;
+use rows::RowEncoder;
+
+/// The replica of one channel.
+#[repr(C)]
+#[derive(Clone, Debug)]
+pub(super) struct ReplicaState {
+    /// The Raft group. `None` until the log is loaded, and while the channel has no log.
+    group: Option<Box<RaftGroup>>,
+    /// A number that changes whenever the Raft group in memory is discarded, for example on deletion. Results of
+    /// operations that were started under an earlier number are ignored.
+    instance: u64,
+    /// The number of writes in flight. The log must not be reloaded before they finish, because a reload treats every
+    /// entry that it finds as durable.
+    writes_in_flight: u32,
+    /// Whether this replica is the leader of the channel.
+    leading: bool,
+    /// Whether this replica became the channel's leader while this shard did not manage the channel. Another node may
+    /// then lead the slot. Reset after this shard starts to manage the channel as the slot leader.
+    non_colocated: bool,
+    head: HeadState,
+    /// The part of the log that has been read so far, while the channel is loading.
+    tail: LogTail,
+    /// Raft inputs that arrived during loading, each with the channel generation that it is addressed to.
+    buffered_inputs: VecDeque<(u64, Input)>,
+}
+
+/// The state that the replicas of one shard share.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ReplicaDriver {
+    /// The Raft configuration of all groups. `None` until the first group is created.
+    group_config: Option<Arc<GroupConfig>>,
+    /// Whether `Channels::step`, which passes an input to a Raft group, is running.
+    stepping: bool,
+    /// Raft inputs that arose during a step, each with its channel's index. They are processed after the step's
+    /// outputs.
+    deferred_inputs: VecDeque<(u32, Input)>,
+    row_encoder: RowEncoder,
+    /// A reusable buffer for the keys that are built for each entry.
+    scratch: BytesMut,
+    /// The indexes of the channel leaders that may have paused replication because the link to a peer was full.
+    paused: BTreeSet<u32>,
+    peer_up: PeerUpNotifier,
+    log_reads: FollowerReads,
+}
+
+impl ReplicaDriver {
+    /// Returns labeled counts of the work that is in flight or queued.
+    pub fn in_flight_counts(&self) -> [(&'static str, usize); 3] {
+        let (active, queued) = self.log_reads.in_flight_counts();
+        [
+            ("pending peer-up notifications", self.peer_up.len()),
+            ("active log reads for followers", active),
+            ("queued log reads for followers", queued),
+        ]
+    }
+
+    /// Returns the log row of `record`, which is also the body of its Raft entry.
+    pub fn encode_row(&mut self, record: &Record) -> Bytes {
+        self.row_encoder.encode(record)
+    }
+
+    fn group_config(&mut self, ctx: &Ctx) -> Arc<GroupConfig> {
+        Arc::clone(self.group_config.get_or_insert_with(|| Arc::new(ctx.group_config(Mode::Assigned))))
+    }
+}
+
+impl ReplicaState {
+    /// Creates a replica that is not loaded yet. `instance` must be unique in the shard.
+    pub fn new(instance: u64) -> Self {
+        let (head, tail, buffered_inputs) = Default::default();
+        Self {
+            group: None,
+            instance,
+            writes_in_flight: 0,
+            leading: false,
+            non_colocated: false,
+            head,
+            tail,
+            buffered_inputs,
+        }
+    }
+
+    /// Returns the Raft group, or `None` until the log is loaded and while the channel has no log.
+    pub fn group(&self) -> Option<&RaftGroup> {
+        self.group.as_deref()
+    }
+
+    pub const fn head(&self) -> &HeadState {
+        &self.head
+    }
+
+    pub const fn is_leader(&self) -> bool {
+        self.leading
+    }
+
+    /// Returns whether this replica leads the channel although another node may lead the channel's slot.
+    pub const fn is_non_colocated(&self) -> bool {
+        self.non_colocated && self.leading
+    }
+
+    /// Records that this shard leads the channel's slot and manages the channel.
+    pub const fn mark_colocated(&mut self) {
+        self.non_colocated = false;
+    }
+
+    /// Returns whether a write of the Raft group is in flight.
+    pub const fn is_writing(&self) -> bool {
+        self.writes_in_flight > 0
+    }
+
+    /// Restores the head state from the results of [`start_head_load`]. Fails if the rows are corrupt.
+    pub fn on_head_loaded(&mut self, rows: &[Option<Bytes>], assignment: Option<&Bytes>) -> Result<(), CorruptRow> {
+        self.head.recover(rows[0].as_ref(), rows[1].is_some(), assignment)
+    }
+
+    /// Records that messages of the channel may be deleted, if `has_deletions` is `true`.
+    pub const fn record_deletions(&mut self, has_deletions: bool) {
+        self.head.record_deletions(has_deletions);
+    }
+
+    /// Records in memory that the messages up to `seq` are distributed.
+    pub fn advance_distributed(&mut self, seq: u64) {
+        self.group.iter_mut().for_each(|group| group.advance_distributed(seq));
+    }
+
+    /// Schedules a write of the head row, unless one is already scheduled.
+    pub fn schedule_head_flush(&mut self, now: Instant) {
+        self.head.schedule_flush(now);
+    }
+}
+
+impl Channel {
+    pub(super) const fn channel_no(&self) -> ChannelNo {
+        self.replica.head.row().channel_no
+    }
+
+    /// Returns the high watermark: the last seq that this replica knows to be committed.
+    pub(super) fn hw(&self) -> u64 {
+        self.replica.group().map_or(0, RaftGroup::hw)
+    }
+
+    /// Returns the seq of the last entry in the log, committed or not.
+    pub(super) fn last_seq(&self) -> u64 {
+        self.replica.group().map_or(0, |group| group.log().end().index)
+    }
+
+    /// Returns the last seq that was distributed to the recipients.
+    pub(super) fn distributed(&self) -> u64 {
+        self.replica.group().map_or(0, RaftGroup::distributed)
+    }
+
+    /// Adds the head row to the write batch if the stored row does not count all distributed messages as distributed.
+    /// Returns whether it did.
+    pub(super) fn write_head_if_behind(&mut self, ctx: &mut Ctx) -> bool {
+        let is_behind = self.lifecycle.is_running() && self.replica.head.is_behind(self.distributed());
+        if is_behind {
+            self.write_head(ctx);
+        }
+        is_behind
+    }
+
+    /// Runs the scheduled flush of the head row if it is due.
+    ///
+    /// The flush keeps the stored `distributed` seq at most one second behind (semantics 4.10.5). The write is lazy: it
+    /// tries to share the disk sync of another write.
+    pub(super) fn on_head_timer(&mut self, ctx: &mut Ctx) {
+        if self.replica.head.take_flush_due(ctx.now.mono) && self.write_head_if_behind(ctx) {
+            ctx.persist(PersistWaiter::SyncOnly, PersistClass::Lazy);
+        }
+    }
+}
+
+impl Channels {
+    /// Returns the channel's high watermark (last committed seq) and its last distributed seq.
+    ///
+    /// Returns `None` if the channel is not in memory or has no Raft group.
+    #[must_use]
+    pub fn watermarks(&self, key: &ChannelKey) -> Option<(u64, u64)> {
+        self.find(key)?.replica.group().map(|group| (group.hw(), group.distributed()))
+    }
+
+    /// Returns the generation of the channel's log, or `None` if the channel is not in memory or has no Raft group.
+    #[must_use]
+    pub fn generation(&self, key: &ChannelKey) -> Option<u64> {
+        let replica = &self.find(key)?.replica;
+        replica.group().map(|_| replica.head.row().generation)
+    }
+
+    /// Returns whether the channel is in memory and this replica is its leader.
+    #[must_use]
+    pub fn is_leader(&self, key: &ChannelKey) -> bool {
+        self.find(key).is_some_and(|channel| channel.replica.leading)
+    }
+}

@@ -1,0 +1,186 @@
+//! The timers, storage waiters and run keys of channels, and their dispatch.
+//!
+//! `index` is the position of a channel in the shard's channel table. Indexes are reused, so many keys contain a second
+//! number that lets the handler ignore outdated results:
+//!
+//! - `activation` changes each time a channel is loaded into memory.
+//! - `replica_instance` changes together with the activation, and also when the channel's Raft group is discarded.
+//! - `load_id` identifies one load.
+
+use super::Channels;
+use super::lifecycle::dirty;
+use crate::config::TimerKind;
+use crate::ids::{ChannelNo, ShardAddr, SlotId};
+use crate::raft::journal::WriteToken;
+use crate::router::Router;
+use crate::slot::Slots;
+use crate::store::QueryResult;
+use alloc::vec::Vec;
+
+/// A timer of the channels.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ChannelTimer {
+    /// The next deadline of one channel.
+    Deadline { index: u32 },
+    /// Retries a failed read of obsolete channel logs.
+    ObsoleteLogs,
+    /// Retries a failed read while pruning deleted messages.
+    Prune,
+    /// The end of the delay before deleted messages are pruned.
+    PruneDelay,
+    /// Deadlines of reads that wait for head rows from other nodes.
+    Heads,
+    /// Saves the buffered text of idle streamed messages, and repeats the lookups of messages that events wait for.
+    Streams,
+    /// Wakes channels that must commit hook tasks (pending hook events) to their slot.
+    HookTasks,
+    /// Resends pushes that the slot of the recipients did not accept.
+    PendingPushes,
+    /// Loads the next group of queued dirty channels into memory.
+    Dirty,
+    /// Tells the next group of channels that a peer node is reachable again.
+    PeerUp,
+}
+
+impl ChannelTimer {
+    /// Returns the kind of deadline that the driver sees.
+    pub const fn kind(self) -> TimerKind {
+        if matches!(self, Self::Dirty | Self::PeerUp) { TimerKind::Slot } else { TimerKind::Channel }
+    }
+
+    /// Calls the handler of the timer.
+    pub fn dispatch(self, ctx: &mut Router, channels: &mut Channels, slots: &mut Slots) {
+        match self {
+            Self::Deadline { index } => channels.on_timer(ctx, slots, index),
+            Self::ObsoleteLogs => channels.on_obsolete_timer(ctx),
+            Self::Prune => channels.on_prune_timer(ctx),
+            Self::PruneDelay => channels.on_prune_delay_timer(ctx),
+            Self::Heads => channels.on_heads_timer(ctx, slots),
+            Self::Streams => channels.on_stream_timer(ctx, slots),
+            Self::HookTasks => channels.on_hook_tasks_timer(),
+            Self::PendingPushes => channels.on_pushes_timer(ctx),
+            Self::Dirty => channels.on_dirty_timer(ctx, slots),
+            Self::PeerUp => channels.on_peer_up_timer(ctx, slots),
+        }
+    }
+}
+
+/// A load of the channels. A *page* is one part of a result that is read in several loads.
+#[derive(Clone, Debug)]
+pub enum ChannelLoad {
+    /// A channel's *head row*, which summarizes its log.
+    Head { index: u32, activation: u64 },
+    /// A channel's metadata rows in its slot, such as its assigned leader and replicas.
+    Metadata { index: u32, activation: u64 },
+    /// The log rows that are needed to load a channel into memory.
+    Log { index: u32, activation: u64 },
+    /// A page of dirty channels for a slot leader on another node.
+    DirtyForLeader { leader: ShardAddr, slot: SlotId },
+    /// The rows that determine who may send to a channel.
+    Senders { index: u32, activation: u64 },
+    /// The rows that show whether one sender is on a user's deny list or allow list.
+    ContactCheck { load_id: u64 },
+    /// Deduplication lookups.
+    Dedup { index: u32, activation: u64, load_id: u64 },
+    /// The seqs of a channel's erased messages.
+    Erased { index: u32, activation: u64 },
+    /// Log entries for a follower. `request` is the Raft group's request number.
+    Entries { index: u32, replica_instance: u64, request: u64 },
+    /// A page of a channel's members.
+    Members { index: u32, load_id: u64 },
+    /// Messages that must be pushed again, after a change of the channel's leader or because the slot of some
+    /// recipients did not accept the first push.
+    MissedPushes { index: u32, load_id: u64 },
+    /// Rows for a channel read.
+    Read { read_id: u64 },
+    /// Head rows that another node has requested.
+    Heads { load_id: u64 },
+    /// A page of the table of obsolete channel logs, which no longer belong to any channel.
+    ObsoleteLogs,
+    /// Rows of one obsolete channel log.
+    ObsoleteLogRows { slot: SlotId, channel_no: ChannelNo },
+    /// A page of the table that records the deleted messages of each channel. It shows which logs must be *pruned*,
+    /// that is, have the rows of those messages removed.
+    Prune,
+    /// Rows needed to prune the log of the channel with this generation.
+    PruneRows { slot: SlotId, generation: u64 },
+}
+
+impl ChannelLoad {
+    /// Returns whether this is a deduplication lookup. `Ctx::flush_store` submits those separately.
+    pub const fn is_dedup_lookup(&self) -> bool {
+        matches!(self, Self::Dedup { .. })
+    }
+
+    /// Passes the results to their handler. `results` is `None` if the load failed.
+    pub fn dispatch(
+        self,
+        ctx: &mut Router,
+        channels: &mut Channels,
+        slots: &mut Slots,
+        results: Option<Vec<QueryResult>>,
+    ) {
+        match self {
+            Self::Head { index, activation } => channels.on_head_loaded(ctx, slots, index, activation, results),
+            Self::Metadata { index, activation } => channels.on_metadata_loaded(ctx, slots, index, activation, results),
+            Self::Log { index, activation } => channels.on_log_loaded(ctx, slots, index, activation, results),
+            Self::DirtyForLeader { leader, slot } => dirty::on_request_loaded(ctx, leader, slot, results),
+            Self::Senders { index, activation } => channels.on_policy_loaded(ctx, index, activation, results),
+            Self::ContactCheck { load_id } => channels.on_contact_rows_loaded(ctx, load_id, results),
+            Self::Dedup { index, activation, load_id } => {
+                channels.on_dedup_loaded(ctx, index, activation, load_id, results)
+            }
+            Self::Erased { index, activation } => channels.on_erased_loaded(ctx, index, activation, results),
+            Self::Entries { index, replica_instance, request } => {
+                channels.on_entries_loaded(ctx, slots, (index, replica_instance, request), results)
+            }
+            Self::Members { index, load_id } => channels.on_members_loaded(ctx, index, load_id, results),
+            Self::MissedPushes { index, load_id } => channels.on_missed_loaded(ctx, index, load_id, results),
+            Self::Read { read_id } => channels.on_read_loaded(ctx, slots, read_id, results),
+            Self::Heads { load_id } => channels.on_heads_loaded(ctx, load_id, results),
+            Self::ObsoleteLogs => channels.on_obsolete_list_loaded(ctx, results),
+            Self::ObsoleteLogRows { slot, channel_no } => {
+                channels.on_obsolete_rows_loaded(ctx, slot, channel_no, results)
+            }
+            Self::Prune => channels.on_prune_list_loaded(ctx, results),
+            Self::PruneRows { slot, generation } => channels.on_prune_rows_loaded(ctx, (slot, generation), results),
+        }
+    }
+}
+
+/// A write of a channel.
+#[derive(Clone, Debug)]
+pub enum ChannelPersist {
+    /// A write of the Raft group. `token` identifies the write to the group.
+    Group { index: u32, replica_instance: u64, token: WriteToken },
+}
+
+impl ChannelPersist {
+    /// Calls the handler of the completed write.
+    pub fn dispatch(self, ctx: &mut Router, channels: &mut Channels, slots: &mut Slots) {
+        let Self::Group { index, replica_instance, token } = self;
+        channels.on_persisted(ctx, slots, index, replica_instance, token);
+    }
+}
+
+/// Queued work of the channels.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ChannelRun {
+    /// A channel that has work.
+    Ready { index: u32 },
+    /// A channel that has received the credit that it waited for.
+    Credit { index: u32 },
+    /// Command messages (`sync_once`) that are not stored and are addressed directly to users, not to a channel.
+    PushesWithoutChannel,
+}
+
+impl ChannelRun {
+    /// Runs the work and returns the number of processed events.
+    pub fn dispatch(self, ctx: &mut Router, channels: &mut Channels) -> usize {
+        match self {
+            Self::Ready { index } => channels.run(ctx, index),
+            Self::Credit { index } => channels.on_local_credit(ctx, index),
+            Self::PushesWithoutChannel => channels.dispatch_without_channel(ctx),
+        }
+    }
+}

@@ -1,0 +1,291 @@
+//! The write path: authorizes SENDs, rejects duplicates, appends messages to the log and acknowledges them.
+//!
+//! A SEND passes through these files:
+//!
+//! 1. `admission.rs` queues it, and `admit.rs` moves it through the next three steps.
+//! 2. `chain.rs` authorizes it with the data that `policy.rs` caches.
+//! 3. `dedup.rs` recognizes a resend.
+//! 4. `intercept.rs` passes it to the interceptors.
+//! 5. `append.rs` proposes it to the Raft group, and acknowledges it after the commit.
+//! 6. `directory.rs` holds that ack until the channel is in its participants' conversations.
+
+mod admission;
+mod admit;
+mod append;
+mod bloom;
+mod chain;
+mod contact_check;
+mod dedup;
+mod directory;
+mod erased;
+mod import;
+mod intercept;
+mod policy;
+
+pub(super) use policy::PolicyCache;
+
+use super::{Channel, Channels};
+use crate::channel::limits;
+use crate::config::ShardConfig;
+use crate::ctx::{Ctx, Handler, Queue};
+use crate::ids::{ChannelKey, Epoch, slot_of};
+use crate::raft::group::RaftGroup;
+use crate::router::{Router, ack_unstored};
+use crate::shard_msg::{SendEvent, SendOutcome};
+use crate::slot::Slots;
+use crate::store::Record;
+use crate::store::lists::ChannelRecord;
+use crate::store::rows::ChannelMeta;
+use crate::time::Instant;
+use admission::Admission;
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use append::{AppendState, StagedEntry};
+use contact_check::ContactChecks;
+use dedup::DedupCache;
+use directory::Directory;
+use erased::ErasedSeqs;
+use wukong_proto::ReasonCode;
+
+/// The write path of one channel.
+#[repr(C)]
+#[derive(Clone, Debug)]
+pub(super) struct WriteState {
+    /// Whether the channel is in `Writes::flush_list`.
+    in_flush_list: bool,
+    admission: Admission,
+    append: AppendState,
+    /// The cached channel flags and list entries (member, deny and allow lists) that are needed to authorize SENDs.
+    policy: Box<PolicyCache>,
+    /// The cached seqs of erased messages. `None` until a SEND arrives while the channel has deletions.
+    erased: Option<Box<ErasedSeqs>>,
+    directory: Directory,
+}
+
+/// The state that the write paths of a shard's channels share.
+#[derive(Clone, Debug)]
+pub(super) struct Writes {
+    dedup: DedupCache,
+    /// The entries of the proposal that is being built, in order.
+    staged: VecDeque<StagedEntry>,
+    /// The indexes of the channels that append at the end of the turn (one iteration of the shard's event loop).
+    flush_list: Vec<u32>,
+    contact_checks: ContactChecks,
+}
+
+impl Writes {
+    /// Creates the state of a shard. `seeds` are for the dedup cache.
+    pub fn new(config: &ShardConfig, seeds: [u64; 2]) -> Self {
+        let (staged, flush_list, contact_checks) = Default::default();
+        Self { dedup: DedupCache::new(seeds, config.dedup_bytes_max), staged, flush_list, contact_checks }
+    }
+
+    /// Returns labeled counts of the work that is in flight or queued.
+    pub fn in_flight_counts(&self) -> [(&'static str, usize); 2] {
+        [("pending dedup keys", self.dedup.pending_count()), ("contact check requests", self.contact_checks.len())]
+    }
+
+    /// Returns the next entry of the proposal that the Raft group is appending, or `None` if it appends the entries of
+    /// another leader.
+    pub fn take_staged(&mut self) -> Option<StagedEntry> {
+        self.staged.pop_front()
+    }
+
+    /// Schedules an append if the channel has admitted SENDs and can append them now. Called after each Raft step.
+    pub fn request_append_if_ready(&mut self, channel: &mut Channel, index: u32) {
+        if channel.write.admission.has_ready() && channel.is_serving() && !channel.is_appending() {
+            self.request_append(&mut channel.write, index);
+        }
+    }
+
+    /// Schedules an append for the end of the turn, so that the SENDs that are ready by then can share one batch.
+    fn request_append(&mut self, write: &mut WriteState, index: u32) {
+        if !core::mem::replace(&mut write.in_flush_list, true) {
+            self.flush_list.push(index);
+        }
+    }
+}
+
+impl WriteState {
+    pub fn new(ctx: &Ctx, key: &ChannelKey) -> Self {
+        let ((admission, append, policy), directory) =
+            (Default::default(), Directory::new(key, ctx.config.person_whitelist));
+        Self { in_flush_list: false, admission, append, policy, erased: None, directory }
+    }
+
+    /// Returns whether every SEND has received its response.
+    pub fn is_idle(&self) -> bool {
+        self.admission.is_empty() && self.append.is_empty() && self.directory.pending_ack_count() == 0
+    }
+
+    /// Returns whether a SEND waits for authorization.
+    pub fn has_queued(&self) -> bool {
+        self.admission.has_queued()
+    }
+
+    /// Returns the SEND that is authorized next.
+    pub fn first_queued(&self) -> Option<&SendEvent> {
+        self.admission.queued().next()
+    }
+
+    /// Returns whether the channel is known to be in the conversations of all its participants.
+    pub fn has_directory(&self) -> bool {
+        self.directory.is_ready()
+    }
+
+    /// Returns the time at which to call [`Channel::on_directory_timer`], or `Instant::NEVER`.
+    pub const fn deadline(&self) -> Instant {
+        self.directory.deadline()
+    }
+
+    pub fn policy(&self) -> &PolicyCache {
+        &self.policy
+    }
+
+    /// Caches the loaded rows of the channel. `None` means that a row does not exist or, for `meta`, was not loaded.
+    pub fn on_metadata_loaded(&mut self, record: Option<&ChannelRecord>, meta: Option<&ChannelMeta>) {
+        self.policy.set_record(record);
+        if meta.is_some_and(|meta| meta.directory_ready) {
+            self.directory.set_ready();
+        }
+    }
+
+    /// Updates the cache after the channel's record or one of its user lists changed.
+    pub fn on_record_changed(&mut self, record: &ChannelRecord) {
+        self.policy.on_record_changed(record);
+    }
+
+    /// Invalidates everything that is cached from the rows of the channel's slot.
+    pub fn invalidate(&mut self) {
+        self.policy.invalidate();
+        self.invalidate_erased();
+    }
+
+    /// Records that the replica has started an empty log, which has no dedup keys on disk.
+    pub const fn on_new_log(&mut self) {
+        self.admission.on_new_log();
+    }
+
+    /// Records that the replica has become the leader, and so has no append in flight.
+    pub const fn on_become_leader(&mut self) {
+        self.append.on_become_leader();
+    }
+
+    /// Records that the replica has stored an entry of another leader, whose dedup key is not in the cache.
+    pub const fn on_entry_replicated(&mut self) {
+        self.admission.mark_follower();
+    }
+
+    /// Records the timestamp of `record`, which is now the last message in the log.
+    pub const fn record_timestamp(&mut self, record: &Record) {
+        self.append.record_timestamp(record);
+    }
+
+    /// Holds the SEND of a newly appended entry until the entry is committed.
+    pub fn await_commit(&mut self, channel: ChannelKey, epoch: Epoch, seq: u64, staged: StagedEntry) {
+        self.append.await_commit(channel, epoch, seq, staged);
+    }
+}
+
+impl Channel {
+    /// Returns whether this leader has an append that is not committed yet.
+    pub(super) fn is_appending(&self) -> bool {
+        self.write.append.last_seq() > self.hw()
+    }
+
+    /// Returns whether the channel can admit SENDs.
+    ///
+    /// If this replica was a follower before it became leader, the entries from earlier leaders must first be on its
+    /// disk, because the duplicate check reads the dedup keys of those entries from disk.
+    pub(super) fn is_serving(&self) -> bool {
+        let caught_up = |g: &RaftGroup| !self.write.admission.was_follower() || g.durable().epoch == g.epoch();
+        self.lifecycle.is_running() && self.replica.is_leader() && self.replica.group().is_some_and(caught_up)
+    }
+}
+
+impl Channels {
+    /// Handles a SEND that arrived at its channel's authority.
+    ///
+    /// Activates the channel if necessary and queues the SEND for admission. The SEND is rejected if the shard or the
+    /// channel is overloaded. If the slot's leadership has changed or is being transferred, a forwarded SEND is
+    /// returned to the shard that owns the sender's connection, which retries it.
+    pub fn on_send(&mut self, ctx: &mut Router, slots: &mut Slots, mut event: Box<SendEvent>) {
+        let Some(key) = &event.channel else {
+            return ack_unstored(ctx, &event, ReasonCode::CHANNEL_ID_ERROR);
+        };
+        if let Some(forward) = event.forward {
+            event.message_id = forward.message_id;
+            let leader = ctx.leader_for_key(&key.id);
+            if leader.shard != ctx.me()
+                || slots.authority_epoch(leader.slot) != Some(forward.epoch)
+                || slots.is_redirecting_sends(leader.slot)
+            {
+                return ctx.finish_send(&event, SendOutcome::Moved);
+            }
+        }
+        let call = ctx.start_handler(Handler::ChannelEnqueue);
+        match self.find_queue(ctx, slots, key) {
+            Ok(index) => {
+                let channel = &mut self.slab[index as usize];
+                channel.write.admission.push(event);
+                channel.schedule(ctx, index);
+            }
+            Err(reason) => {
+                ctx.count_error(Handler::ChannelEnqueue);
+                ack_unstored(ctx, &event, reason);
+            }
+        }
+        ctx.finish_handler(call);
+    }
+
+    /// Activates the channel `key` if necessary, and returns its index if its queue can take another SEND.
+    fn find_queue(&mut self, ctx: &mut Router, slots: &mut Slots, key: &ChannelKey) -> Result<u32, ReasonCode> {
+        // Activating a channel writes to disk, so reject the SEND now if the disk is nearly full or overloaded. If this
+        // replica already leads the channel, let the SEND continue, so that a resend can still be acked as a duplicate.
+        if ctx.space_low && !self.is_leader(key) {
+            ctx.counters.overload.space_refusals += 1;
+            return Err(ReasonCode::SYSTEM_ERROR);
+        }
+        if ctx.is_write_queue_full() && !self.is_leader(key) {
+            ctx.counters.overload.disk_refusals += 1;
+            return Err(ReasonCode::RATE_LIMIT);
+        }
+        let Some(index) = self.ensure_leader(ctx, slots, key) else {
+            ctx.counters.overload.queue_refusals += 1;
+            let slot_not_led = !slots.leads(slot_of(&key.id, ctx.config.slots));
+            let reason = if slot_not_led { ReasonCode::SYSTEM_ERROR } else { ReasonCode::RATE_LIMIT };
+            return Err(reason);
+        };
+        let channel = &self.slab[index as usize];
+        let pending_acks = channel.write.directory.pending_ack_count() + channel.write.append.duplicate_ack_count();
+        // The SENDACKs that the channel is holding back count toward the limit of its queue.
+        let (waiting, outgoing) = (channel.write.admission.len() + pending_acks, channel.fanout.len());
+        ctx.record_queue(Queue::ChannelSends, waiting, Some(key));
+        ctx.record_queue(Queue::ChannelOutgoing, outgoing, Some(key));
+        if waiting >= limits::CHANNEL_QUEUE_MAX
+            || outgoing >= limits::OUTGOING_ENTRIES_MAX
+            || channel.write.admission.is_over_byte_limit()
+        {
+            ctx.counters.overload.queue_refusals += 1;
+            return Err(ReasonCode::RATE_LIMIT);
+        }
+        Ok(index)
+    }
+
+    /// Rejects the SENDs that are not appended yet, with the fault that stopped the channel if there is one.
+    pub(super) fn refuse_sends(&mut self, ctx: &mut Router, index: u32) {
+        let channel = &mut self.slab[index as usize];
+        channel.write.admission.refuse_all(ctx, &mut self.writes.dedup, channel.lifecycle.fault());
+    }
+
+    /// Ends all SENDs, because the replica no longer leads the channel. Those that are appended but not acked yet end
+    /// with `SendOutcome::Unknown`.
+    pub(super) fn abandon_sends(&mut self, ctx: &mut Router, index: u32) {
+        let write = &mut self.slab[index as usize].write;
+        write.append.abandon(ctx, &mut self.writes.dedup);
+        write.directory.abandon(ctx);
+        write.admission.mark_keys_incomplete();
+        self.refuse_sends(ctx, index);
+    }
+}

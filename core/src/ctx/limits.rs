@@ -1,0 +1,20 @@
+//! Limits of the store's write queue, Raft groups and the timeline.
+
+pub(crate) use crate::limits::*;
+
+/// Maximum number of bytes preallocated for the next storage write batch.
+pub const BATCH_RESERVE_MAX: usize = 256 * KIB;
+/// Maximum number of recipients of a push for which the timeline records each offline uid.
+///
+/// For more recipients it records only a count, because one message to a large group would otherwise fill the timeline.
+pub const TIMELINE_OFFLINE_UIDS_MAX: usize = 100;
+/// Number of bytes that all shards together may write after disk space has run low. After that, they stop accepting
+/// channel log entries from other nodes.
+pub const LOW_SPACE_ENTRIES_BYTES: u64 = 32 * MIB as u64;
+/// Fixed size in bytes that each write batch counts toward `WRITE_QUEUE_BYTES_MAX` in addition to its rows.
+pub const WRITE_OVERHEAD: usize = KIB;
+/// Number of bytes of committed entries that a slot leader caches for its followers. Older entries are read from disk.
+pub const SLOT_TAIL_BYTES: usize = MIB;
+/// Number of bytes of committed entries that a channel leader caches for its followers. Older entries are read from
+/// disk.
+pub const CHANNEL_TAIL_BYTES: usize = 64 * KIB;

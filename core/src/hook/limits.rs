@@ -1,0 +1,41 @@
+//! Limits of hooks and interceptors (docs/guide/hooks.md).
+
+pub(crate) use crate::limits::*;
+
+use core::time::Duration;
+
+/// Time after a large call during which a call that is not full waits for more items. A call is large if it has at
+/// least `HOOK_BATCH` stored messages.
+///
+/// A full call usually ends in the middle of a channel's messages, and the remainder would otherwise need its own call.
+/// The overhead of one call equals the cost of about a hundred messages.
+pub const HOOK_PARTIAL_BATCH_DELAY: Duration = Duration::from_millis(50);
+/// Backoff after the first failed hook call. Each further failure doubles it.
+pub const HOOK_BACKOFF_MIN: Duration = Duration::from_millis(25);
+/// Initial backoff of a *poison candidate*, that is, an item that failed when it was the only item in a call. Each
+/// failure that counts toward `HOOK_POISON_FAILURES_MAX` doubles the backoff.
+pub const HOOK_POISON_BACKOFF: Duration = Duration::from_millis(250);
+/// Time after startup during which no item is abandoned for exceeding the max retry age, because the receiver may be
+/// starting too.
+pub const HOOK_STARTUP_GRACE: Duration = Duration::from_secs(600);
+/// Minimum interval between two notifications to other shards that a receiver is healthy.
+pub const HOOK_HEALTHY_REPORT_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum total size in bytes of the items in one hook call. A call always has at least one item.
+///
+/// Encoded as JSON, a call stays below the 4 MiB that gRPC servers accept.
+pub const HOOK_CALL_BYTES: usize = MIB;
+/// Maximum number of log reads in flight per feed and shard.
+pub const HOOK_READS_MAX: usize = 64;
+/// Number of bytes of a feed's items in memory at which no more items are read.
+pub const HOOK_ITEMS_BYTES: usize = 8 * MIB;
+/// Time for which the `msg.offline` event of a transient message is retried.
+pub const HOOK_TRANSIENT_RETRY_AGE_MAX: Duration = Duration::from_secs(60);
+/// Maximum number of bytes of items for transient messages per feed and shard. Further items are dropped.
+pub const HOOK_TRANSIENT_BYTES_MAX: usize = 16 * MIB;
+/// Maximum number of messages per shard that wait for interceptors. Further messages are rejected with `RateLimit`.
+pub const INTERCEPT_QUEUE_MAX: usize = 8_192;
+/// Maximum number of payload bytes per shard that wait for interceptors. Further messages are rejected with
+/// `RateLimit`.
+pub const INTERCEPT_QUEUE_BYTES_MAX: usize = 64 * MIB;
+/// Divisor that gives one sender's share of [`INTERCEPT_QUEUE_MAX`] and [`INTERCEPT_QUEUE_BYTES_MAX`].
+pub const INTERCEPT_SENDER_DIVISOR: usize = 4;

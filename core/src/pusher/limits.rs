@@ -1,0 +1,29 @@
+//! Limits of the pusher.
+
+pub(crate) use crate::limits::*;
+
+use core::time::Duration;
+
+/// Interval at which a user authority checks two conditions: the owners have received its pushes, and it still leads
+/// the slot.
+///
+/// The authority acknowledges a push only after this check. After a failover, the most recent pushes are therefore
+/// unacknowledged, and their channels send them again.
+pub const PUSH_ACCEPT_INTERVAL: Duration = Duration::from_millis(25);
+/// Maximum number of unacknowledged pushes that a user authority rechecks after every response from an owner. If there
+/// are more, it checks them only once per [`PUSH_ACCEPT_INTERVAL`].
+pub const PUSH_ACCEPT_EAGER_MAX: usize = 2_048;
+/// Maximum size in bytes of a push that is sent to a remote owner grouped by recipient. A larger push is grouped by
+/// message, so that each message crosses the link only once.
+pub const PUSH_BY_RECIPIENT_BYTES_MAX: usize = 64 * KIB;
+/// Maximum number of bytes of pushes per shard that wait for a presence resync (see `PRESENCE_RESYNC_PAGE`) without
+/// holding credit.
+///
+/// Up to this limit, a waiting push returns its credit to the sender at once, so that it does not block pushes to other
+/// slots. Further pushes keep their credit, which applies backpressure.
+pub const RESYNC_PUSH_BYTES_MAX: usize = 32 * MIB;
+/// Extra capacity in bytes above `OWNER_QUEUE_BYTES`, so that a flood in one channel does not disconnect the
+/// recipients of other channels.
+pub const OWNER_RESERVE_BYTES: usize = 32 * MIB;
+/// Maximum number of bytes of [`OWNER_RESERVE_BYTES`] that one channel may use.
+pub const OWNER_RESERVE_CHANNEL_BYTES: usize = 256 * KIB;

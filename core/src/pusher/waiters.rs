@@ -1,0 +1,50 @@
+//! The timers and run keys of the pusher, and their dispatch.
+
+use super::Pusher;
+use crate::ids::ShardAddr;
+use crate::router::Router;
+use crate::slot::Slots;
+use crate::user::Users;
+
+/// A timer of the pusher.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PusherTimer {
+    /// Starts the next periodic check of which delivered pushes can be acknowledged to their channels.
+    PushAccept,
+}
+
+impl PusherTimer {
+    /// Calls the handler of the timer.
+    pub fn dispatch(self, ctx: &mut Router, pusher: &mut Pusher, slots: &mut Slots) {
+        match self {
+            Self::PushAccept => pusher.on_timer(ctx, slots),
+        }
+    }
+}
+
+/// Queued work of the pusher.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PusherRun {
+    /// The queue of deliveries to the given shard, which holds the connections of the recipients.
+    OwnerQueue(ShardAddr),
+    /// The relay that passes pushes from other nodes to the local slot leaders.
+    Relay,
+    /// Pushes that waited while a new slot leader rebuilt its list of connections in a *presence resync*.
+    ParkedPushes,
+}
+
+impl PusherRun {
+    /// Returns whether the key belongs to a queue of deliveries. Such keys alternate with all others in the run queue.
+    pub const fn is_push_queue(self) -> bool {
+        matches!(self, Self::OwnerQueue(_))
+    }
+
+    /// Runs the work and returns the number of processed events.
+    pub fn dispatch(self, ctx: &mut Router, pusher: &mut Pusher, slots: &Slots, users: &Users) -> usize {
+        match self {
+            Self::OwnerQueue(owner) => pusher.run_owner_queue(ctx, owner),
+            Self::Relay => pusher.relay.run(ctx),
+            Self::ParkedPushes => pusher.run_parked(ctx, slots, users),
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! The rate limiter for the messages, bytes and new chats of a user. A *new chat* is a channel whose first message is
+//! from this user.
+//!
+//! The *user authority* (the shard that leads the user's slot) has one limiter for all connections of the user (see
+//! `user/rate_limit.rs`). A connection also has its own limiter while the user authority is on another shard (see
+//! `conn/rate_limit.rs`).
+
+use crate::config::UserLimits;
+use crate::ids::ConnRef;
+use crate::limits;
+use crate::router::Router;
+use crate::shard_msg::Notification;
+use crate::time::Instant;
+use core::time::Duration;
+use wukong_proto::Text;
+
+/// A user's rate limits, expressed as the time that each unit costs (one second divided by the rate). A cost of 0 means
+/// unlimited.
+#[derive(Clone, Copy, Debug)]
+pub struct Quota {
+    /// Cost of one message in nanoseconds.
+    message_ns: u64,
+    /// Cost of one byte in picoseconds, because it can be less than a nanosecond.
+    byte_ps: u64,
+    /// Cost of one new chat in nanoseconds.
+    new_chat_ns: u64,
+    /// How far in the future a bucket's refill time may be before the user is throttled. See [`RateLimiter`].
+    burst: Duration,
+}
+
+impl From<UserLimits> for Quota {
+    fn from(limits: UserLimits) -> Self {
+        let unit_cost = |one_second: u64, rate: u64| one_second.checked_div(rate).unwrap_or(0);
+        Self {
+            message_ns: unit_cost(1_000_000_000, limits.messages.into()),
+            byte_ps: unit_cost(1_000_000_000_000, limits.bytes),
+            new_chat_ns: unit_cost(1_000_000_000, limits.new_chats.into()),
+            burst: Duration::from_secs(limits.burst.into()),
+        }
+    }
+}
+
+/// Three token buckets, each stored as its *refill time*: the time at which the bucket is full again.
+///
+/// Each use adds its cost to the refill time. The user is throttled while any refill time is more than `Quota::burst`
+/// in the future.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RateLimiter {
+    messages: Instant,
+    bytes: Instant,
+    new_chats: Instant,
+}
+
+impl RateLimiter {
+    /// Returns the time at which all buckets are full again.
+    pub fn refilled_at(self) -> Instant {
+        self.messages.max(self.bytes).max(self.new_chats)
+    }
+
+    /// Charges `count` messages with a total size of `bytes`.
+    pub fn add_messages(&mut self, now: Instant, quota: Quota, count: u32, bytes: u32) {
+        self.messages = Instant(self.messages.max(now).0.saturating_add(quota.message_ns * u64::from(count)));
+        let cost = u64::from(bytes).saturating_mul(quota.byte_ps) / 1_000;
+        self.bytes = Instant(self.bytes.max(now).0.saturating_add(cost));
+    }
+
+    /// Charges for `count` deliveries to online recipients. Every `RECIPIENTS_PER_RATE_UNIT` deliveries cost as much as
+    /// one message, and the remainder is free.
+    pub fn add_recipients(&mut self, now: Instant, quota: Quota, count: u32) {
+        let messages = u64::from(count / limits::RECIPIENTS_PER_RATE_UNIT);
+        self.messages = Instant(self.messages.max(now).0.saturating_add(quota.message_ns.saturating_mul(messages)));
+    }
+
+    /// Charges one new chat.
+    pub fn add_new_chat(&mut self, now: Instant, quota: Quota) {
+        self.new_chats = Instant(self.new_chats.max(now).0.saturating_add(quota.new_chat_ns));
+    }
+
+    /// Returns the time at which usage is back within the burst allowance, or `None` if it is within the allowance now.
+    pub fn throttled_until(self, now: Instant, quota: Quota) -> Option<Instant> {
+        let until = self.refilled_at() - quota.burst;
+        (until > now).then_some(until)
+    }
+}
+
+/// Tells the shard that owns `conn` to stop decoding the connection's frames until `until`. System accounts are
+/// never throttled.
+pub fn throttle(ctx: &mut Router, uid: &Text, conn: ConnRef, until: Instant) {
+    if !ctx.is_system_uid(uid) {
+        ctx.notify(conn.shard, Notification::Throttle { conn, until });
+    }
+}

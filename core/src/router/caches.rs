@@ -1,0 +1,67 @@
+//! Cached data from the slots of other shards. The slot leaders send invalidations for it, and leases limit how long it
+//! may be used if an invalidation is lost (see `lease.rs`).
+
+use super::Router;
+use super::limits;
+use crate::ids::{Address, slot_of};
+use crate::route::Route;
+use crate::shard_msg::{Invalidation, ShardResponse};
+use wukong_proto::Text;
+
+impl Router {
+    /// Returns the sorted uids of the system accounts, without the built-in one. `None` until they are received from
+    /// the leader of slot 0.
+    pub fn system_uids(&self) -> Option<&[Text]> {
+        self.system_uids.as_deref()
+    }
+
+    /// Returns whether `uid` is the built-in system user or a system account (semantics 1.11).
+    pub fn is_system_uid(&self, uid: &str) -> bool {
+        let is_listed = |uids: &[Text]| uids.binary_search_by(|u| (**u).cmp(uid)).is_ok();
+        uid == crate::ids::channel::SYSTEM_UID
+            || self.system_uids.as_deref().is_some_and(is_listed)
+            || is_listed(&self.ctx.config.hooks.system_uids)
+    }
+
+    const fn contact_bucket(hash: u32) -> usize {
+        hash as usize % limits::CONTACT_CACHE_VERSION_BUCKETS
+    }
+
+    /// Returns the version of the cached data about `uid`. That data is the user's send ban and the results of *contact
+    /// checks*, which test a sender against the user's deny list and allow list.
+    ///
+    /// The version changes when the user's stored record, deny list or allow list changes, or when an invalidation may
+    /// have been missed. Data that was requested under another version is stale.
+    pub fn contact_version(&self, uid: &str) -> u32 {
+        let changes = self.contact_versions[Self::contact_bucket(crc32fast::hash(uid.as_bytes()))];
+        // A change of the slot's leader also changes the version, because invalidations may have been lost.
+        changes.wrapping_add(self.routes.version(slot_of(uid, self.ctx.config.slots)))
+    }
+
+    /// Invalidates the cached data about `uid` after the user's stored record, deny list or allow list has changed. See
+    /// [`Self::contact_version`].
+    fn invalidate_contacts(&mut self, uid: &str) {
+        let version = &mut self.contact_versions[Self::contact_bucket(crc32fast::hash(uid.as_bytes()))];
+        *version = version.wrapping_add(1);
+    }
+
+    /// Applies an invalidation to this shard's caches, and then acknowledges it.
+    pub fn on_invalidate(&mut self, reply_to: Address<u64>, invalidation: Invalidation) {
+        match invalidation {
+            Invalidation::User(uid) => self.invalidate_contacts(&uid),
+            // The acknowledgment is all that is needed. This invalidation is for data that only a slot's leader caches,
+            // and a former leader has already stopped using its cache when this message arrives.
+            Invalidation::FormerLeader => {}
+            // `Conns` handles deleted message IDs (see `conn/deleted_ids.rs`).
+            Invalidation::Messages(_) => {}
+            // Ignore a list from an earlier leader of slot 0.
+            Invalidation::SystemUids(epoch, _) if epoch < self.system_uids_source.epoch => {}
+            Invalidation::SystemUids(epoch, uids) => {
+                self.system_uids = Some(uids);
+                self.system_uids_source = Route { epoch, leader: reply_to.shard };
+                self.wake_lease_waiters();
+            }
+        }
+        self.respond(reply_to.shard, ShardResponse::Invalidated { call: reply_to.id, from: self.ctx.me() });
+    }
+}

@@ -1,0 +1,540 @@
+//! Forwards SENDs from this shard's connections and API calls to their *channel authority*, the shard that leads the
+//! channel's slot. Each SEND is buffered until its outcome is known or its deadline passes, so that it can be retried
+//! (semantics 4.4.7).
+//!
+//! The buffered SENDs from one sender to one channel form a *send window*. A window is sent in *attempts*. Each attempt
+//! uses one *route*, which is the leader and epoch of the channel's slot. An attempt ends when the route changes or a
+//! SEND is not accepted. The next attempt starts with the oldest SEND, but only after every SEND of the previous
+//! attempt has a response or is considered lost.
+//!
+//! When a SEND is rejected with `RateLimit`, the channel's queue is usually full. The other SENDs in the window are
+//! then rejected too instead of being retried, because every further attempt would wait in that queue again.
+//! `is_rate_limited` lists the exceptions. A SEND that arrives after the rejection waits for the next attempt. It is
+//! rejected too if the current attempt still has SENDs in flight after `FORWARD_RATE_LIMIT_WAIT`.
+
+use super::limits;
+use super::orphans::Orphans;
+use super::{Router, RouterRun, RouterTimer};
+use crate::ctx::{Handler, Queue, TimerState};
+use crate::ids::{ConnId, ShardAddr, SlotId, SlotLeader};
+use crate::map::{BTreeMap, BTreeSet, Map, hasher};
+use crate::route::Route;
+use crate::shard_msg::{Forward, SendEvent, SendOutcome, Work, WorkClass};
+use crate::time::Instant;
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use core::hash::BuildHasher;
+use wukong_proto::ReasonCode;
+
+/// Maximum number of empty windows that a shard keeps for reuse.
+const SPARE_WINDOWS_MAX: usize = 256;
+/// Maximum capacity, in SENDs, of a window that is kept for reuse.
+const SPARE_WINDOW_SENDS_MAX: usize = 4;
+
+/// Identifies a send window: the channel's slot, and a seeded hash of the sender's uid and the channel. If two hashes
+/// collide, their SENDs share a window, which still preserves the order of each sender.
+type WindowKey = (SlotId, u64);
+
+/// The state of a buffered SEND.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SendState {
+    /// Waiting to be sent or resent.
+    Waiting,
+    /// Sent at this position of the current attempt.
+    Sent(u64),
+    /// Accepted, but not acked yet. The ack waits for an earlier SEND that is being retried, so that the acks stay in
+    /// order (INV-8).
+    Done(SendOutcome),
+}
+
+/// A SEND that has not been acked yet.
+#[derive(Clone, Debug)]
+struct BufferedSend {
+    /// A copy of the SEND for retries. It shares the payload and the texts with the original.
+    event: SendEvent,
+    /// The original, which the first attempt sends. `None` once the SEND has been sent.
+    unsent: Option<Box<SendEvent>>,
+    /// Arrival number. It increases across all windows of the shard.
+    number: u64,
+    state: SendState,
+    /// Whether an earlier attempt had an unknown outcome, so that the message may already be stored.
+    outcome_unknown: bool,
+    /// The message ID for the next attempt. `None` if a new ID must be allocated first, because the previous attempt
+    /// may have stored the message under the old ID.
+    message_id: Option<i64>,
+}
+
+/// The buffered SENDs from one sender to one channel.
+#[derive(Clone, Debug)]
+struct SendWindow {
+    key: WindowKey,
+    /// The SENDs in arrival order.
+    sends: VecDeque<BufferedSend>,
+    /// Number of SENDs in the state `Waiting`.
+    waiting: usize,
+    /// Number of SENDs in the state `Sent`.
+    sent: usize,
+    /// Number of the current attempt.
+    attempt: u32,
+    /// Route of the current attempt.
+    route: Route,
+    /// Position of the next SEND within the current attempt.
+    next_position: u64,
+    /// Earliest start of the next attempt on the same route. `None` until the current attempt has ended.
+    retry_at: Option<Instant>,
+    /// The time at which the window stops waiting for responses from the previous leader. `NEVER` unless the route has
+    /// changed during the current attempt.
+    grace_deadline: Instant,
+    /// The arrival number of the shard's newest SEND when this window last got a `RateLimit` rejection, or 0 if it got
+    /// none. The rejection also applies to the window's SENDs up to this number (see `is_rate_limited`).
+    rate_limited_up_to: u64,
+    /// The time from which waiting SENDs are rejected while the current attempt has SENDs in flight. `NEVER` unless the
+    /// current attempt got a `RateLimit` rejection.
+    rate_limit_deadline: Instant,
+}
+
+/// All send windows of a shard.
+#[derive(Clone, Debug)]
+pub(super) struct Forwards {
+    /// Window IDs by sender and channel.
+    by_key: Map<WindowKey, u64>,
+    /// Windows by ID. A window's ID is the arrival number of its first SEND.
+    windows: BTreeMap<u64, Box<SendWindow>>,
+    /// Empty windows. Most windows hold a single SEND, so reusing them saves two allocations per message.
+    #[expect(clippy::vec_box, reason = "the boxes are reused")]
+    spare_windows: Vec<Box<SendWindow>>,
+    /// Windows that wait for credit from a remote leader, as (leader, window ID).
+    awaiting_credit: BTreeSet<(ShardAddr, u64)>,
+    orphans: Orphans,
+    /// Total size of the buffered SENDs in bytes.
+    bytes: usize,
+    /// Size of the buffered SENDs in bytes, indexed by slot.
+    bytes_by_slot: Vec<usize>,
+    /// Arrival number of the newest SEND.
+    last_number: u64,
+    timer: TimerState,
+}
+
+impl Forwards {
+    pub fn new(slots: u16, hash_seed: u64) -> Self {
+        Self {
+            by_key: Map::with_hasher(hasher(hash_seed)),
+            windows: BTreeMap::new(),
+            spare_windows: Vec::new(),
+            awaiting_credit: BTreeSet::new(),
+            orphans: Orphans::default(),
+            bytes: 0,
+            bytes_by_slot: alloc::vec![0; usize::from(slots)],
+            last_number: 0,
+            timer: TimerState::default(),
+        }
+    }
+
+    /// Appends a SEND to its window, which is created if needed. Returns the window ID and the window, which is taken
+    /// out of `windows`.
+    fn buffer(&mut self, slot: SlotId, event: Box<SendEvent>) -> (u64, Box<SendWindow>) {
+        self.bytes += event.size();
+        self.bytes_by_slot[usize::from(slot.0)] += event.size();
+        self.last_number += 1;
+        let key = (slot, self.by_key.hasher().hash_one((&event.from_uid, &event.channel)));
+        let window_id = *self.by_key.entry(key).or_insert(self.last_number);
+        let mut window = self.windows.remove(&window_id).unwrap_or_else(|| self.open_window(key));
+        window.waiting += 1;
+        let (message_id, state) = (Some(event.message_id), SendState::Waiting);
+        window.sends.push_back(BufferedSend {
+            event: SendEvent::clone(&event),
+            unsent: Some(event),
+            number: self.last_number,
+            message_id,
+            state,
+            outcome_unknown: false,
+        });
+        (window_id, window)
+    }
+
+    fn open_window(&mut self, key: WindowKey) -> Box<SendWindow> {
+        let Some(mut window) = self.spare_windows.pop() else {
+            return Box::new(SendWindow::new(key, VecDeque::with_capacity(1)));
+        };
+        *window = SendWindow::new(key, core::mem::take(&mut window.sends));
+        window
+    }
+
+    fn close_window(&mut self, window: Box<SendWindow>) {
+        self.by_key.remove(&window.key);
+        if self.spare_windows.len() < SPARE_WINDOWS_MAX && window.sends.capacity() <= SPARE_WINDOW_SENDS_MAX {
+            self.spare_windows.push(window);
+        }
+    }
+}
+
+impl SendWindow {
+    /// Creates a window that stores its SENDs in the empty queue `sends`.
+    fn new(key: WindowKey, sends: VecDeque<BufferedSend>) -> Self {
+        let (route, grace_deadline) = (Route::default(), Instant::NEVER);
+        let (retry_at, rate_limited_up_to) = (None, 0);
+        Self {
+            key,
+            sends,
+            waiting: 0,
+            sent: 0,
+            attempt: 0,
+            route,
+            next_position: 0,
+            retry_at,
+            grace_deadline,
+            rate_limited_up_to,
+            rate_limit_deadline: Instant::NEVER,
+        }
+    }
+
+    const fn slot(&self) -> SlotId {
+        self.key.0
+    }
+
+    fn set_state(&mut self, index: usize, state: SendState) {
+        let previous = core::mem::replace(&mut self.sends[index].state, state);
+        self.waiting =
+            self.waiting + usize::from(state == SendState::Waiting) - usize::from(previous == SendState::Waiting);
+        self.sent = self.sent + usize::from(matches!(state, SendState::Sent(_)))
+            - usize::from(matches!(previous, SendState::Sent(_)));
+    }
+
+    /// Removes the SEND at `index` and reports `outcome` to its connection or API call.
+    fn finish(&mut self, ctx: &mut Router, index: usize, outcome: SendOutcome) {
+        self.set_state(index, SendState::Done(outcome));
+        let Some(BufferedSend { event, .. }) = self.sends.remove(index) else { return };
+        ctx.forwards.bytes -= event.size();
+        ctx.forwards.bytes_by_slot[usize::from(self.slot().0)] -= event.size();
+        ctx.counters.router.sends_outcome_unknown += u64::from(outcome == SendOutcome::Unknown);
+        // The client sees both of these outcomes as `SystemError`, so it may resend the message.
+        if matches!(outcome, SendOutcome::Unknown | SendOutcome::Refused(ReasonCode::SYSTEM_ERROR)) {
+            ctx.forwards.orphans.on_send_failed(ctx.now.mono, &event);
+        }
+        ctx.finish_send(&event, outcome);
+    }
+
+    /// Fails each waiting SEND whose connection has closed and that would overtake an earlier, failed SEND of that
+    /// connection. See [`Orphans`].
+    fn abandon_orphans(&mut self, ctx: &mut Router) {
+        for index in (0..self.sends.len()).rev() {
+            if self.sends[index].state == SendState::Waiting
+                && ctx.forwards.orphans.would_overtake(&self.sends[index].event)
+            {
+                self.finish(ctx, index, SendOutcome::Unknown);
+            }
+        }
+    }
+
+    /// Returns whether the SEND at `index` must be rejected because another SEND in the window got `RateLimit`.
+    ///
+    /// Two kinds of SENDs are retried anyway:
+    ///
+    /// - A SEND with an unknown outcome. Its message may already be stored, so a rejection could be wrong.
+    /// - A SEND from an API call. The call may already have returned success, and could not report the rejection.
+    fn is_rate_limited(&self, index: usize) -> bool {
+        let send = &self.sends[index];
+        send.number <= self.rate_limited_up_to && !send.outcome_unknown && send.event.conn.id.call().is_none()
+    }
+
+    fn refuse_rate_limited(&mut self, ctx: &mut Router, index: usize) {
+        ctx.counters.overload.queue_refusals += 1;
+        self.finish(ctx, index, SendOutcome::Refused(ReasonCode::RATE_LIMIT));
+    }
+
+    /// Rejects the waiting SENDs for which `is_rate_limited` holds, after a SEND in this window got `RateLimit`.
+    fn on_rate_limited(&mut self, ctx: &mut Router) {
+        self.rate_limited_up_to = ctx.forwards.last_number;
+        self.rate_limit_deadline = self.rate_limit_deadline.min(ctx.now.mono + limits::FORWARD_RATE_LIMIT_WAIT);
+        let mut index = 0;
+        while self.waiting > 0 && index < self.sends.len() {
+            if self.sends[index].state == SendState::Waiting && self.is_rate_limited(index) {
+                self.refuse_rate_limited(ctx, index);
+            } else {
+                index += 1;
+            }
+        }
+    }
+
+    /// Applies the outcome of the SEND at `index`: completes the SEND, delays its ack, or marks it for a retry.
+    fn on_outcome(&mut self, ctx: &mut Router, index: usize, outcome: SendOutcome) {
+        let now = ctx.now.mono;
+        // Every outcome except `Accepted` ends the current attempt.
+        self.retry_at = self.retry_at.max(match outcome {
+            SendOutcome::Accepted { .. } => None,
+            SendOutcome::Refused(_) | SendOutcome::OutOfOrder => Some(now),
+            SendOutcome::Moved | SendOutcome::Unknown => Some(now + limits::FORWARD_BACKOFF),
+        });
+        ctx.counters.router.sends_moved += u64::from(outcome == SendOutcome::Moved);
+        ctx.counters.router.sends_after_gap += u64::from(outcome == SendOutcome::OutOfOrder);
+        let send = &self.sends[index];
+        let must_ack_first =
+            |earlier: &BufferedSend| earlier.outcome_unknown || matches!(earlier.state, SendState::Done(_));
+        // After an unknown outcome, a retry is safe only if the channel can detect a duplicate. It can do so only for a
+        // stored message that has a `client_msg_no`.
+        let retryable = !send.event.client_msg_no.is_empty() && !send.event.flags.no_persist();
+        match outcome {
+            SendOutcome::Accepted { .. } if self.sends.range(..index).any(must_ack_first) => {
+                self.set_state(index, SendState::Done(outcome))
+            }
+            // An earlier attempt may have stored the message, so it could be wrong to report a rejection.
+            SendOutcome::Refused(_) if send.outcome_unknown => self.finish(ctx, index, SendOutcome::Unknown),
+            SendOutcome::Unknown if retryable => {
+                self.sends[index].outcome_unknown = true;
+                self.sends[index].message_id = None;
+                self.set_state(index, SendState::Waiting);
+            }
+            SendOutcome::Moved | SendOutcome::OutOfOrder if self.is_rate_limited(index) => {
+                self.refuse_rate_limited(ctx, index)
+            }
+            SendOutcome::Moved | SendOutcome::OutOfOrder => self.set_state(index, SendState::Waiting),
+            SendOutcome::Accepted { .. } | SendOutcome::Refused(_) | SendOutcome::Unknown => {
+                self.finish(ctx, index, outcome)
+            }
+        }
+    }
+
+    /// Stops waiting for the responses of the current attempt and treats their outcomes as unknown.
+    fn on_attempt_lost(&mut self, ctx: &mut Router) {
+        for index in (0..self.sends.len()).rev() {
+            if matches!(self.sends[index].state, SendState::Sent(_)) {
+                self.on_outcome(ctx, index, SendOutcome::Unknown);
+            }
+        }
+    }
+
+    /// Starts a new attempt on the slot's current route if the previous attempt has ended, none of its SENDs is in
+    /// flight, and any backoff has passed. Returns whether SENDs may be sent now.
+    fn update_route(&mut self, ctx: &mut Router) -> bool {
+        let (now, route) = (ctx.now.mono, ctx.routes.get(self.slot()));
+        if route == self.route && self.retry_at.is_none() {
+            return route.leader != ShardAddr::NONE;
+        }
+        if route != self.route && route.leader != ShardAddr::NONE {
+            self.grace_deadline = self.grace_deadline.min(now + limits::FORWARD_GRACE);
+        }
+        if self.grace_deadline <= now {
+            self.on_attempt_lost(ctx);
+        }
+        if self.sent > 0 || (route == self.route && self.retry_at > Some(now)) {
+            return false;
+        }
+        self.attempt = self.attempt.wrapping_add(1);
+        (self.route, self.next_position, self.retry_at, self.grace_deadline) = (route, 0, None, Instant::NEVER);
+        self.rate_limit_deadline = Instant::NEVER;
+        route.leader != ShardAddr::NONE
+    }
+
+    /// Completes the SENDs at the front of the window that are done or past their deadline.
+    fn finish_front(&mut self, ctx: &mut Router) {
+        while let Some(first) = self.sends.front() {
+            match first.state {
+                SendState::Done(outcome) => self.finish(ctx, 0, outcome),
+                _ if first.event.deadline <= ctx.now.mono => self.finish(ctx, 0, SendOutcome::Unknown),
+                _ => return,
+            }
+        }
+    }
+
+    /// Sends the waiting SENDs in order, until credit or message IDs run out.
+    fn send_waiting(&mut self, ctx: &mut Router, window_id: u64) {
+        let Route { epoch, leader } = self.route;
+        // Search from the back, because usually only the last SEND is waiting.
+        let waiting = (0..self.sends.len()).rev().filter(|index| self.sends[*index].state == SendState::Waiting);
+        let Some(first) = waiting.take(self.waiting).last() else { return };
+        for index in first..self.sends.len() {
+            let send = &mut self.sends[index];
+            if send.state != SendState::Waiting {
+                continue;
+            }
+            if !ctx.is_local(leader) && !ctx.has_credit(leader, WorkClass::Route) {
+                ctx.forwards.awaiting_credit.insert((leader, window_id));
+                return;
+            }
+            let Some(message_id) = send.message_id else {
+                return ctx.run_queue.push_back(RouterRun::RetryMessageIds { window_id });
+            };
+            ctx.counters.router.sends_retried += u64::from(send.unsent.is_none());
+            let mut event = send.unsent.take().unwrap_or_else(|| Box::new(send.event.clone()));
+            event.forward = Some(Forward {
+                window: window_id,
+                attempt: self.attempt,
+                position: self.next_position,
+                epoch,
+                message_id,
+            });
+            ctx.send_attempt(leader, event);
+            self.set_state(index, SendState::Sent(self.next_position));
+            self.next_position += 1;
+        }
+    }
+}
+
+impl Router {
+    /// Returns whether a SEND for the slot of `slot_leader` can be forwarded or buffered now. Two conditions must hold:
+    ///
+    /// - The buffer has capacity. Even when the shard has reached `SENDS_BUFFERED_BYTES_MAX`, each slot may use an
+    ///   equal share of that limit, so a stalled slot cannot block the others.
+    /// - This shard has credit for the leader. No credit is needed while the slot has no known leader. For a remote
+    ///   leader, no credit is needed while less than `FORWARD_BURST_BYTES` are buffered for the slot.
+    pub fn can_forward(&self, slot_leader: SlotLeader) -> bool {
+        let slot_bytes = self.forwards.bytes_by_slot[usize::from(slot_leader.slot.0)];
+        let bytes_max = limits::SENDS_BUFFERED_BYTES_MAX;
+        let full = self.forwards.bytes >= bytes_max && slot_bytes >= bytes_max / usize::from(self.ctx.config.slots);
+        let within_burst = !self.ctx.is_local(slot_leader.shard) && slot_bytes < limits::FORWARD_BURST_BYTES;
+        !full
+            && (within_burst
+                || slot_leader.shard == ShardAddr::NONE
+                || self.has_credit(slot_leader.shard, WorkClass::Route))
+    }
+
+    /// Forwards a SEND to its channel authority on `slot_leader`, or rejects it with `RateLimit` if there is no
+    /// capacity.
+    pub fn forward(&mut self, slot_leader: SlotLeader, event: Box<SendEvent>) {
+        let buffered_bytes = self.forwards.bytes;
+        self.record_queue(Queue::RoutedBytes, buffered_bytes, None);
+        if !self.can_forward(slot_leader) {
+            self.count_error(Handler::SendRoute);
+            self.ctx.counters.overload.queue_refusals += 1;
+            self.ctx.counters.router.forwards_refused += 1;
+            return self.finish_send(&event, SendOutcome::Refused(ReasonCode::RATE_LIMIT));
+        }
+        self.ctx.counters.router.sends_routed += 1;
+        let (window_id, window) = self.forwards.buffer(slot_leader.slot, event);
+        self.advance_window(window_id, window);
+        self.arm_forwards_timer();
+    }
+
+    fn send_attempt(&mut self, to: ShardAddr, event: Box<SendEvent>) {
+        self.ctx.counters.router.sends_forwarded += u64::from(!self.ctx.is_local(to));
+        self.send_work(to, Work::ChannelSend(event));
+    }
+
+    /// Applies `change` to a window, and then advances the window.
+    fn update_window(&mut self, window_id: u64, change: impl FnOnce(&mut Self, &mut SendWindow)) {
+        let Some(mut window) = self.forwards.windows.remove(&window_id) else { return };
+        change(self, &mut window);
+        self.advance_window(window_id, window);
+    }
+
+    /// Updates the route of a window that was taken out of `Forwards::windows`, and completes and sends its SENDs where
+    /// possible. Puts the window back unless it is empty.
+    fn advance_window(&mut self, window_id: u64, mut window: Box<SendWindow>) {
+        let can_send = window.update_route(self);
+        window.finish_front(self);
+        if can_send && window.waiting > 0 && self.forwards.orphans.may_overtake(self.ctx.now.mono) {
+            window.abandon_orphans(self);
+        }
+        if window.sends.is_empty() {
+            return self.forwards.close_window(window);
+        }
+        if can_send {
+            window.send_waiting(self, window_id);
+        }
+        self.forwards.windows.insert(window_id, window);
+    }
+
+    fn update_all_windows(&mut self, change: impl Fn(&mut Self, &mut SendWindow)) {
+        self.forwards.awaiting_credit.clear();
+        for window_id in self.forwards.windows.keys().copied().collect::<Vec<_>>() {
+            self.update_window(window_id, &change);
+        }
+    }
+
+    /// Handles a channel authority's response to a forwarded SEND. A response to an earlier attempt is ignored, because
+    /// the retry gets its own response.
+    pub fn on_forward_outcome(&mut self, window_id: u64, attempt: u32, position: u64, outcome: SendOutcome) {
+        self.update_window(window_id, |ctx, window| {
+            if window.attempt == attempt
+                && let Some(index) = window.sends.iter().position(|send| send.state == SendState::Sent(position))
+            {
+                window.on_outcome(ctx, index, outcome);
+                if outcome == SendOutcome::Refused(ReasonCode::RATE_LIMIT) {
+                    window.on_rate_limited(ctx);
+                }
+            }
+        });
+    }
+
+    /// Allocates new message IDs for the SENDs of a window that need one, and resends those SENDs. If `next_id` returns
+    /// `None`, this function is called again after `RouterTimer::Forwards` has fired.
+    ///
+    /// Returns the number of events to count against the budget of the current turn (event loop iteration). This is
+    /// always 1.
+    pub(super) fn renew_message_ids(
+        &mut self,
+        window_id: u64,
+        mut next_id: impl FnMut(&mut Self, ConnId) -> Option<i64>,
+    ) -> usize {
+        let Some(mut window) = self.forwards.windows.remove(&window_id) else { return 1 };
+        let renewed = window.sends.iter_mut().all(|send| {
+            send.message_id = send.message_id.or_else(|| next_id(self, send.event.conn.id));
+            send.message_id.is_some()
+        });
+        self.forwards.windows.insert(window_id, window);
+        if renewed {
+            self.update_window(window_id, |_, _| {});
+        }
+        1
+    }
+
+    /// Resumes the windows that wait for credit from `leader`.
+    pub(super) fn on_forward_credit(&mut self, leader: ShardAddr) {
+        while let Some(key) = self.forwards.awaiting_credit.range((leader, 0)..=(leader, u64::MAX)).next().copied()
+            && self.has_credit(leader, WorkClass::Route)
+        {
+            self.forwards.awaiting_credit.remove(&key);
+            self.update_window(key.1, |_, _| {});
+        }
+    }
+
+    /// Records that a connection closed with unacked SENDs. See [`Orphans`].
+    pub fn on_conn_closed_with_sends(&mut self, conn: ConnId) {
+        self.forwards.orphans.on_conn_closed(self.ctx.now.mono, conn);
+    }
+
+    /// Records that a SEND failed with `SystemError` before it was forwarded. See [`Orphans`].
+    pub fn on_unforwarded_send_failed(&mut self, event: &SendEvent) {
+        self.forwards.orphans.on_send_failed(self.ctx.now.mono, event);
+    }
+
+    /// Updates all windows after a route change.
+    pub(super) fn reroute_forwards(&mut self) {
+        self.update_all_windows(|_, _| {});
+    }
+
+    /// Handles the loss of the link to `process`: treats the attempts in flight to that process as lost. The caller has
+    /// already cleared the routes to that process.
+    pub(super) fn on_forwards_link_down(&mut self, process: ShardAddr) {
+        self.update_all_windows(|ctx, window| {
+            if window.route.leader.is_same_process(process) {
+                window.on_attempt_lost(ctx);
+            }
+        });
+    }
+
+    /// Checks the deadlines, backoffs and grace periods of all windows. The timer repeats while any SEND is buffered.
+    pub(super) fn on_forwards_timer(&mut self) {
+        self.forwards.timer.mark_fired();
+        self.forwards.orphans.sweep(self.ctx.now.mono);
+        self.update_all_windows(|ctx, window| {
+            if window.sent > 0 && window.rate_limit_deadline <= ctx.now.mono {
+                window.on_rate_limited(ctx);
+            }
+        });
+        self.arm_forwards_timer();
+    }
+
+    fn arm_forwards_timer(&mut self) {
+        if !self.forwards.timer.is_armed() && !self.forwards.windows.is_empty() {
+            self.ctx.arm(RouterTimer::Forwards, &mut self.forwards.timer, self.ctx.now.mono + limits::FORWARD_BACKOFF);
+        }
+    }
+
+    /// Returns the in-flight counters of the send windows as (description, value), for leak detection.
+    pub(super) fn forwards_in_flight(&self) -> [(&'static str, usize); 2] {
+        let Forwards { by_key, awaiting_credit, bytes, .. } = &self.forwards;
+        [("send windows", by_key.len() + awaiting_credit.len()), ("bytes of buffered SENDs", *bytes)]
+    }
+}

@@ -1,0 +1,95 @@
+//! The channel authority's side of forwarding: reports the outcome of each SEND, and tracks gaps to preserve message
+//! order (semantics 4.4.7).
+//!
+//! The *owner* (the sender's shard) forwards the SENDs from one sender to one channel in numbered *attempts* (see
+//! `forwards.rs`). A *gap* is a SEND of an attempt that was not accepted.
+//!
+//! Suppose that message m1 is rejected, the next message m2 is stored, and both responses are lost. The owner retries
+//! both, so m1 could be stored after m2. To prevent this, the authority accepts no SEND that follows a gap in the same
+//! attempt. The owner starts a new attempt when it learns of the gap.
+
+use super::Router;
+use super::limits;
+use crate::ids::{ConnRef, ShardAddr};
+use crate::map::BTreeMap;
+use crate::shard_msg::{Forward, SendEvent, SendOutcome, ShardResponse};
+use crate::time::Instant;
+use wukong_proto::ReasonCode;
+
+/// The gaps recorded between two rotations of [`SendGaps`].
+#[derive(Clone, Debug, Default)]
+struct GapBucket {
+    /// Position of the first SEND that was not accepted, by (owner, send window ID, attempt).
+    first_gap: BTreeMap<(ShardAddr, u64, u32), u64>,
+    /// Whether a gap could not be recorded because the bucket was full. Until this bucket is discarded, only the first
+    /// SEND of each attempt is accepted, because any later SEND might follow the unrecorded gap.
+    overflowed: bool,
+}
+
+/// Recent gaps, in two buckets. New gaps go into the first bucket. A *rotation* discards the second bucket and moves
+/// the first bucket into its place. Rotations are at least [`limits::SEND_GAP_TTL`] apart, so each gap is retained for
+/// at least that long.
+#[derive(Clone, Debug, Default)]
+pub(super) struct SendGaps {
+    buckets: [GapBucket; 2],
+    rotate_at: Instant,
+}
+
+impl SendGaps {
+    fn rotate(&mut self, now: Instant) {
+        if now >= self.rotate_at {
+            self.buckets[1] = core::mem::take(&mut self.buckets[0]);
+            self.rotate_at = now + limits::SEND_GAP_TTL;
+        }
+    }
+
+    fn record(&mut self, owner: ShardAddr, forward: Forward) {
+        let bucket = &mut self.buckets[0];
+        bucket.overflowed |= bucket.first_gap.len() >= limits::SEND_GAPS_MAX;
+        if !bucket.overflowed {
+            let first = bucket.first_gap.entry((owner, forward.window, forward.attempt)).or_insert(forward.position);
+            *first = forward.position.min(*first);
+        }
+    }
+}
+
+impl Router {
+    /// Returns whether an earlier SEND of the same attempt as `event` was not accepted. While a bucket is marked as
+    /// overflowed, returns `true` for every SEND except the first of an attempt.
+    pub fn is_after_gap(&mut self, event: &SendEvent) -> bool {
+        let Some(Forward { window, attempt, position, .. }) = event.forward else { return false };
+        self.gaps.rotate(self.ctx.now.mono);
+        let key = (event.conn.shard, window, attempt);
+        let has_earlier_gap =
+            |bucket: &GapBucket| bucket.overflowed || bucket.first_gap.get(&key).is_some_and(|first| *first < position);
+        position > 0 && self.gaps.buckets.iter().any(has_earlier_gap)
+    }
+
+    /// Reports the outcome of a SEND to its owner.
+    pub fn finish_send(&mut self, event: &SendEvent, outcome: SendOutcome) {
+        self.respond_to_send(event.conn, event.message_id, event.forward, outcome);
+    }
+
+    /// Reports the outcome of a SEND to its owner. Unlike [`Self::finish_send`], it does not need the `SendEvent`.
+    /// `ack_id` is the message ID that the owner assigned to the SEND.
+    ///
+    /// If `forward` is `None`, the owner does not buffer the SEND for a retry, so the response is the final ack.
+    pub fn respond_to_send(&mut self, conn: ConnRef, ack_id: i64, forward: Option<Forward>, outcome: SendOutcome) {
+        if let Some(forward) = forward {
+            if !matches!(outcome, SendOutcome::Accepted { .. }) {
+                self.gaps.rotate(self.ctx.now.mono);
+                self.gaps.record(conn.shard, forward);
+            }
+            let Forward { window, attempt, position, .. } = forward;
+            return self.respond(conn.shard, ShardResponse::Forwarded { window, attempt, position, outcome });
+        }
+        let (message_id, seq, reason) = match outcome {
+            SendOutcome::Accepted { message_id, seq } => (message_id, seq, ReasonCode::SUCCESS),
+            SendOutcome::Refused(reason) => (ack_id, 0, reason),
+            SendOutcome::Moved | SendOutcome::OutOfOrder | SendOutcome::Unknown => {
+                (ack_id, 0, ReasonCode::SYSTEM_ERROR)
+            }
+        };
+        self.respond(conn.shard, ShardResponse::SendAck { conn, ack_id, message_id, seq, reason });
+    }
+}

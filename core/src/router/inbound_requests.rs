@@ -1,0 +1,217 @@
+//! Tracks the *leader requests* that this shard has accepted. These are requests addressed to the leader of a slot. The
+//! requester's side is in `outbound_requests.rs`.
+//!
+//! Each request gets a local number. Its reply address is replaced with a placeholder address that contains this number
+//! ([`ShardAddr::for_request`]). The code that serves the request responds to the placeholder and never sees the
+//! requester's request ID. This module routes the response back to the requester.
+//!
+//! Before this shard transfers the leadership of a slot, it *drains* the slot: it waits until the requests that it is
+//! serving have finished.
+
+use super::Router;
+use super::limits;
+use crate::api::RetryPolicy;
+use crate::ids::{ShardAddr, SlotId};
+use crate::map::{BTreeMap, BTreeSet};
+use crate::shard_msg::{LeaderRequest, LeaderResponse, RejectReason, RequestId, ShardMsg, ShardResponse};
+use crate::time::Instant;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+/// An accepted request that has no response yet.
+#[derive(Clone, Debug)]
+struct InboundRequest {
+    from: ShardAddr,
+    id: RequestId,
+    /// When this shard gives up on the request. The requester has already timed out by then.
+    deadline: Instant,
+    /// The request, or `None` once it has started.
+    leader_request: Option<Box<LeaderRequest>>,
+    /// Whether the request must still wait until a quorum confirms that this shard leads the slot.
+    unconfirmed: bool,
+    /// While the request is being served: its slot, and whether it is an API call. `None` before the request starts, or
+    /// if a drain should not wait for the request.
+    serving: Option<(SlotId, bool)>,
+    retry_policy: RetryPolicy,
+}
+
+/// The leader requests that a shard has accepted and not yet responded to.
+#[derive(Clone, Debug, Default)]
+pub struct InboundRequests {
+    /// Requests by local number.
+    accepted: BTreeMap<u64, InboundRequest>,
+    /// API calls that have not started, as (slot, number). The calls of a slot start in arrival order.
+    waiting_calls: BTreeSet<(SlotId, u64)>,
+    /// Numbers of the requests that the shard tries to start at the end of the current turn (event loop iteration).
+    recheck: BTreeSet<u64>,
+    last_number: u64,
+}
+
+impl InboundRequests {
+    /// Returns the in-flight counters of inbound requests as (description, value), for leak detection.
+    pub fn in_flight(&self) -> [(&'static str, usize); 2] {
+        [
+            ("accepted inbound requests", self.accepted.len()),
+            ("queued inbound requests", self.waiting_calls.len() + self.recheck.len()),
+        ]
+    }
+
+    /// Records that a quorum has confirmed that this shard leads the slot of the request `number`.
+    pub fn mark_confirmed(&mut self, number: u64) {
+        if let Some(entry) = self.accepted.get_mut(&number) {
+            entry.unconfirmed = false;
+        }
+        self.recheck(number);
+    }
+
+    /// Schedules another attempt to start the request `number`.
+    pub fn recheck(&mut self, number: u64) {
+        self.recheck.insert(number);
+    }
+
+    /// Removes and returns the lowest number from `first` on that is scheduled for another attempt.
+    pub fn pop_recheck(&mut self, first: u64) -> Option<u64> {
+        let number = *self.recheck.range(first..).next()?;
+        self.recheck.take(&number)
+    }
+
+    /// Returns the request if it has not started yet.
+    pub fn get_waiting(&self, number: u64) -> Option<&LeaderRequest> {
+        self.accepted.get(&number)?.leader_request.as_deref()
+    }
+
+    /// Returns the request if it is ready to start. Returns `None` if it has already started, or still waits for a
+    /// leadership confirmation or for an earlier API call.
+    pub fn get_startable(&self, number: u64) -> Option<&LeaderRequest> {
+        let leader_request =
+            self.accepted.get(&number).filter(|entry| !entry.unconfirmed)?.leader_request.as_deref()?;
+        (!leader_request.request.is_call() || self.first_call(leader_request.slot) == Some(number))
+            .then_some(leader_request)
+    }
+
+    /// Returns whether a request for `slot` has started and not finished. Considers only API calls if `is_call` is
+    /// `true`, and only other requests if it is `false`.
+    pub fn is_serving(&self, slot: SlotId, is_call: bool) -> bool {
+        self.accepted.values().any(|entry| entry.serving == Some((slot, is_call)))
+    }
+
+    /// Makes [`Self::is_serving`] ignore this request, so that the drain before a leadership transfer does not wait for
+    /// it.
+    pub fn exclude_from_drain(&mut self, number: u64) {
+        if let Some(entry) = self.accepted.get_mut(&number) {
+            entry.serving = None;
+        }
+    }
+
+    fn first_call(&self, slot: SlotId) -> Option<u64> {
+        self.waiting_calls.range((slot, 0)..=(slot, u64::MAX)).next().map(|(_, number)| *number)
+    }
+
+    /// Marks the request as started and returns it, or returns `None` if it is unknown or has already started. If the
+    /// request is an API call, adds the slot's next waiting call to `recheck`.
+    pub fn start(&mut self, number: u64) -> Option<Box<LeaderRequest>> {
+        let entry = self.accepted.get_mut(&number)?;
+        let leader_request = entry.leader_request.take()?;
+        entry.serving = Some((leader_request.slot, leader_request.request.is_call()));
+        if self.waiting_calls.remove(&(leader_request.slot, number)) {
+            self.recheck.extend(self.first_call(leader_request.slot));
+        }
+        Some(leader_request)
+    }
+
+    fn remove(&mut self, number: u64) -> Option<InboundRequest> {
+        // If the request is a waiting API call, this removes it from the queue so that the next call can start.
+        self.start(number);
+        self.accepted.remove(&number)
+    }
+
+    /// Drops all requests from `process` without a response, because the link to that process went down.
+    pub(super) fn on_link_down(&mut self, process: ShardAddr) {
+        let lost = self.accepted.iter().filter(|(_, entry)| entry.from.is_same_process(process));
+        for number in lost.map(|(number, _)| *number).collect::<Vec<_>>() {
+            self.remove(number);
+        }
+    }
+}
+
+impl Router {
+    /// Returns the accepted requests.
+    pub const fn inbound_requests(&self) -> &InboundRequests {
+        &self.inbound_requests
+    }
+
+    /// Returns the accepted requests, so that the shard can start them.
+    pub const fn inbound_requests_mut(&mut self) -> &mut InboundRequests {
+        &mut self.inbound_requests
+    }
+
+    /// Accepts a leader request and returns its local number. If `unconfirmed` is `true`, the request cannot start
+    /// until `InboundRequests::mark_confirmed` is called.
+    ///
+    /// Responds with `Busy` and returns `None` if too many requests are in flight or the request has no reply address.
+    pub fn accept_request(
+        &mut self,
+        from: ShardAddr,
+        mut leader_request: Box<LeaderRequest>,
+        unconfirmed: bool,
+    ) -> Option<u64> {
+        let (inbound, id, deadline) =
+            (&mut self.inbound_requests, leader_request.id, self.ctx.now.mono + limits::LEADER_REQUEST_TIMEOUT);
+        let Some(reply_to) =
+            leader_request.request.reply_to_mut().filter(|_| inbound.accepted.len() < limits::LEADER_REQUESTS_MAX)
+        else {
+            self.send_msg(
+                from,
+                ShardMsg::LeaderResponse(Box::new(LeaderResponse { id, result: Err(RejectReason::Busy) })),
+            );
+            return None;
+        };
+        inbound.last_number += 1;
+        let number = inbound.last_number;
+        *reply_to = ShardAddr::for_request(number);
+        if leader_request.request.is_call() {
+            inbound.waiting_calls.insert((leader_request.slot, number));
+        }
+        let retry_policy = leader_request.request.retry_policy();
+        inbound.accepted.insert(
+            number,
+            InboundRequest {
+                from,
+                id,
+                deadline,
+                retry_policy,
+                leader_request: Some(leader_request),
+                unconfirmed,
+                serving: None,
+            },
+        );
+        self.arm_requests_timer(deadline);
+        Some(number)
+    }
+
+    /// Sends `result` to the requester. Does nothing if the request was already completed or its link went down.
+    pub fn finish_request(&mut self, number: u64, mut result: Result<ShardResponse, RejectReason>) {
+        if let Some(InboundRequest { from, id, retry_policy, .. }) = self.inbound_requests.remove(number) {
+            // If the response does not fit into the link's queue, send a rejection instead, which is small. `Busy`
+            // tells the requester that the request had no effect. But the request may have run, so `Busy` is used only
+            // if running it again is harmless.
+            if !self.shard_links.has_capacity(from, &result) {
+                result =
+                    Err(if retry_policy == RetryPolicy::AnyOrder { RejectReason::Busy } else { RejectReason::Unknown });
+            }
+            self.send_msg(from, ShardMsg::LeaderResponse(Box::new(LeaderResponse { id, result })));
+        }
+    }
+
+    /// Rejects the requests whose deadline has passed.
+    pub(super) fn expire_inbound_requests(&mut self) {
+        while let Some((number, entry)) = self.inbound_requests.accepted.first_key_value() {
+            if entry.deadline > self.ctx.now.mono {
+                return self.arm_requests_timer(entry.deadline);
+            }
+            // A request that has not started had no effect. A request that has started may have taken effect.
+            let reason = if entry.leader_request.is_some() { RejectReason::Busy } else { RejectReason::Unknown };
+            self.finish_request(*number, Err(reason));
+        }
+    }
+}

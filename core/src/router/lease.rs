@@ -1,0 +1,134 @@
+//! Leases that limit how long a shard may use cached slot data (semantics 4.6.9).
+//!
+//! A shard holds one lease per node, including its own node. The lease covers the data cached from the slots that the
+//! node leads. To renew the lease, the shard sends a lease request to every shard of that node. Once all of them have
+//! responded, the lease is valid for `LEASE_DURATION`, counted from the time at which the requests were sent. Shard
+//! messages arrive in order. So when a response arrives, all cache invalidations that were sent before it have already
+//! been applied.
+//!
+//! Cached data about a user may be used only if both of these conditions hold:
+//!
+//! - [`Router::contact_version`] has not changed since the data was requested.
+//! - [`Router::check_lease`] succeeds for the node that leads the user's slot. If it fails, the caller waits with
+//!   [`Router::wait_for_lease`].
+
+use super::limits;
+use super::{Router, RouterTimer};
+use crate::ctx::{RunKey, TimerState};
+use crate::ids::{NodeId, ShardAddr, SlotId};
+use crate::map::BTreeSet;
+use crate::shard_msg::ShardRequest;
+use crate::time::Instant;
+use alloc::vec::Vec;
+
+/// The lease for one node.
+#[derive(Clone, Debug)]
+struct Lease {
+    node: NodeId,
+    /// The earliest expiry time in `by_shard`.
+    expires_at: Instant,
+    /// The first use of the lease at or after this time renews it.
+    renew_at: Instant,
+    /// Expiry time of the grant from each shard of the node.
+    by_shard: Vec<(ShardAddr, Instant)>,
+}
+
+/// The leases of one shard, and the connections, channels and hook feeds that wait for a lease.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Leases {
+    held: Vec<Lease>,
+    waiting: BTreeSet<RunKey>,
+    timer: TimerState,
+}
+
+impl Router {
+    /// Returns whether data cached from `node` may be used now, and starts a renewal if one is due.
+    ///
+    /// Only this check renews a lease, so an unused lease causes no traffic.
+    #[inline]
+    pub fn check_lease(&mut self, node: NodeId) -> bool {
+        let now = self.ctx.now.mono;
+        let existing = self.leases.held.iter().position(|lease| lease.node == node);
+        let Some(index) = existing.or_else(|| self.create_lease(node)) else { return false };
+        if now >= self.leases.held[index].renew_at {
+            self.renew_lease(index);
+        }
+        now < self.leases.held[index].expires_at
+    }
+
+    /// Returns whether the cached list of system accounts came from the current leader of slot 0, which stores that
+    /// list.
+    pub fn has_current_system_uids(&self) -> bool {
+        self.system_uids_source == self.routes.get(SlotId(0))
+    }
+
+    /// Returns whether the cached list of system accounts may be used now, for example through [`Self::is_system_uid`].
+    /// Starts a lease renewal if one is due.
+    pub fn check_system_lease(&mut self) -> bool {
+        self.check_lease(self.slot_leader(SlotId(0)).shard.node()) && self.has_current_system_uids()
+    }
+
+    /// Schedules `key` to run when any lease becomes valid or a slot leader changes, and at the latest after
+    /// `LEASE_RENEW_INTERVAL`.
+    pub fn wait_for_lease(&mut self, key: impl Into<RunKey>) {
+        self.ctx.counters.router.lease_waits += u64::from(self.leases.waiting.insert(key.into()));
+        if !self.leases.timer.is_armed() {
+            self.ctx.arm(RouterTimer::Leases, &mut self.leases.timer, self.ctx.now.mono + limits::LEASE_RENEW_INTERVAL);
+        }
+    }
+
+    pub(super) fn lease_waiter_count(&self) -> usize {
+        self.leases.waiting.len()
+    }
+
+    /// Schedules everything that waits for a lease. Each waiter checks its lease again when it runs.
+    pub(super) fn wake_lease_waiters(&mut self) {
+        self.ctx.arm(RouterTimer::Leases, &mut self.leases.timer, Instant::NEVER);
+        for key in core::mem::take(&mut self.leases.waiting) {
+            self.ctx.run_queue.push_back(key);
+        }
+    }
+
+    /// Handles the response from shard `from` to the lease request that was sent at `sent_at`.
+    pub fn on_lease_granted(&mut self, from: ShardAddr, sent_at: Instant) {
+        let now = self.ctx.now.mono;
+        let sent_at = sent_at.min(now);
+        let Some(lease) = self.leases.held.iter_mut().find(|lease| lease.node == from.node()) else { return };
+        let Some((_, expires_at)) = lease.by_shard.iter_mut().find(|(shard, _)| *shard == from) else { return };
+        *expires_at = sent_at + limits::LEASE_DURATION;
+        let was_expired = now >= lease.expires_at;
+        lease.expires_at = lease.by_shard.iter().map(|(_, expires_at)| *expires_at).min().unwrap_or_default();
+        if was_expired && now < lease.expires_at {
+            self.wake_lease_waiters();
+        }
+    }
+
+    /// Drops the lease for the node of `process`, because cache invalidations from that process may have been lost. If
+    /// the cached system accounts came from that process, they are no longer current either.
+    pub(super) fn drop_lease(&mut self, process: ShardAddr) {
+        self.leases.held.retain(|lease| lease.node != process.node());
+        if self.system_uids_source.leader.is_same_process(process) {
+            self.system_uids_source.leader = ShardAddr::NONE;
+        }
+    }
+
+    /// Adds an expired lease for `node` and returns its index, or `None` if the node is unreachable.
+    fn create_lease(&mut self, node: NodeId) -> Option<usize> {
+        let shards = self.all_shards().into_iter().filter(|shard| shard.node() == node);
+        let by_shard: Vec<_> = shards.map(|shard| (shard, Instant(0))).collect();
+        if by_shard.is_empty() {
+            return None;
+        }
+        self.leases.held.push(Lease { node, expires_at: Instant(0), renew_at: Instant(0), by_shard });
+        Some(self.leases.held.len() - 1)
+    }
+
+    fn renew_lease(&mut self, index: usize) {
+        self.ctx.counters.router.lease_renewals += 1;
+        self.leases.held[index].renew_at = self.ctx.now.mono + limits::LEASE_RENEW_INTERVAL;
+        for (to, _) in self.leases.held[index].by_shard.clone() {
+            // The reply address carries the send time, which the response echoes to `on_lease_granted`.
+            self.send_request(to, ShardRequest::Lease { reply_to: self.ctx.local_address(self.ctx.now.mono.0) });
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Limits of the routing protocols.
+
+pub(crate) use crate::limits::*;
+
+use core::time::Duration;
+
+/// Timeout of a *leader request* (a shard's request to a slot leader), including all attempts. A forwarded API call is
+/// such a request.
+pub const LEADER_REQUEST_TIMEOUT: Duration = CALL_TIMEOUT;
+/// Maximum number of leader requests per shard, counted separately for outbound and inbound requests. Further requests
+/// are rejected with `Busy`.
+pub const LEADER_REQUESTS_MAX: usize = 131_072;
+/// Maximum number of leader requests in flight per request queue. The requester has one queue for each slot and class
+/// of request. Further requests wait in their queue.
+pub const LEADER_REQUESTS_IN_FLIGHT_MAX: usize = 1_024;
+/// Maximum number of redirects that a leader request follows. After one more, it fails with `Busy`.
+pub const LEADER_REDIRECTS_MAX: u32 = 2;
+/// Time to wait for a former leader to report the outcome of in-flight writes, if the link to that leader is still up.
+/// Later writes wait during this time, so that the order of writes is preserved.
+pub const LEADER_REQUEST_GRACE: Duration = Duration::from_millis(250);
+/// Maximum number of bytes of SENDs buffered per slot while no credit is available for the slot's remote leader. Above
+/// it, a SEND to that slot gets SENDACK `RateLimit`.
+pub const FORWARD_BURST_BYTES: usize = PENDING_ACK_BYTES_MAX;
+/// Time for which an owner waits for a former leader to report the outcome of in-flight SENDs, if the link to that
+/// leader is still up. After this time, the outcome of these SENDs is unknown.
+pub const FORWARD_GRACE: Duration = Duration::from_millis(200);
+/// Time after a `RateLimit` rejection for which later SENDs of the same send window may wait for the SENDs in flight.
+/// After this time they are rejected too, because a second long wait in the channel's queue could exceed
+/// `SEND_TIMEOUT`.
+pub const FORWARD_RATE_LIMIT_WAIT: Duration = Duration::from_millis(500);
+/// Time for which a channel authority remembers a *gap*, that is, a SEND that it did not accept. To keep SENDs in
+/// order, the authority also rejects the SENDs that the owner forwarded after the gap.
+///
+/// The value exceeds `SEND_TIMEOUT`, so the owner has stopped retrying the SEND when the gap is forgotten.
+pub const SEND_GAP_TTL: Duration = Duration::from_secs(SEND_TIMEOUT.as_secs() + 1);
+/// Maximum number of gaps that a shard records per [`SEND_GAP_TTL`]. Above it, the shard cannot tell which SENDs follow
+/// a gap, so it accepts only the first SEND of each forwarding attempt.
+pub const SEND_GAPS_MAX: usize = 262_144;
+/// Number of hash buckets that track changes to users' allow and deny lists. Each bucket has a version number.
+///
+/// A change to one user's list invalidates the cached permission checks of all users in that user's bucket. A hash
+/// collision is harmless: it only causes an extra request to repeat a check.
+pub const CONTACT_CACHE_VERSION_BUCKETS: usize = 1_024;
+/// Time for which a shard may use data that it cached from a node's slots (semantics 4.6.9). The lease starts when the
+/// shard sends the lease request.
+pub const LEASE_DURATION: Duration = Duration::from_secs(1);
+/// Maximum time that credit for a remote shard waits to be piggybacked on an outgoing shard message.
+pub const SHARD_LINK_CREDIT_DELAY: Duration = Duration::from_millis(20);
+/// Time for which a peer process still counts as running after its link was reset on purpose. Such a link is expected
+/// to reopen within this time.
+pub const LINK_RESET_GRACE: Duration = Duration::from_secs(1);

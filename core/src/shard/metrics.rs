@@ -1,0 +1,55 @@
+//! Collects the metrics of a shard.
+
+use super::ShardView;
+use crate::state_machine::{ActivitySummary, MetricsSnapshot};
+
+crate::counters! {
+    /// The gauges of a shard.
+    Gauges:
+    /// Open client connections, including those that have not logged in yet.
+    connections,
+    /// Connections whose client reads more slowly than messages arrive.
+    connections_lagging,
+    /// Total size of the output buffers of all client connections.
+    output_buffer_bytes,
+    /// Users with at least one connection, counted by the shard that leads the user's slot.
+    users_online,
+    /// Channels that are loaded in memory.
+    channels,
+}
+
+impl ShardView<'_> {
+    /// Returns all metrics of the shard.
+    #[must_use]
+    pub fn metrics(&self) -> MetricsSnapshot {
+        let ctx = &self.shard.ctx;
+        let (counters, links) = (self.counters(), ctx.links().counters());
+        let gauges = Gauges {
+            connections: self.connections() as u64,
+            connections_lagging: self.lagging() as u64,
+            output_buffer_bytes: self.output_buffer_bytes() as u64,
+            users_online: self.users_online() as u64,
+            channels: self.channels() as u64,
+        };
+        // Link counters are reported only after the shard has sent a frame to a peer, so a standalone node omits them.
+        let has_link_traffic = links.frames_out > 0;
+        let shard_links = ctx.shard_links().counters().iter().filter(|_| has_link_traffic);
+        MetricsSnapshot {
+            counters: counters.iter().chain(shard_links).collect(),
+            gauges: gauges.iter().collect(),
+            links: links.iter().filter(|_| has_link_traffic).collect(),
+            summary: ActivitySummary {
+                connections: gauges.connections,
+                connections_lagging: gauges.connections_lagging,
+                users_online: gauges.users_online,
+                sends: counters.conn.sends,
+                appended_entries: counters.channel.appended_entries,
+                recvs: counters.conn.recvs,
+            },
+            queues: ctx.pools.queues.clone(),
+            handlers: ctx.pools.handlers.clone(),
+            histograms: ctx.histograms.clone(),
+            clock: self.clock(),
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Routes due timers, completed storage operations and run keys to their subsystems, which dispatch them further.
+
+use super::Shard;
+use super::limits;
+use crate::anti_entropy::AntiEntropyEnv;
+use crate::config::TimerKind;
+use crate::ctx::{LoadWaiter, OpResult, PersistWaiter, RunKey, Timer};
+use crate::error::StoreFault;
+use crate::ids::OpId;
+use crate::input::Completion;
+use crate::observation::Observation;
+use crate::slot::SlotEnv;
+use crate::store::QueryResult;
+use alloc::vec::Vec;
+
+/// A timer of the shard itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ShardTimer {
+    /// Advances slot leadership transfers.
+    Transfers,
+    /// The next deadline of a graceful shutdown.
+    Shutdown,
+}
+
+impl ShardTimer {
+    /// Returns the kind of deadline that the driver sees.
+    pub const fn kind(self) -> TimerKind {
+        if matches!(self, Self::Shutdown) { TimerKind::Shutdown } else { TimerKind::Slot }
+    }
+}
+
+impl Shard {
+    /// Runs one state machine and returns the number of events that it processed.
+    pub(super) fn run(&mut self, key: RunKey) -> usize {
+        let Self { ctx, conns, users, channels, slots, .. } = self;
+        let events = match key {
+            RunKey::Conn(key) => return key.dispatch(ctx, conns),
+            RunKey::Channel(key) => return key.dispatch(ctx, channels),
+            RunKey::Pusher(key) => return key.dispatch(ctx, &mut self.pusher, slots, users),
+            RunKey::Router(key) => return key.dispatch(ctx, |ctx, conn| conns.next_retry_id(ctx, conn)),
+            // These two subsystems may submit commands to slots.
+            RunKey::Hook(key) => key.dispatch(ctx, &mut self.feeds, slots),
+            RunKey::User(key) => key.dispatch(ctx, users, slots),
+        };
+        self.handle_slot_events();
+        events
+    }
+
+    pub(super) fn on_deadline(&mut self) {
+        for _ in 0..limits::TURN_EVENTS_MAX {
+            let Some(timer) = self.ctx.pop_due_timer() else { return };
+            self.on_timer(timer);
+            self.handle_slot_events();
+        }
+    }
+
+    fn on_timer(&mut self, timer: Timer) {
+        let Self { ctx, conns, channels, slots, .. } = self;
+        match timer {
+            Timer::Conn(timer) => timer.dispatch(ctx, conns),
+            Timer::Router(timer) => timer.dispatch(ctx),
+            Timer::User(timer) => timer.dispatch(ctx),
+            Timer::Channel(timer) => timer.dispatch(ctx, channels, slots),
+            Timer::Slot(timer) => {
+                for call in timer.dispatch(self.slot_env()) {
+                    self.with_calls(|calls, env| calls.on_invalidated(env, call));
+                }
+            }
+            Timer::Call(timer) => self.with_calls(|calls, env| timer.dispatch(calls, env)),
+            Timer::AntiEntropy(timer) => {
+                self.anti_entropy.on_timer(&mut AntiEntropyEnv { ctx, slots, channels }, timer)
+            }
+            Timer::System(timer) => self.system_accounts.on_timer(ctx, timer),
+            Timer::Pusher(timer) => timer.dispatch(ctx, &mut self.pusher, slots),
+            Timer::Hook(timer) => timer.dispatch(ctx, &mut self.feeds, &mut self.interceptors),
+            Timer::Clock(timer) => self.clock_monitor.iter_mut().for_each(|monitor| monitor.on_timer(ctx, timer)),
+            Timer::Shard(ShardTimer::Transfers) => self.on_transfers_timer(),
+            Timer::Shard(ShardTimer::Shutdown) => self.on_shutdown_timer(),
+        }
+    }
+
+    pub(super) fn on_completed(&mut self, op: OpId, completion: Completion) {
+        match self.ctx.complete_op(op, completion) {
+            OpResult::Persisted(waiters) => waiters.into_iter().for_each(|w| self.on_persisted(w)),
+            OpResult::Loaded(loaded) => loaded.into_iter().for_each(|(w, results)| self.on_loaded(w, Some(results))),
+            OpResult::LoadFailed(waiters, fault) => {
+                self.ctx.observe(Observation::StoreFailed { fault });
+                waiters.into_iter().for_each(|w| self.on_loaded(w, None));
+            }
+            OpResult::PersistFailed(fault) => self.halt(fault),
+            OpResult::Unmatched => {}
+        }
+        self.handle_slot_events();
+    }
+
+    /// Halts the shard after a fatal storage error. Durability can no longer be guaranteed, so from now on the only
+    /// outputs are [`Observation`]s, which are used for monitoring (cluster-and-raft P9).
+    fn halt(&mut self, fault: StoreFault) {
+        self.ctx.halted = true;
+        self.ctx.observe(Observation::Halted { fault });
+    }
+
+    fn on_persisted(&mut self, waiter: PersistWaiter) {
+        let Self { ctx, conns, channels, slots, .. } = self;
+        match waiter {
+            PersistWaiter::Conn(write) => write.dispatch(ctx, conns),
+            PersistWaiter::Channel(write) => write.dispatch(ctx, channels, slots),
+            PersistWaiter::Slot(write) => write.dispatch(ctx, slots),
+            PersistWaiter::Clock(write) => {
+                if let Some(monitor) = &mut self.clock_monitor {
+                    monitor.on_saved(ctx, write);
+                }
+            }
+            PersistWaiter::SyncOnly => {}
+        }
+    }
+
+    /// Passes the results of a load to the subsystem of `waiter`. `results` is `None` if the load failed.
+    fn on_loaded(&mut self, waiter: LoadWaiter, results: Option<Vec<QueryResult>>) {
+        let Self { ctx, conns, users, channels, slots, .. } = self;
+        match waiter {
+            LoadWaiter::Conn(load) => load.dispatch(ctx, conns, results).unwrap_or_else(|fault| self.halt(fault)),
+            LoadWaiter::User(load) => load.dispatch(ctx, users, slots, results),
+            LoadWaiter::Channel(load) => {
+                // An earlier load of this batch may have applied an event. A read must see the matching buffered text.
+                self.handle_slot_events();
+                load.dispatch(&mut self.ctx, &mut self.channels, &mut self.slots, results);
+            }
+            LoadWaiter::Slot(load) => {
+                if let Some((slot, dirty)) = load.dispatch(self.slot_env(), results) {
+                    self.channels.on_dirty_loaded(&mut self.ctx, &mut self.slots, dirty);
+                    self.anti_entropy.on_leadership_won(&mut self.ctx, slot);
+                }
+            }
+            LoadWaiter::Call(load) => self.with_calls(|calls, env| load.dispatch(calls, env, results)),
+            LoadWaiter::AntiEntropy(load) => {
+                self.anti_entropy.on_loaded(&mut AntiEntropyEnv { ctx, slots, channels }, load, results);
+            }
+            LoadWaiter::System(load) => {
+                if let Some((invalidation, waiting_calls)) = self.system_accounts.on_rows(ctx, load, results) {
+                    for call in waiting_calls {
+                        self.with_calls(|calls, env| calls.on_system_uids(env, call, &invalidation));
+                    }
+                }
+            }
+            LoadWaiter::Hook(load) => load.dispatch(ctx, &mut self.feeds, results),
+            LoadWaiter::Clock(load) => {
+                if let Some(Err(fault)) = self.clock_monitor.as_mut().map(|clock| clock.on_loaded(ctx, load, results)) {
+                    self.halt(fault);
+                }
+            }
+        }
+    }
+
+    fn slot_env(&mut self) -> SlotEnv<'_> {
+        let Self { ctx, slots, cluster, outbox, list_sweeper, grants, .. } = self;
+        SlotEnv { ctx, slots, cluster: cluster.as_mut(), outbox, list_sweeper, grants }
+    }
+}

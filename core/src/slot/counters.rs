@@ -1,0 +1,22 @@
+//! The metrics of the slots.
+
+crate::counters! {
+    /// The counters of the slots.
+    SlotCounters:
+    /// Entries proposed to the Raft logs of slots.
+    slot_entries,
+    /// Heartbeat rounds started to confirm slot leadership; each round covers a batch of reads.
+    slot_confirmations,
+    /// Outbox entries completed. Each means that a change of a channel's member list was written to the membership rows
+    /// of all affected users.
+    outbox_completed,
+    /// Lease requests ignored because the shard could not confirm that it still leads its slots.
+    leases_withheld,
+    /// Changes of cached data that waited for leases to expire, because a node did not acknowledge the cache
+    /// invalidation.
+    lease_expiry_waits,
+    /// Slot snapshots that a leader started to send.
+    snapshots_started,
+    /// Slot snapshots installed.
+    snapshots_restored,
+}

@@ -1,0 +1,130 @@
+//! The timers and storage waiters of slots, and their dispatch. A *page* is one part of a result that is read in
+//! several loads.
+
+use super::Slots;
+use super::cluster::ClusterSlot;
+use super::grants::LeaseGrants;
+use super::outbox::Outbox;
+use super::sweep::ListSweeper;
+use crate::ids::{ChannelKey, SlotId};
+use crate::raft::journal::WriteToken;
+use crate::router::Router;
+use crate::store::QueryResult;
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+/// The state machines that handle the timers and loads of slots.
+pub struct SlotEnv<'a> {
+    pub ctx: &'a mut Router,
+    pub slots: &'a mut Slots,
+    /// `None` if this shard does not host the cluster slot.
+    pub cluster: Option<&'a mut ClusterSlot>,
+    pub outbox: &'a mut Outbox,
+    pub list_sweeper: &'a mut ListSweeper,
+    pub grants: &'a mut LeaseGrants,
+}
+
+/// A timer of the slots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SlotTimer {
+    /// The next deadline of one slot, including retries of failed reads.
+    Deadline(SlotId),
+    /// Retries the updates in the slots' outboxes.
+    Outbox,
+    /// Retries a failed step in the deletion of obsolete member, allow or deny lists.
+    Sweep,
+    /// Retries a failed read of the cluster state.
+    Cluster,
+    /// The expiry of the leases of shards that have not acknowledged a cache invalidation.
+    LeaseGrants,
+}
+
+impl SlotTimer {
+    /// Handles the timer. Returns the API calls whose cache invalidations are now complete.
+    pub fn dispatch(self, env: SlotEnv<'_>) -> Vec<u64> {
+        let SlotEnv { ctx, slots, .. } = env;
+        match self {
+            Self::Deadline(slot) => slots.on_timer(ctx, slot.0),
+            Self::Outbox => env.outbox.on_timer(ctx),
+            Self::Sweep => env.list_sweeper.on_timer(ctx),
+            Self::Cluster => env.cluster.into_iter().for_each(|cluster| cluster.on_timer(ctx)),
+            Self::LeaseGrants => return env.grants.on_timer(ctx),
+        }
+        Vec::new()
+    }
+}
+
+/// A load of a slot.
+#[derive(Clone, Debug)]
+pub enum SlotLoad {
+    /// The rows that the slot reads at startup.
+    Boot(SlotId),
+    /// Log entries that are not applied yet, starting at the index `from`.
+    Entries { slot: SlotId, from: u64 },
+    /// A page of the *dirty channels*, which may have unfinished work. The page starts after the key `after`.
+    Dirty { slot: SlotId, after: Option<Bytes> },
+    /// A page of the outbox, which holds the updates that the slot must still apply to other slots.
+    Outbox(SlotId),
+    /// A page of the table of obsolete lists. These are member, allow or deny lists that have been replaced.
+    ObsoleteLists(SlotId),
+    /// A page of the entries of the obsolete list with this generation.
+    ObsoleteListRows { slot: SlotId, generation: u64 },
+    /// The stored cluster state.
+    Cluster,
+    /// Log entries for a follower. `request` is the Raft group's request number.
+    Log { slot: SlotId, request: u64 },
+    /// Rows that the slot needs for its queued commands.
+    Rows { slot: SlotId, load_id: u64 },
+    /// A page of an outgoing snapshot, for the chunk at `offset`.
+    Snapshot { slot: SlotId, snapshot_id: u64, offset: u64 },
+    /// Rows of a received snapshot, from the staging table.
+    StagedRows(SlotId),
+}
+
+impl SlotLoad {
+    /// Handles the results. After a page of dirty channels, returns the slot and the channels to load into memory.
+    pub fn dispatch(self, env: SlotEnv<'_>, results: Option<Vec<QueryResult>>) -> Option<(SlotId, Vec<ChannelKey>)> {
+        let SlotEnv { ctx, slots, list_sweeper, .. } = env;
+        match self {
+            Self::Boot(slot) => slots.on_boot_rows(ctx, slot.0, results),
+            Self::Entries { slot, from } => slots.on_entries(ctx, slot.0, from, results),
+            Self::Dirty { slot, after } => return Some((slot, slots.on_dirty_page(ctx, slot.0, after, results))),
+            Self::Outbox(slot) => env.outbox.on_page(ctx, slots, slot, results),
+            Self::ObsoleteLists(slot) => list_sweeper.on_obsolete_lists(ctx, slots, slot, results),
+            Self::ObsoleteListRows { slot, generation } => list_sweeper.on_rows(ctx, slots, slot, generation, results),
+            Self::Cluster => env.cluster?.on_row(ctx, results),
+            Self::Log { slot, request } => slots.on_log_read(ctx, slot.0, request, results),
+            Self::Rows { slot, load_id } => slots.on_rows(ctx, slot.0, load_id, results),
+            Self::Snapshot { slot, snapshot_id, offset } => {
+                slots.on_snapshot_page(ctx, slot.0, snapshot_id, offset, results)
+            }
+            Self::StagedRows(slot) => slots.on_staged_rows(ctx, slot.0, results),
+        }
+        None
+    }
+}
+
+/// A write of a slot.
+#[derive(Clone, Debug)]
+pub enum SlotPersist {
+    /// A write of the Raft group. `token` identifies the write to the group.
+    Group { slot: SlotId, token: WriteToken },
+    /// The rows that were written when log entries were applied.
+    Applied(SlotId),
+    /// A chunk of a received snapshot. Chunks stay in a *staging table* until the `last` one has been written.
+    Chunk { slot: SlotId, snapshot_id: u64, last: bool },
+    /// A page of snapshot rows, moved from the staging table into the tables of the slot.
+    Restored(SlotId),
+}
+
+impl SlotPersist {
+    /// Calls the handler of the completed write.
+    pub fn dispatch(self, ctx: &mut Router, slots: &mut Slots) {
+        match self {
+            Self::Group { slot, token } => slots.on_group_persisted(ctx, slot.0, token),
+            Self::Applied(slot) => slots.on_applied_persisted(ctx, slot.0),
+            Self::Chunk { slot, snapshot_id, last } => slots.on_chunk_persisted(ctx, slot.0, snapshot_id, last),
+            Self::Restored(slot) => slots.on_restore_page_persisted(ctx, slot.0),
+        }
+    }
+}

@@ -1,0 +1,234 @@
+//! Proptest strategies for the parts of keys and for slot commands. The values come from small sets, so that
+//! independent commands often concern the same rows.
+
+use proptest::collection::{btree_map, btree_set};
+use proptest::prelude::*;
+use proptest::sample::select;
+use wukong_base::ids::{
+    ChannelKey, Epoch, Feed, FeedKind, Incarnation, NodeId, Position, Receiver, ShardAddr, SlotId, StoreId,
+};
+use wukong_proto::Text;
+use wukong_store::events::{LaneStatus, StreamSession};
+use wukong_store::hooks::{DeadLetterCause, HookTask, TaskSubject};
+use wukong_store::keys;
+use wukong_store::lists::{ChannelFlags, ListKind, MembershipChange, ObsoleteList, UnackedCommands};
+use wukong_store::presence::LoginSeq;
+use wukong_store::retention::{Deletions, RetentionRule};
+use wukong_store::rows::{Device, Replica};
+use wukong_store::tables::Command;
+use wukong_store::tables::assignment::AssignCommand;
+use wukong_store::tables::channel::ChannelCommand;
+use wukong_store::tables::events::{AppendEvent, EventCommand, EventTarget, LaneChange};
+use wukong_store::tables::hooks::{HookChange, HookCommand};
+use wukong_store::tables::lists::{ListCommand, ListEdit, ListOp};
+use wukong_store::tables::retention::RetentionCommand;
+use wukong_store::tables::singletons::UpdatePresenceWatermarks;
+use wukong_store::tables::user::UserCommand;
+
+/// Generates strings that are prefixes of each other, including the lowest and the highest character.
+pub fn text() -> impl Strategy<Value = Text> {
+    select(vec!["", "a", "a\0", "ab", "b@a", "a\u{10ffff}"]).prop_map(Text::from)
+}
+
+/// Generates mostly small numbers, and sometimes the maximum or any number.
+pub fn number() -> impl Strategy<Value = u64> {
+    prop_oneof![8 => 0..4_u64, 1 => Just(u64::MAX), 1 => any::<u64>()]
+}
+
+pub fn channel() -> impl Strategy<Value = ChannelKey> {
+    (text(), select(vec![1, 2, 255])).prop_map(|(id, kind)| ChannelKey { id, kind })
+}
+
+pub fn list() -> impl Strategy<Value = ListKind> {
+    select(ListKind::ALL.to_vec())
+}
+
+pub fn feed() -> impl Strategy<Value = Feed> {
+    (0..2_u16, select(vec![FeedKind::Stored, FeedKind::Offline])).prop_map(|(to, kind)| Feed { to: Receiver(to), kind })
+}
+
+/// The values from which one command is built. Each command uses only some of them.
+#[derive(Clone, Debug)]
+struct Parts {
+    channel: ChannelKey,
+    uid: Text,
+    text: Text,
+    /// Distinct uids, as proposers pass them.
+    uids: Vec<Text>,
+    list: ListKind,
+    feed: Feed,
+    numbers: [u64; 4],
+    flags: [bool; 4],
+    /// Distinct seqs.
+    seqs: Vec<u64>,
+    /// One seq for each of several channels.
+    up_to: Vec<(ChannelKey, u64)>,
+}
+
+/// Generates a command of any type, except for the cluster state.
+pub fn command() -> impl Strategy<Value = Command> {
+    let ids = (select(vec!["g", "b@a"]), select(vec!["a", "b"]), text(), btree_set(text(), 0..3), list(), feed());
+    let values = ([number(), number(), number(), number()], any::<[bool; 4]>(), btree_set(1..9_u64, 0..4));
+    let parts = (ids, values, btree_map(channel(), number(), 0..3));
+    (parts, any::<prop::sample::Index>()).prop_map(|((ids, (numbers, flags, seqs), up_to), choice)| {
+        let (id, uid, text, uids, list, feed) = ids;
+        let (channel, uid) = (ChannelKey { id: id.into(), kind: 2 }, uid.into());
+        let (uids, seqs, up_to) = (Vec::from_iter(uids), Vec::from_iter(seqs), Vec::from_iter(up_to));
+        let parts = Parts { channel, uid, text, uids, list, feed, numbers, flags, seqs, up_to };
+        let groups = [channel_commands, list_commands, user_commands, event_commands, hook_commands, other_commands];
+        let commands: Vec<Command> = groups.iter().flat_map(|group| group(&parts)).collect();
+        choice.get(&commands).clone()
+    })
+}
+
+fn membership_change(p: &Parts) -> MembershipChange {
+    let ([_, _, last_seq, last_command_seq], [_, live, unread, newly_added]) = (p.numbers, p.flags);
+    MembershipChange { live, last_seq, last_command_seq, unread, newly_added }
+}
+
+fn channel_commands(p: &Parts) -> Vec<Command> {
+    let [generation, epoch, a, b] = p.numbers;
+    let replica = |second: bool| Replica { node: NodeId(1 + u16::from(second)), store: StoreId(5) };
+    let (epoch, incarnation, leader, other) = (Epoch(epoch), Incarnation(a), replica(p.flags[0]), replica(!p.flags[0]));
+    let voters = if p.flags[1] { vec![leader] } else { vec![leader, other] };
+    let end = Position { epoch, index: b };
+    let assignments = [
+        AssignCommand::Create { voters: voters.clone(), leader, incarnation, skipped: b },
+        AssignCommand::Elect { generation, epoch },
+        AssignCommand::SetLeader { generation, epoch, leader, incarnation },
+        AssignCommand::Handover { generation, epoch, from: leader, end, to: other, incarnation },
+        AssignCommand::AddLearner { generation, epoch, learner: other },
+        AssignCommand::DropLearner { generation, epoch, learner: other },
+        AssignCommand::EnterJoint { generation, epoch, voters },
+        AssignCommand::LeaveJoint { generation, epoch },
+        AssignCommand::SetRetentionFloor { generation, epoch, floor: b },
+        AssignCommand::Delete { generation, last_seq: b },
+    ];
+    let channel = || p.channel.clone();
+    let others = [
+        ChannelCommand::ElectSole { channel: channel(), generation, epoch, leader, incarnation },
+        ChannelCommand::SetDirectoryReady { channel: channel() },
+    ];
+    let assignments = assignments.map(|command| ChannelCommand::Assign { channel: channel(), command });
+    assignments.into_iter().chain(others).map(Command::Channel).collect()
+}
+
+fn list_commands(p: &Parts) -> Vec<Command> {
+    let ([generation, members_generation, staged_by, now_ms], [first, last, ban, send_ban]) = (p.numbers, p.flags);
+    let (channel, uids, list, membership_change) =
+        (|| p.channel.clone(), || p.uids.clone(), p.list, membership_change(p));
+    let edit = |op| ListEdit {
+        channel: channel(),
+        list,
+        op,
+        generation,
+        members_generation,
+        membership_change,
+        now_ms,
+        uids: uids(),
+    };
+    let edits = [ListOp::Add, ListOp::Remove, ListOp::Replaced, ListOp::Set { staged_by, first, last }].map(edit);
+    let flags = ChannelFlags { large: first, ban, disband: last, send_ban, ..ChannelFlags::default() };
+    let others = [
+        ListCommand::SetRecord { channel: channel(), flags, now_ms },
+        ListCommand::Disband { channel: channel(), now_ms },
+        ListCommand::System { uids: uids(), add: first },
+        ListCommand::CompleteOutbox { indexes: p.seqs.clone() },
+        ListCommand::PurgeObsolete {
+            generation,
+            obsolete: ObsoleteList { channel: channel(), list },
+            uids: uids(),
+            last,
+        },
+    ];
+    edits.into_iter().map(ListCommand::Edit).chain(others).map(Command::Lists).collect()
+}
+
+fn user_commands(p: &Parts) -> Vec<Command> {
+    let ([version, to, _, now_ms], flag) = (p.numbers, p.flags[0]);
+    let (channel, uid, membership_change) = (|| p.channel.clone(), || p.uid.clone(), membership_change(p));
+    let device = Device { token: p.text.clone(), level: flag.into() };
+    let commands = [
+        UserCommand::UpsertDevice { uid: uid(), flag: p.flags[1].into(), device },
+        UserCommand::ClearTokens { uid: uid(), flags: vec![0, 1, 2] },
+        UserCommand::UpsertMembership { uid: uid(), channel: channel(), version, join_seq: to, now_ms },
+        UserCommand::UpdateMemberships { channel: channel(), version, membership_change, now_ms, uids: p.uids.clone() },
+        UserCommand::SetReadSeq { uid: uid(), channel: channel(), to, allow_rewind: flag, now_ms },
+        UserCommand::Hide { uid: uid(), channel: channel(), to, now_ms },
+        UserCommand::AckCommands { uid: uid(), up_to: p.up_to.clone(), clear_unacked: flag },
+        UserCommand::SetUnackedCommands { uid: uid(), unacked: UnackedCommands { up_to: p.up_to.clone() } },
+    ];
+    commands.map(Command::User).into()
+}
+
+fn event_commands(p: &Parts) -> Vec<Command> {
+    let ([generation, seq, id, _], [is_oldest, has_target, ..]) = (p.numbers, p.flags);
+    let target = EventTarget { generation, seq, message_id: id as i64, from_uid: p.uid.clone(), is_oldest };
+    let append = |change| {
+        let (channel, target) = (p.channel.clone(), has_target.then(|| target.clone()));
+        let (client_msg_no, lane, event_id) = ("m".into(), p.uid.clone(), p.text.clone());
+        EventCommand::Append(Box::new(AppendEvent {
+            channel,
+            target,
+            client_msg_no,
+            lane,
+            event_id,
+            event_type: "t".into(),
+            visibility: Text::EMPTY,
+            occurred_at: 1,
+            change,
+            snapshots: Vec::new(),
+            hook_params: None,
+            restricted_message_id: 0,
+        }))
+    };
+    let end = LaneChange::End { status: LaneStatus::Closed, reason: 1, error: p.text.clone() };
+    let appends = [LaneChange::Open, LaneChange::RecordOnly, LaneChange::Snapshot, end, LaneChange::Finish].map(append);
+    let session = StreamSession { from_uid: p.uid.clone(), message_id: id as i64, ..StreamSession::default() };
+    let purged = vec![keys::events(SlotId(0), &p.channel, seq).slice(2..)];
+    let others = [
+        EventCommand::Register { channel: p.channel.clone(), client_msg_no: p.text.clone(), session },
+        EventCommand::Purge { keys: purged, up_to_generation: generation },
+    ];
+    appends.into_iter().chain(others).map(Command::Events).collect()
+}
+
+fn hook_commands(p: &Parts) -> Vec<Command> {
+    let ([index, epoch, _, now_ms], feed, flag) = (p.numbers, p.feed, p.flags[0]);
+    let up_to = p.seqs.last().copied().unwrap_or(1);
+    let subject = TaskSubject::Log { channel: p.channel.clone(), generation: 1, offline: Vec::new() };
+    let task = HookTask { feed, delivered_to: up_to / 2, pending_to: up_to, since_ms: now_ms, subject };
+    let name = keys::hook::task_name(&keys::hook::log_task(SlotId(0), feed, &p.channel, 1));
+    let (cause, error) = (DeadLetterCause::Rejected, p.text.clone());
+    let changes = [
+        HookChange::Enqueue { task: task.clone(), last: flag },
+        HookChange::Replay(task),
+        HookChange::MarkDelivered { name: name.clone(), up_to },
+        HookChange::MoveToDeadLetter { name: name.clone(), up_to, cause, at_ms: now_ms, error },
+        HookChange::RemoveDeadLetter { index, part: 0, retry: flag },
+        HookChange::Status { receiver: feed.to, uid: p.uid.clone(), epoch: Epoch(epoch), update: None },
+        HookChange::ResyncStatus { receiver: feed.to, uid: p.uid.clone(), epoch: Epoch(epoch), conns: Vec::new() },
+        HookChange::RemoveStreamText { is_dead_letter: false, name },
+    ];
+    let batches = changes.iter().map(|change| vec![change.clone()]).chain([changes.to_vec()]);
+    batches.map(|changes| Command::Hooks(HookCommand { now_ms, changes })).collect()
+}
+
+fn other_commands(p: &Parts) -> Vec<Command> {
+    let [generation, age_ms, count, bytes] = p.numbers;
+    let (channel, seqs) = (|| p.channel.clone(), || p.seqs.iter().copied().collect());
+    let deletions = Deletions { channel: channel(), seqs: seqs(), non_expiring_to: count };
+    let retention = [
+        RetentionCommand::SetRule {
+            scope: channel(),
+            rule: p.flags[0].then_some(RetentionRule { age_ms, count, bytes }),
+        },
+        RetentionCommand::Delete { generation, deletions, client_msg_nos: p.uids.clone() },
+        RetentionCommand::EraseUser { uid: p.uid.clone(), flags: vec![0, 1], channels: vec![channel()] },
+        RetentionCommand::MarkErased { channel: channel(), generation, seqs: seqs() },
+    ];
+    let (owners, next) =
+        (p.seqs.iter().copied().map(ShardAddr).collect(), LoginSeq { epoch: Epoch(generation), count });
+    let presence = Command::Presence(UpdatePresenceWatermarks { owners, next });
+    retention.into_iter().map(Command::Retention).chain([presence]).collect()
+}

@@ -1,0 +1,258 @@
+//! A lazy JSON reader that works on the original text and builds no value tree. Memory use depends on which values the
+//! caller reads, not on what the client sent.
+
+use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde_json::value::RawValue;
+use std::borrow::Cow;
+use std::fmt;
+
+/// The unparsed text of one value in a validated JSON document.
+#[derive(Clone, Copy, Debug)]
+pub struct JsonText<'a>(pub(super) &'a str);
+
+impl<'a> JsonText<'a> {
+    /// The value `null`, which also stands for a missing field.
+    pub const NULL: Self = Self("null");
+
+    /// Validates `text` and returns its top-level value.
+    ///
+    /// # Errors
+    /// Fails if `text` is not valid JSON.
+    pub fn parse(text: &'a [u8]) -> Result<Self, serde_json::Error> {
+        serde_json::from_slice::<Validator>(text)?;
+        serde_json::from_slice::<&RawValue>(text).map(|raw| Self(raw.get()))
+    }
+
+    /// Returns the JSON text of the value.
+    pub const fn as_text(self) -> &'a str {
+        self.0
+    }
+
+    pub fn is_null(self) -> bool {
+        self.0 == "null"
+    }
+
+    pub fn is_object(self) -> bool {
+        self.0.starts_with('{')
+    }
+
+    pub fn is_array(self) -> bool {
+        self.0.starts_with('[')
+    }
+
+    /// Returns the value as a boolean, or `None` if it has another type.
+    pub fn boolean(self) -> Option<bool> {
+        self.0.parse().ok()
+    }
+
+    /// Returns the value as an unescaped string, or `None` if it has another type.
+    pub fn string(self) -> Option<Cow<'a, str>> {
+        let unquoted = self.0.strip_prefix('"')?.strip_suffix('"')?;
+        if unquoted.contains('\\') {
+            return serde_json::from_str(self.0).ok().map(Cow::Owned);
+        }
+        Some(Cow::Borrowed(unquoted))
+    }
+
+    /// Calls `visit` for each element of an array. Does nothing if the value is not an array.
+    pub fn for_each_element(self, visit: impl FnMut(JsonText<'a>)) {
+        // The text is already validated, so this cannot fail.
+        let _ =
+            self.is_array().then(|| serde_json::Deserializer::from_str(self.0).deserialize_seq(ArrayVisitor(visit)));
+    }
+
+    /// Calls `visit` with the name and value of each field of an object, including repeated names. Does nothing if the
+    /// value is not an object.
+    pub fn for_each_field(self, visit: impl FnMut(Cow<'a, str>, JsonText<'a>)) {
+        let _ =
+            self.is_object().then(|| serde_json::Deserializer::from_str(self.0).deserialize_map(ObjectVisitor(visit)));
+    }
+
+    /// Returns the JSON text without whitespace between tokens.
+    pub fn compact(self) -> String {
+        let mut out = String::with_capacity(self.0.len());
+        let (mut in_string, mut escaped) = (false, false);
+        for c in self.0.chars() {
+            if in_string || !matches!(c, ' ' | '\t' | '\n' | '\r') {
+                out.push(c);
+            }
+            in_string ^= c == '"' && !escaped;
+            escaped = c == '\\' && !escaped;
+        }
+        out
+    }
+}
+
+struct ArrayVisitor<F>(F);
+
+impl<'a, F: FnMut(JsonText<'a>)> Visitor<'a> for ArrayVisitor<F> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an array")
+    }
+
+    fn visit_seq<A: SeqAccess<'a>>(mut self, mut seq: A) -> Result<(), A::Error> {
+        while let Some(element) = seq.next_element::<&RawValue>()? {
+            (self.0)(JsonText(element.get()));
+        }
+        Ok(())
+    }
+}
+
+struct ObjectVisitor<F>(F);
+
+impl<'a, F: FnMut(Cow<'a, str>, JsonText<'a>)> Visitor<'a> for ObjectVisitor<F> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'a>>(mut self, mut map: A) -> Result<(), A::Error> {
+        while let Some((name, value)) = map.next_entry::<&RawValue, &RawValue>()? {
+            (self.0)(JsonText(name.get()).string().unwrap_or_default(), JsonText(value.get()));
+        }
+        Ok(())
+    }
+}
+
+/// Validates a JSON value without storing it. The checks are as strict as those of `serde_json::Value`: numbers must be
+/// in range, surrogate pairs must be complete, and the nesting depth is limited.
+struct Validator;
+
+impl<'de> Deserialize<'de> for Validator {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(Validator)
+    }
+}
+
+impl<'de> Visitor<'de> for Validator {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("any valid JSON value")
+    }
+
+    fn visit_unit<E>(self) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_bool<E>(self, _: bool) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_i64<E>(self, _: i64) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_u64<E>(self, _: u64) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_f64<E>(self, _: f64) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_str<E>(self, _: &str) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Self, A::Error> {
+        while seq.next_element::<Self>()?.is_some() {}
+        Ok(self)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self, A::Error> {
+        while map.next_entry::<Self, Self>()?.is_some() {}
+        Ok(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::Value;
+    use wukong_util::fuzz::run_rounds;
+
+    /// Asserts that `JsonText` and `serde_json::Value` produce the same value or the same error for `text`.
+    fn assert_parses_like_serde(text: &[u8]) {
+        let (tree, json) = (serde_json::from_slice::<Value>(text), JsonText::parse(text));
+        let (tree, json) = match (tree, json) {
+            (Ok(tree), Ok(json)) => (tree, json),
+            (Err(a), Err(b)) => return assert_eq!(a.to_string(), b.to_string(), "{text:?}"),
+            other => panic!("{:?}: {other:?}", String::from_utf8_lossy(text)),
+        };
+        assert_same_value(&tree, json);
+        assert_eq!(serde_json::from_str::<Value>(&json.compact()).unwrap(), tree);
+    }
+
+    fn assert_same_value(tree: &Value, json: JsonText<'_>) {
+        assert_eq!(json.is_null(), tree.is_null());
+        assert_eq!((json.boolean(), json.string().as_deref()), (tree.as_bool(), tree.as_str()));
+        assert_eq!((json.is_array(), json.is_object()), (tree.is_array(), tree.is_object()));
+        assert_eq!(serde_json::from_str(json.as_text()).ok().as_ref(), tree.as_number());
+        let mut count = 0;
+        json.for_each_element(|element| {
+            assert_same_value(&tree[count], element);
+            count += 1;
+        });
+        assert_eq!(count, tree.as_array().map_or(0, Vec::len));
+        let mut fields = std::collections::BTreeMap::new();
+        json.for_each_field(|name, value| {
+            fields.insert(name.into_owned(), value);
+        });
+        assert_eq!(fields.len(), tree.as_object().map_or(0, serde_json::Map::len));
+        fields.iter().for_each(|(name, value)| assert_same_value(&tree[name.as_str()], *value));
+    }
+
+    const INPUTS: [&str; 24] = [
+        "null",
+        " true ",
+        "\t-0",
+        "1.0",
+        "1e3",
+        "1e999",
+        "99999999999999999999",
+        r#""a\"b\\""#,
+        r#"{"a b":" \" ","\u0061":[1, 2 ,{ "":null}]}"#,
+        r#"{"a":1,"a":2}"#,
+        r#"["\ud800"]"#,
+        r#"["\ud83d\ude00"]"#,
+        "[1,]",
+        "{\"a\":1,}",
+        "{1:2}",
+        "[1] 2",
+        "",
+        "tru",
+        "\"\n\"",
+        "\u{FEFF}{}",
+        "[[[[1],{}],[]]]",
+        "-",
+        "01",
+        "\"\\x\"",
+    ];
+
+    #[test]
+    fn lazy_parser_matches_serde_json_value() {
+        INPUTS.iter().for_each(|text| assert_parses_like_serde(text.as_bytes()));
+        assert_parses_like_serde(b"[\"\xff\"]");
+        for depth in [100, 127, 128, 5_000] {
+            assert_parses_like_serde(["[".repeat(depth), "]".repeat(depth)].concat().as_bytes());
+        }
+    }
+
+    #[test]
+    fn fuzz_http_json() {
+        run_rounds("http_json", |g| {
+            let mut text = (0..g.below(4)).map(|_| g.one_of(&INPUTS)).collect::<Vec<_>>().join(",").into_bytes();
+            if g.one_in(2) {
+                text = [b"[", &text[..], b"]"].concat();
+            }
+            if g.one_in(2) {
+                g.corrupt(&mut text);
+            }
+            assert_parses_like_serde(&text);
+        });
+    }
+}

@@ -1,0 +1,187 @@
+//! Extracts typed requests from JSON bodies and query strings, with the rules of upstream WuKongIM (http-api 2.2).
+//!
+//! A request type derives `Deserialize` and `ToSchema`, and needs no `#[serde(default)]`: a missing or `null` field has
+//! the *zero value* of its type, as in Go. That is 0, `false`, an empty string, an empty list or `None`.
+//!
+//! - The OpenAPI document calls a field required if its schema excludes the zero value, as that of [`Required`] does.
+//! - `#[serde(rename = "..name")]` reads a field's struct from the enclosing object. Use it instead of
+//!   `#[serde(flatten)]`, which would buffer all unknown fields in memory.
+//! - A list must be a [`List`] or [`Texts`], which enforce a length limit while they are parsed. `Vec` is rejected.
+//! - A `bool` also accepts an integer, of which only 1 is true.
+//!
+//! In a body, field names are case-insensitive, integers must fit their type, and values are not converted between
+//! types. In a query string, the first value of a repeated parameter is used, and an invalid number is read as 0.
+
+mod deserializer;
+mod json;
+mod message_id;
+#[cfg(test)]
+mod tests;
+mod types;
+
+pub(super) use deserializer::FLATTEN_PREFIX;
+pub(super) use message_id::{MessageIdParam, MessageIdsParam};
+pub(super) use types::{AnyJson, Base64, LargeInteger, Lazy, List, Positive, Required, RequiredUids, Texts};
+
+use super::openapi::{self, Describe, Operation};
+use super::response::HttpError;
+use axum::extract::{FromRequest, FromRequestParts, Request};
+use axum::http::Uri;
+use axum::http::request::Parts;
+use bytes::Bytes;
+use deserializer::{Field, Input, InputError, Source, parse_object};
+use json::JsonText;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+use utoipa::ToSchema;
+
+/// The first two bytes of gzip data.
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+/// The maximum number of query parameters. Further parameters are ignored.
+const PARAMS_MAX: usize = 100;
+
+/// Extracts a JSON body and ignores unknown fields. Rejects a request for a dry run, because a route that ignored that
+/// field would make a change that the caller does not expect.
+pub struct Body<T>(pub T);
+
+/// Extracts the JSON body of a request that cannot be undone. Rejects unknown and `null` fields. An empty body is read
+/// as an empty object.
+pub struct StrictBody<T>(pub T);
+
+/// Ignores the body of a route that has no fields, but rejects a request for a dry run.
+pub struct NoBody;
+
+/// Extracts the query parameters.
+pub struct Query<T>(pub T);
+
+/// A request without fields.
+#[derive(Deserialize, ToSchema)]
+pub struct Empty {}
+
+/// Returns `true` if `name` is a spelling of the field or query parameter `dry_run`.
+pub fn is_dry_run(name: &str) -> bool {
+    ["dry_run", "dryrun", "dry-run"].iter().any(|spelling| spelling.eq_ignore_ascii_case(name))
+}
+
+/// Returns the decoded query parameters, each with its first value.
+pub fn query_params(uri: &Uri) -> BTreeMap<String, String> {
+    let mut params = BTreeMap::new();
+    for (name, value) in form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).take(PARAMS_MAX) {
+        params.entry(name.into_owned()).or_insert_with(|| value.into_owned());
+    }
+    params
+}
+
+fn parse_query<T: DeserializeOwned>(uri: &Uri) -> Result<T, HttpError> {
+    let text = uri.query().map(|_| serde_json::to_vec(&query_params(uri))).transpose().map_err(HttpError::new)?;
+    let value = text.as_deref().map_or(Ok(JsonText::NULL), parse_json)?;
+    Ok(T::deserialize(Input::new(value, Source::Query))?)
+}
+
+fn parse_json(body: &[u8]) -> Result<JsonText<'_>, HttpError> {
+    if body.is_empty() {
+        return Err(HttpError::new("the request body is empty; expected JSON"));
+    }
+    if body.starts_with(&GZIP_MAGIC) {
+        return Err(HttpError::new("compressed request bodies are not supported; send uncompressed JSON"));
+    }
+    JsonText::parse(body).map_err(|e| HttpError::new(format!("the body is not valid JSON: {e}")))
+}
+
+/// Parses `body`. If it is an object, `check` validates its fields first.
+fn parse_body<T: DeserializeOwned>(body: &[u8], check: fn(&[Field]) -> Result<(), HttpError>) -> Result<T, HttpError> {
+    let value = parse_json(body)?;
+    let fields = value.is_object().then(|| parse_object(value)).transpose()?;
+    check(fields.as_deref().unwrap_or_default())?;
+    Ok(T::deserialize(Input { value, source: Source::Field, fields: fields.as_deref() })?)
+}
+
+fn reject_dry_run(fields: &[Field]) -> Result<(), HttpError> {
+    if fields.iter().any(|(name, value)| is_dry_run(name) && !value.is_null() && value.boolean() != Some(false)) {
+        return Err(HttpError::new("this route does not support dry_run; omit the field to make the change"));
+    }
+    Ok(())
+}
+
+fn reject_unknown_or_null<T: ToSchema>(fields: &[Field]) -> Result<(), HttpError> {
+    let allowed = openapi::field_names::<T>();
+    if let Some((name, _)) = fields.iter().find(|(name, _)| !allowed.iter().any(|k| k.eq_ignore_ascii_case(name))) {
+        let allowed = if allowed.is_empty() { "no fields".to_owned() } else { allowed.join(", ") };
+        return Err(HttpError::new(format!("unknown field {name:.64}; this route accepts {allowed}")));
+    }
+    match fields.iter().find(|(_, value)| value.is_null()) {
+        Some((name, _)) => Err(HttpError::new(format!("{name} must not be null; set a value or omit the field"))),
+        None => Ok(()),
+    }
+}
+
+/// Returns the body, which the middleware has already read into memory.
+async fn body_bytes(request: Request) -> Result<Bytes, HttpError> {
+    axum::body::to_bytes(request.into_body(), usize::MAX).await.map_err(HttpError::new)
+}
+
+impl From<InputError> for HttpError {
+    fn from(error: InputError) -> Self {
+        let text = error.within("the body").to_string();
+        Self::new(text.strip_prefix("the body.").unwrap_or(&text))
+    }
+}
+
+impl<S: Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
+    type Rejection = HttpError;
+
+    async fn from_request(request: Request, _: &S) -> Result<Self, HttpError> {
+        parse_body(&body_bytes(request).await?, reject_dry_run).map(Self)
+    }
+}
+
+impl<S: Sync, T: DeserializeOwned + ToSchema> FromRequest<S> for StrictBody<T> {
+    type Rejection = HttpError;
+
+    async fn from_request(request: Request, _: &S) -> Result<Self, HttpError> {
+        let body = body_bytes(request).await?;
+        parse_body(if body.is_empty() { b"{}" } else { &body }, reject_unknown_or_null::<T>).map(Self)
+    }
+}
+
+impl<S: Sync> FromRequest<S> for NoBody {
+    type Rejection = HttpError;
+
+    async fn from_request(request: Request, _: &S) -> Result<Self, HttpError> {
+        let body = body_bytes(request).await?;
+        if body.trim_ascii_start().starts_with(b"{") {
+            parse_body::<Empty>(&body, reject_dry_run)?;
+        }
+        Ok(Self)
+    }
+}
+
+impl<S: Sync, T: DeserializeOwned> FromRequestParts<S> for Query<T> {
+    type Rejection = HttpError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, HttpError> {
+        parse_query(&parts.uri).map(Self)
+    }
+}
+
+impl<T: ToSchema> Describe for Body<T> {
+    fn describe(operation: &mut Operation) {
+        operation.set_body::<T>();
+    }
+}
+
+impl<T: ToSchema> Describe for StrictBody<T> {
+    fn describe(operation: &mut Operation) {
+        operation.set_body::<T>();
+        operation.make_body_strict::<T>();
+    }
+}
+
+impl<T: ToSchema> Describe for Query<T> {
+    fn describe(operation: &mut Operation) {
+        operation.add_query::<T>();
+    }
+}
+
+impl Describe for NoBody {}

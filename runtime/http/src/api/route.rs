@@ -1,0 +1,126 @@
+//! Declares routes. A handler's `#[utoipa::path]` attribute provides the method and the path, its doc comment provides
+//! the description, and its signature provides the types of the request and the response.
+
+use super::Api;
+use super::openapi::{Describe, Operation};
+use crate::auth::Permission;
+use axum::Router;
+use axum::handler::Handler;
+use axum::http::Method;
+use axum::routing::{MethodRouter, any, get, post};
+use std::sync::Arc;
+use utoipa::openapi::HttpMethod;
+
+/// Lists the routes of a module: `routes! { "Tag": handler, handler.option(..).option(..) }`. The tag names their
+/// section in the documentation. The options are methods of [`Route`].
+macro_rules! routes {
+    ($tag:literal: $($handler:ident $(.$option:ident($($argument:expr)?))*),* $(,)?) => {
+        pastey::paste! {
+            vec![$(Route::new::<[<__path_ $handler>], _, _, _>($tag, $handler) $(.$option($($argument)?))*),*]
+        }
+    };
+}
+pub(super) use routes;
+
+/// One method and path of the API.
+pub(super) struct Route {
+    /// `GET` or `POST`.
+    pub method: Method,
+    /// The path as the documentation shows it, with parameters in braces.
+    pub path: String,
+    /// The section of the documentation.
+    pub tag: &'static str,
+    /// An example of the JSON body, or of the query string of a `GET` route. Empty if the route has none.
+    pub example: &'static str,
+    /// Returns the information from the handler's attribute and doc comment.
+    pub operation: fn() -> utoipa::openapi::path::Operation,
+    /// Adds the types from the handler's signature to the operation.
+    pub describe: fn(&mut Operation),
+    /// The permissions that a console account needs. Empty if the console does not forward the route.
+    permissions: &'static [Permission],
+    /// `None` if a route with a wildcard serves the path.
+    handler: Option<MethodRouter<Arc<Api>>>,
+}
+
+impl Route {
+    /// Creates the route of `handler`. `P` is the type that `#[utoipa::path]` generates for the handler.
+    ///
+    /// If the attribute names several methods, the route accepts all methods and is documented as `GET`.
+    pub fn new<P: utoipa::Path, H, T: 'static, A>(tag: &'static str, handler: H) -> Self
+    where
+        H: Handler<T, Arc<Api>> + Signature<A>,
+    {
+        let (method, handler) = match P::methods()[..] {
+            [HttpMethod::Get] => (Method::GET, get(handler)),
+            [HttpMethod::Post] => (Method::POST, post(handler)),
+            _ => (Method::GET, any(handler)),
+        };
+        let (path, operation, describe, handler) = (P::path(), P::operation, H::describe, Some(handler));
+        Self { method, path, tag, example: "", operation, describe, permissions: &[], handler }
+    }
+
+    /// Sets the example: a JSON body, or the query string of a `GET` route. `tests/e2e/openapi.rs` runs it.
+    pub fn example(self, example: &'static str) -> Self {
+        Self { example, ..self }
+    }
+
+    /// Lets the console forward the route for accounts that have all of `permissions`.
+    pub fn console(self, permissions: &'static [Permission]) -> Self {
+        Self { permissions, ..self }
+    }
+
+    /// Removes the handler unless `is_served`. The route stays documented, so a route with a wildcard must serve it.
+    pub fn served_if(self, is_served: bool) -> Self {
+        Self { handler: self.handler.filter(|_| is_served), ..self }
+    }
+
+    /// Returns the method and the path.
+    pub fn endpoint(&self) -> (Method, String) {
+        (self.method.clone(), self.path.clone())
+    }
+
+    /// Adds the handler to `router`. A parameter named `path` matches all remaining segments.
+    pub fn add_to(self, router: Router<Arc<Api>>) -> Router<Arc<Api>> {
+        let path = self.path.replace("{path}", "{*path}");
+        self.handler.into_iter().fold(router, |router, handler| router.route(&path, handler))
+    }
+}
+
+/// A handler whose arguments `A` and result describe themselves.
+pub(super) trait Signature<A> {
+    /// Adds the request and response types to `operation`.
+    fn describe(operation: &mut Operation);
+}
+
+macro_rules! impl_signature {
+    ($(($($argument:ident),*))*) => {$(
+        impl<H, F, $($argument: Describe),*> Signature<($($argument,)*)> for H
+        where
+            H: FnOnce($($argument),*) -> F,
+            F: Future<Output: Describe>,
+        {
+            fn describe(operation: &mut Operation) {
+                $($argument::describe(operation);)*
+                <F::Output as Describe>::describe(operation);
+            }
+        }
+    )*};
+}
+impl_signature! { () (A) (A, B) (A, B, C) (A, B, C, D) }
+
+/// The routes that the console forwards, each with the permissions that it requires.
+pub(crate) struct ConsoleRoutes(Vec<(Method, String, &'static [Permission])>);
+
+impl ConsoleRoutes {
+    /// Collects the routes of `api` that have a permission.
+    pub fn new(api: &Api) -> Self {
+        let routes = super::routes::all(api).into_iter().filter(|route| !route.permissions.is_empty());
+        Self(routes.map(|route| (route.method, route.path, route.permissions)).collect())
+    }
+
+    /// Returns the permissions that a request requires, or `None` if the console does not forward it.
+    pub fn required_for(&self, method: &Method, path: &str) -> Option<&'static [Permission]> {
+        let matches = |route: &str| route.split_once('{').map_or(path == route, |(prefix, _)| path.starts_with(prefix));
+        self.0.iter().find(|route| route.0 == method && matches(&route.1)).map(|route| route.2)
+    }
+}

@@ -1,0 +1,257 @@
+//! Routes that manage dead letters (docs/guide/hooks.md). A *dead letter* holds hook events that the server has stopped
+//! retrying. It is kept until an operator retries or drops it.
+
+use super::prelude::*;
+use serde_json::Value;
+use std::sync::Arc;
+use tokio::task::JoinSet;
+use wukong_api::api::RequestSpec;
+use wukong_api::api::hooks::{DeadLetterItems, DropDeadLetter, ListDeadLetters, ReadDeadLetter, RetryDeadLetter};
+use wukong_api::error::Refusal;
+use wukong_api::ids::{DeadLetterId, SlotId};
+use wukong_api::store::hooks::{DeadLetter, DeadLetterCause, TaskSubject};
+use wukong_util::time_format::rfc3339;
+
+/// The default number of dead letters per page. A bulk retry or drop also uses this page size, and processes all
+/// entries of a page concurrently.
+const PAGE_SIZE_DEFAULT: usize = 100;
+const PAGE_SIZE_MAX: usize = 1_000;
+/// The maximum number of pages of dead letters that one retry or drop request with `"all": true` processes.
+const BULK_PAGES_MAX: usize = 100;
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! { "Hooks":
+        list_dead_letters.example("limit=20").console(&[Read(Hooks)]),
+        // A single dead letter includes the messages that were not delivered.
+        get_dead_letter.example("id=12-3456-0").console(&[Read(Hooks), Read(Messages)]),
+        retry_dead_letters.example(r#"{"all":true}"#).console(&[Write(Hooks)]),
+        drop_dead_letters.example(r#"{"all":true}"#).console(&[Write(Hooks)]),
+    }
+}
+
+fn parse_dead_letter_id(api: &Api, text: &str) -> Result<DeadLetterId, HttpError> {
+    let id: DeadLetterId = text.parse().map_err(HttpError::new)?;
+    let unknown = || HttpError::new("dead letter not found; run `wukongim hooks list` to see the ids");
+    if id.slot.0 < api.hooks.slot_count { Ok(id) } else { Err(unknown()) }
+}
+
+/// Parses a dead letter id that is optional, such as a pagination cursor. Returns `None` if `text` is empty.
+fn parse_optional_id(api: &Api, text: &str) -> Result<Option<DeadLetterId>, HttpError> {
+    (!text.is_empty()).then(|| parse_dead_letter_id(api, text)).transpose()
+}
+
+fn format_cursor(next: Option<DeadLetterId>) -> String {
+    next.map(|id| id.to_string()).unwrap_or_default()
+}
+
+/// A page of dead letters, ordered by id.
+struct DeadLetterPage<T> {
+    dead_letters: Vec<T>,
+    /// The cursor for the next page, or `None` if the end was reached. The next page may be empty.
+    next: Option<DeadLetterId>,
+}
+
+/// Reads up to `limit` dead letters that follow `after`, slot by slot. Dead letters can be large, so the page holds
+/// only the value that `map` returns for each of them.
+async fn read_page<T>(
+    api: &Api,
+    mut after: Option<DeadLetterId>,
+    limit: usize,
+    map: impl Fn(DeadLetterId, &DeadLetter) -> T,
+) -> Result<DeadLetterPage<T>, HttpError> {
+    let (mut slot, mut dead_letters) = (after.map_or(0, |id| id.slot.0), Vec::new());
+    while slot < api.hooks.slot_count && dead_letters.len() < limit {
+        let mut entries = call_shard(api, ListDeadLetters { slot: SlotId(slot), after }).await?;
+        entries.truncate(limit - dead_letters.len());
+        after = entries.last().map(|(id, _)| *id);
+        // An empty response means that this slot has no more dead letters.
+        slot += u16::from(entries.is_empty());
+        dead_letters.extend(entries.iter().map(|(id, dead_letter)| map(*id, dead_letter)));
+    }
+    Ok(DeadLetterPage { dead_letters, next: after })
+}
+
+/// The subject of undelivered events. Channel IDs are in stored form.
+#[derive(Serialize, ToSchema)]
+#[serde(untagged)]
+enum DeadLetterSubject {
+    /// A range of a channel's messages.
+    Log { channel_id: String, channel_type: u8, first_seq: u64, last_seq: u64 },
+    /// The online status of a user.
+    Status { uid: String },
+    /// A streamed message.
+    Stream { channel_id: String, channel_type: u8, client_msg_no: String },
+}
+
+/// Hook events that could not be delivered.
+#[derive(Serialize, ToSchema)]
+struct DeadLetterSummary {
+    /// The ID of the dead letter, such as `12-3456-0`.
+    id: String,
+    /// The name of the receiver, such as a webhook or a plugin.
+    receiver: String,
+    /// The event type, such as `msg.notify`.
+    event: &'static str,
+    subject: DeadLetterSubject,
+    /// The number of events.
+    count: u64,
+    /// The reason why delivery was abandoned: `rejected`, `max_retry_age` or `unreadable`.
+    cause: &'static str,
+    /// The time at which the dead letter was created, in RFC 3339 format.
+    at: String,
+    /// The error of the last attempt.
+    error: String,
+}
+
+fn summarize(api: &Api, id: DeadLetterId, dead_letter: &DeadLetter) -> DeadLetterSummary {
+    let task = &dead_letter.task;
+    DeadLetterSummary {
+        id: id.to_string(),
+        receiver: (api.hooks.receiver_name)(task.feed.to),
+        event: task.feed.kind.event(),
+        subject: match &task.subject {
+            TaskSubject::Log { channel, .. } => DeadLetterSubject::Log {
+                channel_id: channel.id.to_string(),
+                channel_type: channel.kind,
+                first_seq: task.delivered_to + 1,
+                last_seq: task.pending_to,
+            },
+            TaskSubject::Status { uid, .. } => DeadLetterSubject::Status { uid: uid.to_string() },
+            TaskSubject::Stream(stream) => DeadLetterSubject::Stream {
+                channel_id: stream.channel.id.to_string(),
+                channel_type: stream.channel.kind,
+                client_msg_no: stream.client_msg_no.to_string(),
+            },
+        },
+        count: task.pending_to.saturating_sub(task.delivered_to),
+        cause: match dead_letter.cause {
+            DeadLetterCause::Rejected => "rejected",
+            DeadLetterCause::MaxRetryAge => "max_retry_age",
+            DeadLetterCause::Unreadable => "unreadable",
+        },
+        at: rfc3339(dead_letter.at_ms),
+        error: dead_letter.error.to_string(),
+    }
+}
+
+#[derive(Deserialize, ToSchema)]
+struct DeadLettersQuery {
+    /// The page size. Default: 100, maximum: 1,000.
+    limit: usize,
+    /// The `next` value of the previous page.
+    after: String,
+}
+
+/// Lists dead letters in pages. A dead letter holds hook events that could not be delivered.
+#[utoipa::path(get, path = "/hooks/dead_letters")]
+async fn list_dead_letters(
+    api: ApiState,
+    Query(query): Query<DeadLettersQuery>,
+) -> HandlerResult<Paged<DeadLetterSummary>> {
+    let limit = super::page_size(query.limit, PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX);
+    let after = parse_optional_id(&api, &query.after)?;
+    let page = read_page(&api, after, limit, |id, dead_letter| summarize(&api, id, dead_letter)).await?;
+    Ok(Json::new(&Paged { items: page.dead_letters, next: format_cursor(page.next) }))
+}
+
+#[derive(Deserialize, ToSchema)]
+struct DeadLetterQuery {
+    /// The ID of the dead letter, from `/hooks/dead_letters`.
+    id: Required,
+}
+
+#[derive(Serialize, ToSchema)]
+struct DeadLetterDetails {
+    #[serde(flatten)]
+    summary: DeadLetterSummary,
+    /// For each event that can still be read, the body of a webhook call that contains only this event.
+    bodies: Vec<Value>,
+}
+
+/// Returns one dead letter with its undelivered request bodies.
+#[utoipa::path(get, path = "/hooks/dead_letter")]
+async fn get_dead_letter(api: ApiState, Query(query): Query<DeadLetterQuery>) -> HandlerResult<DeadLetterDetails> {
+    let id = parse_dead_letter_id(&api, &query.id.0)?;
+    let DeadLetterItems { dead_letter, items } = call_shard(&api, ReadDeadLetter { id }).await?;
+    let bodies = items.iter().filter_map(|item| serde_json::from_slice(&(api.hooks.encode_body)(item).ok()?).ok());
+    Ok(Json::new(&DeadLetterDetails { summary: summarize(&api, id, &dead_letter), bodies: bodies.collect() }))
+}
+
+/// Selects dead letters. Unknown fields are rejected, because `all` would otherwise ignore a misspelled filter.
+#[derive(Deserialize, ToSchema)]
+struct DeadLetterSelection {
+    /// The ID of one dead letter. Needed without `all`.
+    id: String,
+    /// Select all dead letters, up to 10,000 per request. Needed without `id`.
+    all: bool,
+    /// The `next` value of the previous response. Used with `all`.
+    after: String,
+}
+
+#[derive(Serialize, ToSchema)]
+struct DeadLetterCount {
+    /// Always 200.
+    status: u16,
+    /// The number of dead letters that were retried or dropped.
+    count: usize,
+    /// The cursor to pass as `after` in the next request. Empty if there are no more dead letters.
+    next: String,
+}
+
+/// Retries dead letters. Their maximum retry age starts again.
+#[utoipa::path(post, path = "/hooks/retry")]
+async fn retry_dead_letters(api: ApiState, body: StrictBody<DeadLetterSelection>) -> HandlerResult<DeadLetterCount> {
+    retry_or_drop(&api, body.0, |id| RetryDeadLetter { id }).await
+}
+
+/// Deletes dead letters. The messages themselves are not deleted.
+#[utoipa::path(post, path = "/hooks/drop")]
+async fn drop_dead_letters(api: ApiState, body: StrictBody<DeadLetterSelection>) -> HandlerResult<DeadLetterCount> {
+    retry_or_drop(&api, body.0, |id| DropDeadLetter { id }).await
+}
+
+async fn retry_or_drop<R: RequestSpec>(
+    api: &Arc<Api>,
+    selection: DeadLetterSelection,
+    make_request: fn(DeadLetterId) -> R,
+) -> HandlerResult<DeadLetterCount> {
+    let (count, next) = match (parse_optional_id(api, &selection.id)?, selection.all) {
+        (Some(id), false) => call_shard(api, make_request(id)).await.map(|_| (1, None))?,
+        (None, true) => retry_or_drop_all(api, parse_optional_id(api, &selection.after)?, make_request).await?,
+        _ => return Err(HttpError::new("specify either the id of a dead letter or all: true")),
+    };
+    Ok(Json::new(&DeadLetterCount { status: 200, count, next: format_cursor(next) }))
+}
+
+/// Retries or drops up to `BULK_PAGES_MAX` pages of dead letters that follow `after`.
+///
+/// Returns the number of dead letters processed and the cursor to continue from, if any.
+async fn retry_or_drop_all<R: RequestSpec>(
+    api: &Arc<Api>,
+    mut after: Option<DeadLetterId>,
+    make_request: fn(DeadLetterId) -> R,
+) -> Result<(usize, Option<DeadLetterId>), HttpError> {
+    let mut count = 0;
+    for _ in 0..BULK_PAGES_MAX {
+        let page = read_page(api, after, PAGE_SIZE_DEFAULT, |id, _| id).await?;
+        // Run the calls concurrently, so that they share a disk sync.
+        let mut tasks = JoinSet::new();
+        for id in page.dead_letters {
+            let api = api.clone();
+            tasks.spawn(async move { call_shard(&api, make_request(id)).await });
+        }
+        for response in tasks.join_all().await {
+            match response {
+                Ok(_) => count += 1,
+                // Another request has already retried or dropped this dead letter.
+                Err(Refusal::Invalid(_)) => {}
+                Err(refusal) => return Err(refusal.into()),
+            }
+        }
+        after = page.next;
+        if after.is_none() {
+            break;
+        }
+    }
+    Ok((count, after))
+}

@@ -1,0 +1,99 @@
+//! The health probes (docs/operations/cluster.md).
+
+use super::prelude::*;
+use std::collections::BTreeMap;
+use wukong_util::limits::SLOTS;
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! { "Node": get_health, get_liveness, get_readiness.console(&[Read(Cluster)]) }
+}
+
+/// Checks whether this node is ready to serve requests. If it is ready, returns `(name, message)` warnings about the
+/// cluster. If it is not ready, returns the reason as `Err`.
+///
+/// Slots without a leader cause only a warning, because other nodes could not serve those slots either. If no slot has
+/// a leader, the node is not ready.
+pub(super) async fn check_readiness(api: &Api) -> Result<Vec<(&'static str, String)>, String> {
+    if let Some(reason) =
+        api.cluster.as_ref().and_then(|cluster| cluster.no_majority_error()).or_else(|| api.core.not_ready_reason())
+    {
+        return Err(reason);
+    }
+    let Some(cluster) = &api.cluster else { return Ok(Vec::new()) };
+    let slots_warning = match cluster.count_leaderless_slots().await.ok_or("a shard is not responding")? {
+        0 => None,
+        n if n < usize::from(SLOTS) => Some(("slots", format!("{n} of {SLOTS} slots have no leader"))),
+        _ => return Err("no slot has a leader".to_owned()),
+    };
+    let unlinked = cluster.unlinked_nodes();
+    let links_warning = (!unlinked.is_empty()).then(|| ("links", format!("no link to nodes {unlinked:?}")));
+    Ok(links_warning.into_iter().chain(slots_warning).collect())
+}
+
+#[derive(Serialize, ToSchema)]
+pub struct Healthy {
+    /// Always `ok`.
+    status: &'static str,
+}
+
+#[derive(Serialize, ToSchema)]
+pub struct Unhealthy {
+    /// Always `error`.
+    status: &'static str,
+    /// The reason why the node cannot serve requests.
+    message: String,
+}
+
+/// Each other field is a warning, such as `disk`, `links` or `slots`.
+#[derive(Serialize, ToSchema)]
+struct Ready {
+    /// Always true.
+    ready: bool,
+    #[serde(flatten)]
+    warnings: BTreeMap<String, String>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub struct NotReady {
+    /// Always false.
+    ready: bool,
+    reason: String,
+}
+
+/// Returns the response of `/health` and `/healthz` for a healthy node.
+pub fn healthy() -> Json<Healthy> {
+    Json::new(&Healthy { status: "ok" })
+}
+
+/// Returns the `/health` response of a node that is not ready.
+pub fn unhealthy(message: String) -> Json<Unhealthy, 500> {
+    Json::new(&Unhealthy { status: "error", message })
+}
+
+/// Returns the `/readyz` response of a node that is not ready.
+pub fn not_ready(reason: String) -> Json<NotReady, 503> {
+    Json::new(&NotReady { ready: false, reason })
+}
+
+/// Health check: reports whether the server can serve requests.
+#[utoipa::path(get, path = "/health")]
+async fn get_health(api: ApiState) -> Result<Json<Healthy>, Json<Unhealthy, 500>> {
+    check_readiness(&api).await.map(|_| healthy()).map_err(unhealthy)
+}
+
+/// Liveness probe: reports whether the process is running.
+#[utoipa::path(get, path = "/healthz")]
+async fn get_liveness() -> Json<Healthy> {
+    healthy()
+}
+
+/// Readiness probe: reports whether clients should be sent to this node, and lists any problems.
+///
+/// A node that rejects messages because its disk is full can still serve other requests, so it stays ready and reports
+/// a warning.
+#[utoipa::path(get, path = "/readyz")]
+async fn get_readiness(api: ApiState) -> Result<Json<Ready>, Json<NotReady, 503>> {
+    let warnings = check_readiness(&api).await.map_err(not_ready)?;
+    let warnings = (api.health_warnings)().into_iter().chain(warnings).map(|(name, text)| (name.to_owned(), text));
+    Ok(Json::new(&Ready { ready: true, warnings: warnings.collect() }))
+}

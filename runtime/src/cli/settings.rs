@@ -1,0 +1,379 @@
+//! The settings of the server. Each setting is declared only here:
+//!
+//! ```text
+//! /// The description.
+//! name: Type = "file.key", FORMAT, modifier(..), ..;
+//! ```
+//!
+//! The flag is the name with dashes, and the environment variable is derived from the key. An `Option` needs no
+//! default, and a `Vec` is a list. The formats are in `formats.rs`, and the modifiers are the methods of [`Spec`].
+//! `--help`, docs/wukongim.yaml and docs/reference/configuration.md are generated from the declarations.
+//!
+//! Settings that exist in upstream WuKongIM keep their upstream keys (webhooks-and-config 4).
+
+use super::formats::*;
+use super::peers::{PeerArg, SeedArg, parse_cluster_id, parse_peer, parse_peer_addr, parse_seed};
+use super::spec::{Spec, settings};
+use crate::logging::LogFormat;
+use std::net::SocketAddr;
+use std::num::NonZeroU64;
+use std::path::PathBuf;
+use std::time::Duration;
+use wukong_api::config::limits::{
+    ADDRESS_CONNECT_BURST, ADDRESS_CONNECTS_PER_SECOND, ADDRESS_UNAUTHENTICATED_MAX, USER_MESSAGES_PER_SECOND,
+    USER_NEW_CHATS_PER_SECOND,
+};
+use wukong_api::ids::FeedKind;
+use wukong_api::ids::channel::MANAGER_UID;
+use wukong_api::limits;
+use wukong_core::conn::limits::AUTH_TIMEOUT;
+use wukong_hooks::webhook::limits::BATCH_SIZE_MAX;
+use wukong_hooks::webhook::{Address, Secret};
+use wukong_net::tls::HttpPort;
+use wukong_storage::ClusterId;
+use wukong_util::access::{Host, Origin, Subnet};
+use wukong_util::limits::SHARDS_MAX;
+
+settings! {
+    "General" {
+        /// Directory for all data. The server creates it if it does not exist.
+        data_dir: Option<PathBuf> = "dataDir", DIR, unset("./wukongim-data, or rootDir/data"),
+            example("./wukongim-data"), summary("Directory for all data [default: ./wukongim-data]");
+        /// Base directory, as in upstream WuKongIM. It changes the defaults of dataDir and plugin.dir.
+        root_dir: Option<PathBuf> = "rootDir", DIR, example("/var/lib/wukongim"), hidden();
+        /// Number of shards. Each shard is a thread that serves a subset of the users and channels.
+        shards: Option<u8> = "shards", Format("1..16", |text| in_range(text, 1..=SHARDS_MAX)), example("4"),
+            unset("one per CPU, minus one if there are fewer than 4 CPUs");
+        /// Log level (error, warn, info, debug or trace), optionally per module, such as info,wukong_http=debug.
+        log: Option<String> = "log", LOG_FILTER, unset("info, or the level of logger.level"), example("info"),
+            reloadable(), summary("Log level: error, warn, info, debug or trace [default: info]");
+        /// Format of the log: lines of text, or one JSON object per line.
+        log_format: LogFormat = "log.format", Format("text|json", choice::<LogFormat>), default("text");
+        /// Log level in upstream's numbering, used if log is not set: 1 is debug, 0 and 2 are info, 3 is warn, and 4 is
+        /// error.
+        log_level: u8 = "logger.level", Format("0..4", |text| in_range(text, 0..=4_u8)), default(0), reloadable(),
+            hidden();
+        /// When the server is ready, write its addresses and PID to this file as JSON.
+        ready_file: Option<PathBuf> = "ready.file", FILE, example("/run/wukongim/ready.json");
+    }
+
+    "Listeners" {
+        /// Listen address for TCP clients. Port 0 selects a free port.
+        tcp_addr: SocketAddr = "addr", LISTEN, default("0.0.0.0:5100"), summary("Address for TCP clients");
+        /// Listen address for WebSocket clients.
+        ws_addr: SocketAddr = "wsAddr", LISTEN, default("0.0.0.0:5200"), summary("Address for WebSocket clients");
+        /// Listen address of the HTTP API. The API is for your backend, not for clients: without managerToken, anyone
+        /// who can reach it has full access.
+        http_addr: Option<SocketAddr> = "httpAddr", LISTEN, example("127.0.0.1:5001"),
+            unset("127.0.0.1:5001, or 0.0.0.0:5001 if managerToken is set"),
+            summary("Address of the HTTP API for your backend [default: 127.0.0.1:5001]");
+    }
+
+    "Advertised addresses" {
+        /// IP address or host name at which clients reach this node. GET /route returns it.
+        external_ip: Option<String> = "external.ip", text("HOST"), unset("the LAN address of this host"),
+            example("im.example.com"),
+            summary("IP address or host name that clients connect to [default: LAN address]");
+        /// TCP address that GET /route returns.
+        external_tcp_addr: Option<String> = "external.tcpAddr", text("HOST:PORT"), example("im.example.com:5100"),
+            unset("external.ip and the port of addr");
+        /// WebSocket URL that GET /route returns.
+        external_ws_addr: Option<String> = "external.wsAddr", text("ws://HOST:PORT"),
+            unset("external.ip and the port of wsAddr"), example("ws://im.example.com:5200");
+        /// Secure WebSocket URL that GET /route returns.
+        external_wss_addr: Option<String> = "external.wssAddr", text("wss://HOST:PORT"),
+            unset("external.ip and the port of wssAddr, if wssAddr is set"), example("wss://im.example.com:443");
+        /// TCP address that GET /route?intranet=1 returns.
+        intranet_tcp_addr: Option<String> = "intranet.tcpAddr", text("HOST:PORT"), example("10.0.0.1:5100");
+    }
+
+    "Authentication and access (docs/operations/security.md)" {
+        /// Require clients to log in with a token that was registered with POST /user/token. Without this, any client
+        /// can log in as any user.
+        token_auth: bool = "tokenAuthOn", BOOL, default(false), summary("Require clients to log in with a token");
+        /// Secret that all HTTP API requests except health probes and the API documentation must send, as
+        /// `Authorization: Bearer SECRET` or in the `token` header. The user managerUID also logs in with this
+        /// secret.
+        manager_token: Option<String> = "managerToken", SECRET, secret(), example("change-me"),
+            summary("Require this token on the HTTP API, and open it to other hosts");
+        /// Secret that allows only `/metrics`, so that a monitoring system does not need the manager token.
+        metrics_token: Option<String> = "metricsToken", SECRET, secret(), example("change-me-too");
+        /// The uid that can log in only with the manager token.
+        manager_uid: String = "managerUID", UID, default(MANAGER_UID);
+        /// Origins of web pages that may call the HTTP API when no manager token is set. If any origin is listed, pages
+        /// from other origins also cannot open a WebSocket.
+        allowed_origins: Vec<Origin> = "allowedOrigins", Format("ORIGIN", parse::<Origin>),
+            unset("no cross-origin API requests"), example("https://chat.example.com");
+        /// Additional host names under which the HTTP API may be called when no manager token is set. The default names
+        /// are always allowed. Other names are rejected, because an attacker could own them.
+        allowed_hosts: Vec<Host> = "allowedHosts", Format("NAME", parse::<Host>), example("im.example.com"),
+            unset("IP addresses, host names without a dot, and the advertised addresses");
+        /// Subnets of proxies that are trusted to report a client's IP address, in X-Forwarded-For or with the PROXY
+        /// protocol.
+        trusted_proxies: Vec<Subnet> = "trustedProxies", Format("SUBNET", parse::<Subnet>), example("10.0.0.0/8"),
+            unset("this host and private networks");
+    }
+
+    "Cluster (docs/operations/cluster.md)" {
+        /// ID of this node. It is part of every message ID and cannot change after the first start.
+        node_id: u16 = "cluster.nodeId", Format("1..1023", |text| in_range(text, 1..=1023_u16)), default(1001);
+        /// IDs and peer addresses of all nodes, as ID=HOST:PORT or ID@HOST:PORT. The port defaults to 11110. Give all
+        /// nodes the same list. The node with the lowest ID bootstraps the cluster when all nodes are running.
+        peer: Vec<PeerArg> = "cluster.initNodes", Format("ID=HOST:PORT", parse_peer), delimiter(' '),
+            unset("standalone node"), example("1001@10.0.0.1 1002@10.0.0.2 1003@10.0.0.3");
+        /// Bootstrap a cluster with this many nodes, including this one. Set cluster.seed (--join) on the other nodes.
+        /// This is an alternative to cluster.initNodes.
+        nodes: Option<u8> = "cluster.nodes", Format("NUMBER", |text| in_range(text, 1..=u8::MAX)), example("3"),
+            unset("the length of cluster.initNodes");
+        /// Join a cluster. The value is the peer address of the node that has cluster.nodes (--nodes). This is an
+        /// alternative to cluster.initNodes.
+        join: Vec<SeedArg> = "cluster.seed", Format("HOST:PORT", parse_seed), delimiter(' '), alias("seed"),
+            example("10.0.0.1:11110");
+        /// Shared secret with which the nodes authenticate each other, at least 16 characters. A cluster requires it.
+        cluster_secret: Option<String> = "cluster.secret", SECRET, secret(), example("at-least-sixteen-characters");
+        /// Listen address for other nodes. Keep it on a private network: without cluster.certFile, traffic between
+        /// nodes is not encrypted.
+        peer_listen: SocketAddr = "cluster.addr", LISTEN, default("0.0.0.0:11110");
+        /// Address at which other nodes reach this node.
+        peer_addr: Option<String> = "cluster.serverAddr", Format("HOST:PORT", parse_peer_addr),
+            unset("this node's entry in cluster.initNodes, or the LAN address"), example("10.0.0.1:11110");
+        /// Cluster ID of 32 hexadecimal digits. It is the same on all nodes and cannot change after the first start.
+        cluster_id: Option<ClusterId> = "cluster.id", Format("HEX", parse_cluster_id),
+            unset("generated by the bootstrap node"), example("0123456789abcdef0123456789abcdef");
+        /// Revision number of the settings that all nodes must share, such as tokenAuthOn. The cluster stores these
+        /// settings. To change them, also increase the revision on all nodes.
+        settings_revision: u64 = "cluster.settingsRevision", Format("N", parse::<u64>), default(0);
+    }
+
+    "Limits" {
+        /// Maximum new connections per second from one IPv4 address or IPv6 /64. 0 means unlimited. The defaults of the
+        /// limits per address allow for thousands of users behind one address. Lower them if clients connect directly.
+        connects_per_address: u32 = "limits.connectsPerAddress", NUMBER, reloadable(),
+            default(ADDRESS_CONNECTS_PER_SECOND);
+        /// Maximum burst of new connections from one address.
+        connect_burst_per_address: u32 = "limits.connectBurstPerAddress", NUMBER, reloadable(),
+            default(ADDRESS_CONNECT_BURST);
+        /// Maximum number of unauthenticated connections from one address. At the limit, the server closes the oldest
+        /// one to accept a new one. 0 means unlimited.
+        unauthenticated_per_address: u32 = "limits.unauthenticatedPerAddress", NUMBER, reloadable(),
+            default(ADDRESS_UNAUTHENTICATED_MAX);
+        /// Maximum sustained messages per second from one user. 0 means unlimited. A group message counts as one more
+        /// message for every 16 online recipients. Each limit per user allows a burst of five times its value. Above
+        /// it, the server rejects nothing, but reads the user's connections more slowly. The HTTP API and system
+        /// accounts are exempt.
+        messages_per_user: u32 = "limits.messagesPerUser", NUMBER, reloadable(),
+            default(USER_MESSAGES_PER_SECOND);
+        /// Maximum sustained payload bytes per second from one user. 0 means unlimited.
+        bytes_per_user: u64 = "limits.bytesPerUser", BYTES, reloadable(), default("8MiB");
+        /// Maximum sustained new chats per second from one user. A new chat is a channel whose first message is from
+        /// this user. 0 means unlimited.
+        new_chats_per_user: u32 = "limits.newChatsPerUser", NUMBER, reloadable(),
+            default(USER_NEW_CHATS_PER_SECOND);
+        /// Maximum total size of client output buffers. Above it, the client with the largest buffer is disconnected.
+        /// That client syncs the missed messages later.
+        max_output_buffer: u64 = "limits.maxOutputBuffer", BYTES, reloadable(), default("256MiB");
+    }
+
+    "Storage and retention (docs/operations/retention.md)" {
+        /// Minimum free disk space. Below it, the server rejects messages and other writes. Reads still work.
+        storage_reserve: u64 = "storage.reserve", BYTES, default("512MiB");
+        /// Interval between passes that apply the retention rules and delete expired messages. The rules are set
+        /// through the HTTP API.
+        retention_interval: Duration = "retention.interval", TIME, default("1h");
+        /// Time for which a deleted message stays on disk, hidden from readers. During this time, the server still
+        /// detects a duplicate if the sender resends the message.
+        retention_prune_delay: Duration = "retention.pruneDelay", TIME, default("5m");
+    }
+
+    "Messaging features" {
+        /// Index all messages, so that your backend can search the messages of a user.
+        search: bool = "search.on", BOOL, default(false);
+        /// Ignore allow lists in person channels. If false, the sender must be on the recipient's allow list.
+        whitelist_off_of_person: bool = "whitelistOffOfPerson", BOOL, default(true);
+        /// Let a request with a login_uid read or delete a channel's messages only if that user is a member. If false,
+        /// your backend must check this.
+        membership_check: bool = "membershipCheck", BOOL, default(true);
+        /// Make POST /message/sync always return an empty result.
+        disable_cmd_message_sync: bool = "disableCMDMessageSync", BOOL, default(false);
+    }
+
+    "TLS (docs/operations/tls.md)" {
+        /// Listen address for WebSocket clients over TLS.
+        wss_addr: Option<SocketAddr> = "wssAddr", LISTEN_WSS, unset("disabled"), example("0.0.0.0:5210");
+        /// Listen address for TCP clients over TLS.
+        tls_tcp_addr: Option<SocketAddr> = "tls.tcpAddr", LISTEN, unset("disabled"), example("0.0.0.0:5110");
+        /// HTTP ports that use HTTPS: the HTTP API (api), the console (manager) or the chat page (demo). These ports
+        /// accept plain HTTP only from this host.
+        https: Vec<HttpPort> = "tls.https", Format("api|manager|demo", choice::<HttpPort>), example("api,manager,demo");
+        /// PEM certificate chain for wssAddr, tls.tcpAddr and tls.https. It is reloaded when the file changes.
+        cert_file: Option<PathBuf> = "wssConfig.certFile", FILE, example("/etc/wukongim/fullchain.pem");
+        /// PEM private key for wssConfig.certFile.
+        key_file: Option<PathBuf> = "wssConfig.keyFile", FILE, example("/etc/wukongim/privkey.pem");
+        /// PEM certificate that this node presents to other nodes. Set it on all nodes or on none.
+        cluster_cert_file: Option<PathBuf> = "cluster.certFile", FILE, unset("no TLS between nodes"),
+            example("/etc/wukongim/node.pem");
+        /// PEM private key for cluster.certFile.
+        cluster_key_file: Option<PathBuf> = "cluster.keyFile", FILE, example("/etc/wukongim/node.key");
+        /// PEM certificates of the CAs that sign the node certificates.
+        cluster_ca_file: Option<PathBuf> = "cluster.caFile", FILE, example("/etc/wukongim/ca.pem");
+    }
+
+    "Webhooks (docs/guide/hooks.md)" {
+        /// URL that receives webhook events: new messages, offline recipients and online status changes.
+        webhook_http_addr: Option<Address> = "webhook.httpAddr", HTTP_URL, secret_url(),
+            example("http://127.0.0.1:8080/webhook"), summary("URL at which your backend receives events");
+        /// gRPC address that receives webhook events. Add the prefix `https://` for TLS. Overrides webhook.httpAddr.
+        webhook_grpc_addr: Option<Address> = "webhook.grpcAddr", GRPC_ADDR, example("127.0.0.1:6979");
+        /// Send only these events.
+        webhook_focus_events: Vec<FeedKind> = "webhook.focusEvents", EVENT, example("msg.notify,msg.offline"),
+            unset("msg.notify, msg.offline and user.onlinestatus");
+        /// Secret that lets the backend authenticate calls from this server. Applies to all calls in this section.
+        webhook_secret: Option<Secret> = "webhook.secret", WEBHOOK_SECRET, secret(), example("change-me");
+        /// PEM certificates of the CAs to trust for all calls in this section.
+        webhook_ca_file: Option<PathBuf> = "webhook.caFile", FILE, unset("the system's CA certificates"),
+            example("/etc/wukongim/ca.pem");
+        /// Time to collect messages for one msg.notify call. Values above 1s are reduced to 1s.
+        webhook_interval: Duration = "webhook.msgNotifyEventPushInterval", TIME, default("500ms");
+        /// Maximum number of messages in one msg.notify call.
+        webhook_batch: u32 = "webhook.msgNotifyEventCountPerPush",
+            Format("1..5000", |text| in_range(text, 1..=BATCH_SIZE_MAX)), default(limits::HOOK_BATCH);
+        /// Timeout of a webhook call.
+        webhook_timeout: Duration = "webhook.timeout", TIME, default("10s");
+        /// Maximum delay between retries of a failed call.
+        webhook_max_backoff: Duration = "webhook.maxBackoff", TIME, default("10s");
+        /// Maximum age up to which a failed event is retried. After that, the event is stored as a dead letter. See
+        /// `wukongim hooks list`.
+        webhook_max_retry_age: Duration = "webhook.maxRetryAge", TIME, default("1d");
+        /// Omit command messages (sync_once) from msg.notify and msg.offline.
+        webhook_skip_commands: bool = "webhook.skipCommands", BOOL, default(false);
+        /// Commands that are sent despite webhook.skipCommands, matched by the `cmd` field of the payload. The defaults
+        /// are the invitations to audio and video calls.
+        webhook_keep_commands: Vec<String> = "webhook.keepCommands", text("CMD"), default("room.invoke,rtc.p2p.invoke");
+        /// Count a user as online for msg.offline if any of the user's devices is connected. By default, only a master
+        /// device (device_level 1) counts.
+        webhook_any_connection_is_online: bool = "webhook.anyConnectionIsOnline", BOOL, default(false);
+        /// Include the online devices of each recipient in msg.offline.
+        webhook_online_devices: bool = "webhook.onlineDevices", BOOL, default(false);
+        /// Send a msg.stream event with the full text when a stream ends.
+        webhook_stream_event: bool = "webhook.streamEvent", BOOL, default(false);
+        /// Maximum number of concurrent calls per event type. msg.notify uses at most 4 per shard, and
+        /// user.onlinestatus always uses 1 per shard.
+        webhook_concurrency: Option<u32> = "eventPoolSize", Format("NUMBER", |text| in_range(text, 1..=u32::MAX)),
+            unset("16 per shard"), example("64");
+        /// Compress the recipient list of msg.offline if it has more entries than this. 0 disables compression.
+        webhook_compress_above: usize = "channel.subscriberCompressOfCount", Format("NUMBER", parse::<usize>),
+            default(0);
+        /// URL that receives msg.notify for agent channels (type 11), instead of the main webhook.
+        agent_webhook_http_addr: Option<Address> = "agent.webhook.httpAddr", HTTP_URL, secret_url(),
+            example("http://127.0.0.1:8080/agents");
+        /// URL for the before-send check. The server calls it for each client message, and the response allows or
+        /// rejects the message.
+        before_send_http_addr: Option<Address> = "beforeSend.httpAddr", HTTP_URL, secret_url(),
+            example("http://127.0.0.1:8080/webhook");
+        /// gRPC address for the before-send check. Overrides beforeSend.httpAddr.
+        before_send_grpc_addr: Option<Address> = "beforeSend.grpcAddr", GRPC_ADDR, example("127.0.0.1:6979");
+        /// Timeout of the before-send check, at most 5s.
+        before_send_timeout: Duration = "beforeSend.timeout",
+            Format("TIME", |text| client_timeout(text, limits::INTERCEPT_TIMEOUT)), default("1s");
+        /// Run the before-send check only for these channel types.
+        before_send_channel_types: Vec<u8> = "beforeSend.channelTypes", CHANNEL_TYPE, unset("all"), example("1,2");
+        /// Accept a message if the before-send check gets no response. By default, the message is rejected.
+        before_send_fail_open: bool = "beforeSend.failOpen", BOOL, default(false);
+        /// Like beforeSend.failOpen, but only for these channel types. For all other types, the message is rejected.
+        before_send_fail_open_channel_types: Vec<u8> = "beforeSend.failOpenChannelTypes", CHANNEL_TYPE, example("1"),
+            unset("failOpen applies to all types");
+        /// URL for the token check. The server calls it at each login to verify the token, instead of using stored
+        /// tokens. Implies tokenAuthOn.
+        token_check_http_addr: Option<Address> = "tokenCheck.httpAddr", HTTP_URL, secret_url(),
+            example("http://127.0.0.1:8080/webhook");
+        /// gRPC address for the token check. Overrides tokenCheck.httpAddr.
+        token_check_grpc_addr: Option<Address> = "tokenCheck.grpcAddr", GRPC_ADDR, example("127.0.0.1:6979");
+        /// Timeout of the token check, at most 5s. Without a response, the login is rejected.
+        token_check_timeout: Duration = "tokenCheck.timeout",
+            Format("TIME", |text| client_timeout(text, AUTH_TIMEOUT)), default("3s");
+        /// URL from which the server fetches the list of system accounts.
+        datasource_addr: Option<Address> = "datasource.addr", HTTP_URL, secret_url(),
+            example("http://127.0.0.1:8080/datasource");
+        /// Interval between fetches of the system accounts.
+        datasource_interval: Duration = "datasource.interval", TIME, default("1m");
+    }
+
+    "Plugins (docs/guide/plugins.md)" {
+        /// Plugin directory. The server runs every executable `*.wkp` file in it.
+        plugin_dir: Option<PathBuf> = "plugin.dir", DIR, unset("rootDir/plugins, or dataDir/plugins"),
+            example("./wukongim-data/plugins");
+        /// Unix socket for plugins. Set it to accept plugins that you start manually. The path must not contain capital
+        /// letters.
+        plugin_socket_path: Option<PathBuf> = "plugin.socketPath", PLUGIN_SOCKET, example("/run/wukongim/plugins.sock"),
+            unset("a private socket, only for the plugins in plugin.dir");
+        /// Time limit for a plugin to check one message. Values above 4.5s are reduced to 4.5s. By default, if a plugin
+        /// hangs or crashes, the message that it was checking is rejected. Other messages are accepted unchecked until
+        /// the plugin is available again.
+        plugin_timeout: Duration = "plugin.timeout", TIME, default("1s");
+        /// Reject client messages while one of these plugins is unavailable. The values are plugin numbers (IDs).
+        plugin_fail_closed: Vec<String> = "plugin.failClosed", PLUGIN_NO, example("wk.plugin.filter");
+        /// Accept a message even if one of these plugins fails while checking it. The values are plugin numbers (IDs).
+        plugin_fail_open: Vec<String> = "plugin.failOpen", PLUGIN_NO, example("wk.plugin.statistics");
+    }
+
+    "Console and chat page (docs/operations/console.md)" {
+        /// Serve the web console.
+        manager_on: bool = "manager.on", BOOL, default(true);
+        /// Listen address of the console. If neither auth.users nor managerToken is set, the console needs no login
+        /// from this host and rejects all other hosts.
+        manager_addr: Option<SocketAddr> = "manager.addr", LISTEN, unset("127.0.0.1:5300, if that port is free"),
+            example("127.0.0.1:5300"), summary("Address of the web console [default: 127.0.0.1:5300]");
+        /// URL at which browsers open the console behind a proxy. The console accepts requests from pages of this
+        /// origin.
+        external_manager_addr: Option<String> = "external.managerAddr", text("URL"),
+            example("https://console.example.com");
+        /// Console accounts: `name:password:*` for full access, or `name:password:[*:r]` for read-only access. Instead
+        /// of `*`, the list can name the resources cluster, channels, users, messages, hooks and plugins.
+        auth_user: Vec<String> = "auth.users", text("ACCOUNT"), secret(), example("ann:change-me:*");
+        /// Secret that signs console sessions. In a cluster, use the same value on all nodes.
+        jwt_secret: Option<String> = "jwt.secret", SECRET, secret(), example("change-me"),
+            unset("derived from cluster.secret, or generated at the first start");
+        /// Lifetime of a console session.
+        jwt_expire: Duration = "jwt.expire", TIME, default("12h");
+        /// Value of the `iss` claim in console session tokens.
+        jwt_issuer: String = "jwt.issuer", text("NAME"), default("wukongim"), hidden();
+        /// Serve the chat page, a web client for trying the server.
+        demo_on: bool = "demo.on", BOOL, default(true);
+        /// Listen address of the chat page.
+        demo_addr: Option<SocketAddr> = "demo.addr", LISTEN, unset("127.0.0.1:5172, if that port is free"),
+            example("127.0.0.1:5172"), summary("Address of the chat page [default: 127.0.0.1:5172]");
+        /// URL at which the chat page calls the HTTP API.
+        external_api_url: Option<String> = "external.apiUrl", API_URL, example("https://im.example.com/api"),
+            unset("the host of the chat page and the port of httpAddr");
+    }
+
+    "Monitoring (docs/operations/monitoring.md)" {
+        /// Memory for the timeline, at most 1GiB. The timeline records recent events of each message and connection. 0
+        /// disables the timeline.
+        timeline_size: usize = "timeline.size", TIMELINE_SIZE, default("32MiB");
+        /// Sampling interval of the built-in metrics history, in whole seconds from 1s to 300s. The history keeps 8,640
+        /// samples. Changing the interval starts a new history.
+        history_interval: NonZeroU64 = "history.interval", HISTORY_INTERVAL, default("10s");
+        /// Trace messages whose client_msg_no starts with one of these prefixes. Tracing exports the timeline events of
+        /// a message as spans.
+        trace_follow: Vec<String> = "trace.follow", text("PREFIX"), example("debug-");
+        /// Trace one of every N messages. 0 disables sampling.
+        trace_sample: u32 = "trace.sample", Format("N", parse::<u32>), default(0);
+        /// OTLP/HTTP endpoint of an OpenTelemetry collector.
+        trace_endpoint: Option<Address> = "trace.endpoint", OTLP_URL, secret_url(), unset("write spans to the log"),
+            example("http://collector:4318/v1/traces");
+        /// Service name that is reported to the trace collector.
+        trace_service_name: String = "trace.serviceName", text("NAME"), default("wukongim");
+    }
+
+    "Debugging and benchmarking" {
+        /// Record all shard inputs in this directory, for `sim replay`. Recording costs time and disk space, and the
+        /// files contain users' messages.
+        record: Option<PathBuf> = "record", DIR, unset("disabled"), example("/var/tmp/wukongim-flight");
+        /// Serve the /bench/v1 routes, which load generators use to create users and channels. Do not enable this in
+        /// production.
+        bench_api_enable: bool = "bench.apiEnable", BOOL, default(false);
+        /// Secret that requests to /bench/v1 must send.
+        bench_api_token: Option<String> = "bench.apiToken", SECRET, secret(), example("change-me");
+    }
+}

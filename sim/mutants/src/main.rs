@@ -1,0 +1,204 @@
+//! `make mutants`: builds a copy of the source code with all mutants, and checks that the tests detect each one.
+//!
+//! A detection counts only if the same run or test passes without the mutant.
+
+#![forbid(unsafe_code)]
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use clap::Parser;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Mutex;
+use std::time::Instant;
+use wukong_mutants::{Mutant, SELECTOR, Workload};
+
+/// The limit for one simulation or test process. A mutant can cause an endless loop.
+const PROCESS_TIMEOUT: &str = "600s";
+/// The exit code of `timeout` when the limit is reached.
+const TIMED_OUT: i32 = 124;
+/// The test binaries that `fails` and `passes` can name, each with its package.
+const TEST_BINARIES: [(&str, &str); 4] =
+    [("core", "wukong-core"), ("raft", "wukong-raft"), ("store", "wukong-store"), ("sim", "wukong-sim")];
+
+/// Check that the tests detect deliberate bugs. Run this command in the repository root.
+#[derive(Parser)]
+struct Args {
+    /// The mutants to check; all by default
+    names: Vec<String>,
+    /// The directory for the copy of the source code and its build
+    #[arg(long, default_value = "target/mutants")]
+    work_dir: PathBuf,
+}
+
+fn main() -> Result<()> {
+    let args = Args::parse();
+    let mutants = wukong_mutants::load(Path::new("."))?;
+    if let Some(unknown) = args.names.iter().find(|name| !mutants.contains_key(*name)) {
+        bail!("unknown mutant {unknown}; the names are in sim/mutants/*.toml");
+    }
+    let build = Build::new(&std::path::absolute(&args.work_dir)?, &mutants)?;
+    let is_selected = |name: &String| args.names.is_empty() || args.names.contains(name);
+    let queue = Mutex::new(mutants.iter().enumerate().filter(|(_, (name, _))| is_selected(name)));
+    let (caught, failed) = (Mutex::new(0), Mutex::new(Vec::new()));
+    let next = || queue.lock().expect("no worker panics").next();
+    let work = || {
+        while let Some((number, (name, mutant))) = next() {
+            let started = Instant::now();
+            match build.check(number, name, mutant) {
+                Ok(details) => {
+                    println!("caught {name:<34} {:>5.1} s  {details:.140}", started.elapsed().as_secs_f64());
+                    *caught.lock().expect("no worker panics") += 1;
+                }
+                Err(error) => {
+                    println!("FAILED {name:<34} {error:#}\n       bug: {}", mutant.bug);
+                    println!("       to enable it by hand: {SELECTOR}={number} {}", build.sim.display());
+                    failed.lock().expect("no worker panics").push(name.as_str());
+                }
+            }
+        }
+    };
+    let workers = std::thread::available_parallelism()?.get();
+    std::thread::scope(|scope| (0..workers).for_each(|_| drop(scope.spawn(work))));
+    let (caught, failed) = (*caught.lock().expect("no worker panics"), failed.lock().expect("no worker panics"));
+    println!("{caught} of {} mutants caught", caught + failed.len());
+    ensure!(failed.is_empty(), "to repeat the failures: make mutants ARGS=\"{}\"", failed.join(" "));
+    Ok(())
+}
+
+/// The binaries that were built from the copy.
+struct Build {
+    /// The root of the copy.
+    tree: PathBuf,
+    sim: PathBuf,
+    /// The path and the package directory of each test binary, by name.
+    tests: BTreeMap<String, (PathBuf, PathBuf)>,
+    /// Whether a test passes without a mutant, by its entry in `fails`.
+    baselines: Mutex<BTreeMap<String, bool>>,
+}
+
+impl Build {
+    fn new(work_dir: &Path, mutants: &BTreeMap<String, Mutant>) -> Result<Self> {
+        let tree = work_dir.join("tree");
+        copy_with_mutants(&tree, mutants)?;
+        let mut cargo = Command::new("cargo");
+        cargo.args(["test", "--no-run", "--message-format", "json-render-diagnostics"]);
+        cargo.args(TEST_BINARIES.iter().flat_map(|(test, package)| ["-p", package, "--test", test]));
+        cargo.env("CARGO_TARGET_DIR", work_dir.join("target")).env("RUSTFLAGS", "-A warnings");
+        let output = cargo.current_dir(&tree).stderr(Stdio::inherit()).output().context("cannot start cargo")?;
+        ensure!(output.status.success(), "the copy in {} does not compile; update the mutant's code", tree.display());
+        let mut tests = BTreeMap::new();
+        for message in serde_json::Deserializer::from_slice(&output.stdout).into_iter::<serde_json::Value>() {
+            let message = message?;
+            let fields = [&message["target"]["name"], &message["executable"], &message["manifest_path"]];
+            if let [Some(name), Some(path), Some(manifest)] = fields.map(serde_json::Value::as_str)
+                && message["profile"]["test"] == true
+            {
+                tests.insert(name.to_owned(), (path.into(), Path::new(manifest).with_file_name("")));
+            }
+        }
+        Ok(Self { tree, sim: work_dir.join("target/debug/sim"), tests, baselines: Mutex::default() })
+    }
+
+    /// Runs all checks of a mutant. Returns a description of the first one.
+    fn check(&self, number: usize, name: &str, mutant: &Mutant) -> Result<String> {
+        let details = mutant.simulation.map(|workload| self.simulate(number, name, workload)).transpose()?;
+        for test in &mutant.fails {
+            ensure!(self.passes_without_mutant(test)?, "`{test}` also fails without the mutant");
+            ensure!(!self.run_test(test, Some(number), &[])?, "survived: `{test}` passes");
+        }
+        for test in &mutant.passes {
+            ensure!(self.run_test(test, Some(number), &["--ignored"])?, "`{test}` must pass with the mutant");
+        }
+        details.or_else(|| mutant.fails.first().cloned()).context("the mutant needs `simulation` or `fails`")
+    }
+
+    /// Searches for a run that violates an invariant: first the mutant's scenario files, then generated scenarios.
+    fn simulate(&self, number: usize, name: &str, workload: Workload) -> Result<String> {
+        // Runs with three nodes take longer, so they get fewer seeds.
+        let (workload, folder, seeds) = match workload {
+            Workload::SingleNode => ("single-node", "mutants", "300"),
+            Workload::Cluster => ("cluster", "cluster/mutants", "120"),
+            Workload::Retention => ("retention", "cluster/mutants", "120"),
+            Workload::Raft => ("raft", "raft/mutants", "400"),
+        };
+        let mut files = Vec::new();
+        for entry in std::fs::read_dir(self.tree.join("tests/scenarios").join(folder))? {
+            let entry = entry?;
+            files.extend(entry.file_name().to_string_lossy().starts_with(name).then(|| entry.path()));
+        }
+        files.sort();
+        let search = |mutant| {
+            let mut command = command(&self.sim, mutant);
+            command.args(["search", workload, "--seeds", seeds]).args(&files);
+            command
+        };
+        let (passed, output) = run(&mut search(Some(number)))?;
+        ensure!(!passed, "survived: no run of `sim search {workload}` violates an invariant");
+        let found = output.lines().find_map(|line| line.strip_prefix("run ")?.split_once(": "));
+        let (run_number, details) = found.with_context(|| format!("the search ended without a result: {output}"))?;
+        let (passed, output) = run(search(None).args(["--run", run_number]))?;
+        ensure!(passed, "the run also fails without the mutant: {output}");
+        Ok(details.to_owned())
+    }
+
+    fn passes_without_mutant(&self, test: &str) -> Result<bool> {
+        let mut baselines = self.baselines.lock().expect("no worker panics");
+        if !baselines.contains_key(test) {
+            baselines.insert(test.to_owned(), self.run_test(test, None, &[])?);
+        }
+        Ok(baselines[test])
+    }
+
+    /// Returns whether `test`, a test binary followed by name filters, passes.
+    fn run_test(&self, test: &str, mutant: Option<usize>, options: &[&str]) -> Result<bool> {
+        let mut words = test.split(' ');
+        let binary = words.next().and_then(|name| self.tests.get(name));
+        let (path, package) = binary.with_context(|| format!("`{test}` does not start with a known test binary"))?;
+        let mut command = command(path, mutant);
+        command.args(words).args(options).current_dir(package).env("CARGO_MANIFEST_DIR", package);
+        let (passed, output) = run(&mut command)?;
+        ensure!(!output.contains("running 0 tests"), "no test matches `{test}`");
+        Ok(passed)
+    }
+}
+
+fn command(program: &Path, mutant: Option<usize>) -> Command {
+    let mut command = Command::new("timeout");
+    command.arg(PROCESS_TIMEOUT).arg(program).env(SELECTOR, mutant.map(|n| n.to_string()).unwrap_or_default());
+    command.env("RUST_BACKTRACE", "0");
+    command
+}
+
+/// Returns whether `command` succeeded, and its output.
+fn run(command: &mut Command) -> Result<(bool, String)> {
+    let output = command.output().with_context(|| format!("cannot start {command:?}"))?;
+    ensure!(output.status.code() != Some(TIMED_OUT), "timed out: {command:?}");
+    Ok((output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()))
+}
+
+/// Copies the repository to `tree` and inserts the mutants. Unchanged files keep their modification time, so that cargo
+/// compiles only the changes.
+fn copy_with_mutants(tree: &Path, mutants: &BTreeMap<String, Mutant>) -> Result<()> {
+    let mut changed = wukong_mutants::insert(Path::new("."), mutants)
+        .map_err(|errors| anyhow!(errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")))?;
+    let (listed, files) = run(Command::new("git").args(["ls-files", "-z", "-c", "-o", "--exclude-standard"]))?;
+    ensure!(listed, "`git ls-files` failed; run this command in a git clone: {files}");
+    let files: Vec<&Path> = files.split('\0').map(Path::new).filter(|path| path.is_file()).collect();
+    // A file that was deleted or moved must not remain in the copy.
+    let list = tree.with_file_name("files");
+    for old in std::fs::read_to_string(&list).unwrap_or_default().lines().map(Path::new) {
+        if !old.exists() && tree.join(old).exists() {
+            std::fs::remove_file(tree.join(old))?;
+        }
+    }
+    for &path in &files {
+        let bytes = changed.remove(path).map_or_else(|| std::fs::read(path), |text| Ok(text.into_bytes()))?;
+        let copy = tree.join(path);
+        if std::fs::read(&copy).ok().as_ref() != Some(&bytes) {
+            std::fs::create_dir_all(copy.with_file_name(""))?;
+            std::fs::write(&copy, bytes).with_context(|| format!("cannot write {}", copy.display()))?;
+        }
+    }
+    Ok(std::fs::write(list, files.iter().map(|path| format!("{}\n", path.display())).collect::<String>())?)
+}

@@ -1,0 +1,96 @@
+//! `sim search`: runs scenarios until one violates an invariant.
+//!
+//! `make mutants` uses this command to check that the oracles detect a mutant, which is a deliberate bug.
+
+use super::seeds::report_error;
+use crate::raft;
+use crate::run::run_catching_panics;
+use crate::world::RunOptions;
+use anyhow::Result;
+use clap::{Args, ValueEnum};
+use std::path::PathBuf;
+use wukong_check::history::Violation;
+use wukong_check::scenario::{Scenario, plan};
+use wukong_core::Shard;
+
+/// Number of seeds with which each scenario file is run. Any change to the core shifts the timing that a handwritten
+/// scenario depends on, so one seed is not enough.
+const SEEDS_PER_FILE: u64 = 24;
+/// Minimum number of inputs in a generated run of the core simulator.
+const GENERATED_INPUTS: u64 = 10_000;
+/// Duration of the fault phase in a generated run of the Raft simulator.
+const GENERATED_RAFT_MS: u64 = 20_000;
+
+/// The kind of scenarios to run.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Workload {
+    /// One node, without hooks
+    SingleNode,
+    /// Three nodes, without hooks
+    Cluster,
+    /// Three nodes, with deletion and retention
+    Retention,
+    /// The Raft layer only
+    Raft,
+}
+
+/// Arguments of `sim search`.
+#[derive(Args, Debug)]
+pub struct SearchArgs {
+    /// The kind of scenarios to generate
+    workload: Workload,
+    /// Scenario files to run first, each with several seeds
+    files: Vec<PathBuf>,
+    /// Maximum number of generated scenarios
+    #[arg(long, default_value_t = 300)]
+    seeds: u64,
+    /// Run only the run with this number, as printed by an earlier search
+    #[arg(long)]
+    run: Option<u64>,
+}
+
+impl SearchArgs {
+    /// Prints the first run that violates an invariant, as `run NUMBER: DETAILS`. Returns `true` if there is none.
+    #[must_use]
+    pub fn run(&self) -> bool {
+        let file_count = self.files.len() as u64;
+        let file_runs = file_count * SEEDS_PER_FILE;
+        for number in self.run.map_or(0..file_runs + self.seeds, |number| number..number + 1) {
+            let (file, seed) = match number.checked_sub(file_runs) {
+                Some(seed) => (None, seed),
+                None => (Some(&self.files[(number % file_count) as usize]), number / file_count),
+            };
+            let violations = match self.simulate(file, seed) {
+                Ok(violations) => violations,
+                Err(error) => return report_error(&error),
+            };
+            if let Some(first) = violations.first() {
+                let source = if file.is_some() { "scenario file, seed offset" } else { "seed" };
+                println!("run {number}: {source} {seed}: {}: {}", first.invariant, first.message);
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Runs `file` with `seed` added to its own seed, or else the scenario that `seed` generates.
+    fn simulate(&self, file: Option<&PathBuf>, seed: u64) -> Result<Vec<Violation>> {
+        let scenario = match (self.workload, file) {
+            (Workload::Raft, _) => return simulate_raft(file, seed),
+            (_, Some(file)) => super::load(file).map(|s| Scenario { seed: s.seed.wrapping_add(seed), ..s })?,
+            (Workload::SingleNode, None) => plan::generate_on(1, seed, GENERATED_INPUTS).without_hooks(),
+            (Workload::Cluster, None) => plan::generate_on(3, seed, GENERATED_INPUTS).without_hooks(),
+            (Workload::Retention, None) => plan::generate_on(3, seed, GENERATED_INPUTS).with_retention(),
+        };
+        Ok(run_catching_panics::<Shard>(&scenario, RunOptions::default()).violations)
+    }
+}
+
+fn simulate_raft(file: Option<&PathBuf>, seed: u64) -> Result<Vec<Violation>> {
+    use raft::plan::Plan;
+    let plan = match file {
+        Some(file) => super::raft::load(file).map(|p| Plan { seed: p.seed.wrapping_add(seed), ..p })?,
+        None => Plan::generate(seed, GENERATED_RAFT_MS),
+    };
+    Ok(raft::run::run(&plan, raft::cluster::RunOptions::default()).violations)
+}
