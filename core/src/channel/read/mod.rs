@@ -143,11 +143,15 @@ fn barrier_query(slot: SlotId, job: &ReadJob) -> Query {
 impl Channels {
     /// Handles a read that arrived at the channel's authority. The response is sent to `job.reply_to`.
     pub fn on_read(&mut self, ctx: &mut Router, slots: &mut Slots, job: Box<ReadJob>) {
+        // A sole voter confirms a read without waking other replicas, so it need not load the head of a quiesced
+        // channel that is still in memory.
+        let is_sole_voter = slots.is_sole_voter();
+        let uses_raft = |c: &super::Channel| is_sole_voter || c.replica.head().is_dirty() || c.lifecycle.is_stopped();
         if job.access.needs_member_list() {
             self.check_member(ctx, slots, job, 0);
         } else if let Some(response) = self.read_recent(&job) {
             respond(ctx, &job, response);
-        } else if self.find(&job.channel).is_some_and(|c| c.replica.head().is_dirty() || c.lifecycle.is_stopped()) {
+        } else if self.find(&job.channel).is_some_and(uses_raft) {
             self.read_via_raft(ctx, slots, job);
         } else {
             self.reads.quiesced.start(ctx, slots, job);

@@ -179,8 +179,7 @@ impl RangeRead {
     /// Returns the row limit for one page of the selected messages. If neither an audience nor a deletion can hide any
     /// of them, the request's own limits bound the page, so that a common read needs only one load.
     fn page_rows(&self, ctx: &Ctx, log: &LogReader) -> u32 {
-        let is_unfiltered = self.restricted_to == 0 && log.deleted == Default::default();
-        let selected = self.selected.front().filter(|_| is_unfiltered);
+        let selected = self.selected.front().filter(|seqs| seqs.lo > self.restricted_to.max(log.deleted.last()));
         selected.map_or(ctx.config.page_sizes.log, |seqs| u32::try_from(seqs.len() + 1).unwrap_or(u32::MAX))
     }
 
