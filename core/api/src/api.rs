@@ -63,7 +63,7 @@ use wukong_store::lists::ChannelRecord;
 use wukong_store::retention::RetentionRule;
 
 /// Passes the list of all API requests to the macro `$generate`. A plain name is a struct and its variant of
-/// [`ApiRequest`](crate::api::ApiRequest). The entries after `boxed:` are large structs, as `Variant(Struct)`.
+/// [`ApiRequest`]. The entries after `boxed:` are large structs, as `Variant(Struct)`.
 #[macro_export]
 macro_rules! with_api_requests {
     ($generate:ident) => {

@@ -15,7 +15,7 @@
 //! - A channel is *dirty* while its log may contain entries that the stored summary of the log does not reflect. After
 //!   a crash, a dirty channel may have undistributed messages.
 //!
-//! Each folder owns one part of a [`Channel`] and one part of [`Channels`]. The fields of a part are private to its
+//! Each folder owns one part of a `Channel` and one part of [`Channels`]. The fields of a part are private to its
 //! folder, so the other folders can use only the methods that the folder makes visible to this module.
 //!
 //! | Folder | Task | Per channel | Per shard |

@@ -208,7 +208,8 @@ impl Outbox {
                 send_part(ctx, slot, index, entry, part);
             }
         }
-        if !self.timer.is_armed() && !(self.entries.is_empty() && self.load_cursors.is_empty()) {
+        let has_work = !self.entries.is_empty() || !self.load_cursors.is_empty();
+        if has_work && !self.timer.is_armed() {
             let at = ctx.now.mono + limits::OUTBOX_RETRY_INTERVAL;
             ctx.arm(SlotTimer::Outbox, &mut self.timer, at);
         }

@@ -7,7 +7,8 @@
 use super::{ChannelRef, Deliveries};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use serde::{Deserialize, Serialize};
+use core::ops::{Deref, Range};
+use serde::{Deserialize, Serialize, Serializer};
 use smallvec::SmallVec;
 use wukong_base::ids::{Address, Epoch, Feed, SlotId};
 use wukong_proto::Text;
@@ -69,8 +70,54 @@ pub struct SlotRecipients {
     /// Whether the recipients may already have received these messages.
     pub redelivered: bool,
     /// The users to deliver to.
-    #[serde(with = "wukong_base::shared")]
-    pub uids: Arc<[Text]>,
+    pub uids: Uids,
+}
+
+/// A part of a shared list of uids.
+///
+/// All slots of a channel share one list. With a list per slot, a push to a group would cause a cache miss per slot.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(from = "Vec<Text>")]
+pub struct Uids {
+    list: Arc<[Text]>,
+    range: Range<u32>,
+}
+
+impl Uids {
+    /// Removes and returns the first `count` uids, or all of them if there are fewer. The result shares the list.
+    #[must_use]
+    pub fn split_to(&mut self, count: usize) -> Self {
+        let start = self.range.start;
+        self.range.start += count.min(self.len()) as u32;
+        Self { list: Arc::clone(&self.list), range: start..self.range.start }
+    }
+}
+
+impl Deref for Uids {
+    type Target = [Text];
+
+    fn deref(&self) -> &[Text] {
+        &self.list[self.range.start as usize..self.range.end as usize]
+    }
+}
+
+impl FromIterator<Text> for Uids {
+    fn from_iter<I: IntoIterator<Item = Text>>(uids: I) -> Self {
+        let list: Arc<[Text]> = uids.into_iter().collect();
+        Self { range: 0..list.len() as u32, list }
+    }
+}
+
+impl From<Vec<Text>> for Uids {
+    fn from(uids: Vec<Text>) -> Self {
+        uids.into_iter().collect()
+    }
+}
+
+impl Serialize for Uids {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.iter())
+    }
 }
 
 /// The outcome of a push for some of its slots. Each slot of the push appears in at most one ack. The ack can be lost

@@ -12,18 +12,18 @@ use crate::error::StoreFault;
 use crate::ids::channel::base_key;
 use crate::ids::{ChannelKey, SlotId, SlotSet, kind, slot_of};
 use crate::router::Router;
+use crate::shard_msg::Uids;
 use crate::store::lists::{ChannelRecord, ListKind};
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::time::Instant;
 use alloc::boxed::Box;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use smallvec::SmallVec;
 use wukong_proto::Text;
 
 /// Recipients grouped by slot. They are not grouped by shard, because a slot's leader can change between pushes.
-pub(super) type PushTargets = SmallVec<[(SlotId, Arc<[Text]>); 2]>;
+pub(super) type PushTargets = SmallVec<[(SlotId, Uids); 2]>;
 
 /// The cache state of a channel's recipients.
 #[derive(Clone, Debug)]
@@ -59,8 +59,8 @@ pub(super) struct MemberScan {
 pub(super) fn group_by_slot<'a>(ctx: &Ctx, uids: impl Iterator<Item = &'a str>) -> PushTargets {
     let mut uids: Vec<(SlotId, &str)> = uids.map(|uid| (slot_of(uid, ctx.config.slots), uid)).collect();
     uids.sort_by_key(|(slot, _)| *slot);
-    let groups = uids.chunk_by(|a, b| a.0 == b.0);
-    groups.map(|group| (group[0].0, group.iter().map(|(_, uid)| Text::from(*uid)).collect())).collect()
+    let mut list: Uids = uids.iter().map(|(_, uid)| Text::from(*uid)).collect();
+    uids.chunk_by(|a, b| a.0 == b.0).map(|group| (group[0].0, list.split_to(group.len()))).collect()
 }
 
 /// Returns the slots of `targets`.

@@ -5,7 +5,7 @@
 //!
 //! 1. `member_check.rs` decides whether the viewer has access to the channel.
 //! 2. The read determines the last committed seq: from stored rows if the channel is idle (`quiesced.rs`), and from the
-//!    channel's Raft group otherwise (`queue.rs`).
+//!    channel's Raft group otherwise (`queue.rs`). A sole voter asks the group whenever the channel is in memory.
 //! 3. If the channel has deleted messages, their seqs are loaded.
 //! 4. `range.rs`, `find.rs` or `find_message.rs` loads the messages through a [`LogReader`].
 //! 5. `event_summary.rs` adds the stream events of the messages.

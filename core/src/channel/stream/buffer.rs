@@ -245,7 +245,7 @@ impl Stream {
             }
         };
         let is_end = matches!(change, LaneChange::End { .. } | LaneChange::Finish);
-        let command = AppendEvent {
+        AppendEvent {
             lane,
             event_id: event.event_id.clone(),
             event_type: normalized_type(event),
@@ -253,8 +253,7 @@ impl Stream {
             occurred_at: event.occurred_at,
             hook_params: if is_end { self.hook_params(ctx) } else { None },
             ..self.command(change, snapshots)
-        };
-        command
+        }
     }
 
     /// Returns the parameters for notifying hook receivers (such as the webhook) of the end of a lane. Returns `None`

@@ -296,7 +296,7 @@ fn unknown_ids_and_extreme_values_in_shard_msgs_are_harmless() {
     let id = PushId { reply_to: peer.reply_address(UNKNOWN_CHANNEL), number: max, attempt: max };
     let push = |slot, count| {
         let recipients =
-            vec![SlotRecipients { slot, epoch, redelivered: true, uids: Arc::from([uid(), oversized_text()]) }].into();
+            vec![SlotRecipients { slot, epoch, redelivered: true, uids: vec![uid(), oversized_text()].into() }].into();
         let deliveries = vec![delivery.clone(); count].into();
         ShardMsg::Work(Work::Push(Box::new(Push { id, source: (UNKNOWN_SLOT, Epoch(max)), recipients, deliveries })))
     };

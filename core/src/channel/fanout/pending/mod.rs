@@ -19,13 +19,12 @@ use crate::map::BTreeMap;
 use crate::route::Route;
 use crate::router::Router;
 use crate::shard_msg::{
-    ChannelRef, Deliveries, Push, PushAck, PushId, PushOutcome, PushRecipients, SlotRecipients, Work, WorkClass,
+    ChannelRef, Deliveries, Push, PushAck, PushId, PushOutcome, PushRecipients, SlotRecipients, Uids, Work, WorkClass,
 };
 use crate::store::hooks::OfflineRecipient;
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Range;
 use smallvec::SmallVec;
@@ -139,7 +138,7 @@ impl PendingPush {
     /// Returns the members in `uids` to whom this push was not sent yet. All of `uids` belong to `slot`.
     ///
     /// If any page was already sent, `visitor` is omitted, because the first page includes the visitor.
-    fn unsent_uids(&self, slot: SlotId, uids: &Arc<[Text]>, visitor: Option<&str>) -> Arc<[Text]> {
+    fn unsent_uids(&self, slot: SlotId, uids: &Uids, visitor: Option<&str>) -> Uids {
         let Some(last) = self.sent_up_to.get(&slot).filter(|last| !last.is_empty()) else { return uids.clone() };
         uids.iter().filter(|uid| *uid > last && Some(uid.as_str()) != visitor).cloned().collect()
     }
@@ -336,7 +335,11 @@ impl PendingPushes {
             let to = relay_for(ctx, route.leader);
             match msgs.iter_mut().find(|(other, _)| *other == to) {
                 Some((_, recipients)) => recipients.push(slot_recipients),
-                None => msgs.push((to, smallvec::smallvec![slot_recipients])),
+                None => {
+                    let mut recipients = PushRecipients::with_capacity(page.len() / usize::from(ctx.config.shards));
+                    recipients.push(slot_recipients);
+                    msgs.push((to, recipients));
+                }
             }
         }
         self.current = Some((number, slots));
