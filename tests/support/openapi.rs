@@ -39,13 +39,15 @@ pub fn contradictions(method: &str, target: &str, response: &HttpResponse) -> Ve
         return vec![format!("the status {} is not declared", response.status)];
     };
     let content = &resolve(declared)["content"];
+    // The responses of plugins can have any content.
+    if content.get("*/*").is_some_and(|media| media["schema"].is_null()) {
+        return Vec::new();
+    }
     let Some(content_type) = response.header("content-type").and_then(|value| value.split(';').next()) else {
         return (!response.body.is_empty()).then(|| "the body has no content type".to_owned()).into_iter().collect();
     };
     match content.get(content_type).or_else(|| content.get("*/*")) {
         None => vec![format!("the content type {content_type} is not declared")],
-        // The responses of plugins can have any content.
-        Some(media) if media["schema"].is_null() && content.get("*/*").is_some() => Vec::new(),
         Some(media) if content_type == "application/json" => body_errors(&media["schema"], &response.json()),
         Some(_) => Vec::new(),
     }
