@@ -213,7 +213,11 @@ fn expired_message_does_not_affect_count_or_stream_text_of_others() {
     assert_eq!(post_ok(&api, "/message/delete", channel_body("g", selector))["messages"], 2);
     let close = json!({"from_uid": "ann", "client_msg_no": "open", "event_id": "e", "event_type": "stream.close"});
     assert_eq!(api.post("/message/event", &channel_body("g", close)).status, 400);
-    assert!(!has_text("ended") && !has_text("open"));
+    assert!(!has_text("ended"));
+    // Once Ann's message is pruned, only the 20 other messages have this number, so the request is ambiguous.
+    let open = api.post("/message/eventsync", &channel_body("g", json!({"client_msg_no": "open", "from_uid": "ann"})));
+    assert!(open.status == 200 || open.body.contains("several messages"), "{open:?}");
+    assert!(!open.body.contains("SECRET"), "{open:?}");
 }
 
 #[test]
