@@ -4,6 +4,7 @@
 //! slots to each node that connects later. The table may still be stale, so a request can reach a shard that no longer
 //! leads the slot. That shard then responds that it is not the leader.
 
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{Epoch, ShardAddr, SlotId};
@@ -20,7 +21,8 @@ pub struct Route {
 /// The routes of all slots, as one shard knows them.
 #[derive(Clone, Debug)]
 pub struct Routes {
-    by_slot: Vec<Route>,
+    /// Copied on write, so that a snapshot is cheap.
+    by_slot: Arc<[Route]>,
     /// The number of changes to each slot's route (wrapping).
     versions: Vec<u32>,
     /// Whether a route has changed since the last call to `clear_changed`.
@@ -36,7 +38,7 @@ impl Routes {
     #[must_use]
     pub fn new(slots: u16) -> Self {
         let slots = usize::from(slots);
-        Self { by_slot: alloc::vec![Route::default(); slots], versions: alloc::vec![0; slots], changed: false }
+        Self { by_slot: alloc::vec![Route::default(); slots].into(), versions: alloc::vec![0; slots], changed: false }
     }
 
     /// Returns the route of a slot, or the default route if the slot is out of range.
@@ -52,6 +54,13 @@ impl Routes {
         self.versions.get(usize::from(slot.0)).copied().unwrap_or_default()
     }
 
+    /// Returns all routes, indexed by slot. A clone of the result keeps the current values. If [`Arc::ptr_eq`] holds
+    /// for that clone and a later result, no route has changed in between.
+    #[must_use]
+    pub const fn snapshot(&self) -> &Arc<[Route]> {
+        &self.by_slot
+    }
+
     /// Returns all routes, in slot order.
     pub fn iter(&self) -> impl Iterator<Item = (SlotId, Route)> {
         (0..).map(SlotId).zip(self.by_slot.iter().copied())
@@ -59,8 +68,8 @@ impl Routes {
 
     /// Records the new leader of a slot. A route with an older epoch than the known one is ignored.
     pub fn update(&mut self, slot: SlotId, new: Route) {
-        if let Some(route) = self.by_slot.get_mut(usize::from(slot.0)).filter(|r| r.epoch <= new.epoch && **r != new) {
-            *route = new;
+        if self.by_slot.get(usize::from(slot.0)).is_some_and(|old| old.epoch <= new.epoch && *old != new) {
+            Arc::make_mut(&mut self.by_slot)[usize::from(slot.0)] = new;
             bump_version(&mut self.versions[usize::from(slot.0)]);
             self.changed = true;
         }
@@ -68,7 +77,7 @@ impl Routes {
 
     /// Clears the leader of each route for which `predicate` returns `true`. The route keeps its epoch.
     pub fn clear_leaders_if(&mut self, predicate: impl Fn(SlotId, ShardAddr) -> bool) {
-        for (slot, route) in (0..).map(SlotId).zip(&mut self.by_slot) {
+        for (slot, route) in (0..).map(SlotId).zip(Arc::make_mut(&mut self.by_slot)) {
             if route.leader != ShardAddr::NONE && predicate(slot, route.leader) {
                 route.leader = ShardAddr::NONE;
                 bump_version(&mut self.versions[usize::from(slot.0)]);

@@ -22,22 +22,31 @@ impl SlotSet {
 
     /// Returns `true` if the set has no slots.
     #[must_use]
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Returns `true` if `slot` is in the set.
     #[must_use]
+    #[inline]
     pub fn contains(&self, slot: SlotId) -> bool {
         let (word, bit) = word_and_bit(slot);
         self.0.get(word).is_some_and(|bits| bits & bit != 0)
     }
 
     /// Adds `slot` to the set, growing the bitmap if necessary.
+    #[inline]
     pub fn insert(&mut self, slot: SlotId) {
         let (word, bit) = word_and_bit(slot);
-        self.0.resize(self.0.len().max(word + 1), 0);
+        self.grow(word + 1);
         self.0[word] |= bit;
+    }
+
+    /// Adds all slots of `other` to the set.
+    pub fn insert_all(&mut self, other: &Self) {
+        self.grow(other.0.len());
+        self.0.iter_mut().zip(&other.0).for_each(|(bits, other)| *bits |= other);
     }
 
     /// Removes `slot` from the set if it is present.
@@ -46,6 +55,32 @@ impl SlotSet {
         if let Some(bits) = self.0.get_mut(word) {
             *bits &= !bit;
         }
+        self.trim();
+    }
+
+    /// Removes all slots of `other` from the set.
+    pub fn remove_all(&mut self, other: &Self) {
+        self.0.iter_mut().zip(&other.0).for_each(|(bits, other)| *bits &= !other);
+        self.trim();
+    }
+
+    /// Returns the slots that are in both sets.
+    #[must_use]
+    pub fn intersection(&self, other: &Self) -> Self {
+        let mut both = Self(self.0.iter().zip(&other.0).map(|(a, b)| a & b).collect());
+        both.trim();
+        both
+    }
+
+    #[inline]
+    fn grow(&mut self, words: usize) {
+        while self.0.len() < words {
+            self.0.push(0);
+        }
+    }
+
+    /// Removes trailing zero words, so that equal sets have equal bitmaps.
+    fn trim(&mut self) {
         while self.0.last() == Some(&0) {
             self.0.pop();
         }

@@ -35,7 +35,7 @@ const SPARE_PENDING_MAX: usize = 128;
 pub(super) struct PushScheduler {
     /// Pushes that belong to no channel (see `direct.rs`).
     pub without_channel: PendingPushes,
-    /// Empty queues. Most channels have a pending push only briefly, so reusing the queues saves three allocations per
+    /// Empty queues. Most channels have a pending push only briefly, so reusing the queues saves two allocations per
     /// push, and an idle channel needs no memory for one.
     #[expect(clippy::vec_box, reason = "the boxes are reused")]
     spare: Vec<Box<PendingPushes>>,
@@ -145,7 +145,7 @@ impl Channels {
 
     /// Sends missed pushes to the new slot leaders after routes have changed.
     pub fn reroute_pushes(&mut self, ctx: &mut Router) {
-        self.update_pending(ctx, 0..self.slab.capacity() as u32, |pending, ctx| pending.on_routes_changed(ctx));
+        self.update_pending(ctx, 0..self.slab.capacity() as u32, |pending, ctx| pending.update_routes(ctx));
     }
 
     /// Fails the unacknowledged pushes to `process`. The link to that process went down, so their acks will never
@@ -318,7 +318,9 @@ impl Channel {
         if self.fanout.queue.wait_if_no_credit(ctx, index, page) {
             return false;
         }
-        pending.send_page(ctx, self.push_source(index), page, scan.previous_last_uid());
+        let source = self.push_source(index);
+        pending.skip_blocked_slots(ctx, page, source.visitor, scan.previous_last_uid());
+        pending.send_page(ctx, source, page);
         if pending.is_sending() && !scan.is_last_page() {
             self.fanout.members.drop_page();
             self.fanout.members.load_next_page(ctx, (self.slot, &self.key), index);

@@ -2,7 +2,8 @@
 //!
 //! A *delivery* is one message or stream event to distribute, and a *push* is a batch of deliveries. A *target* is one
 //! slot with the recipients in that slot. *Transient* messages are not stored and have seq 0. The `distributed`
-//! watermark is the seq up to which the leaders of all targets have accepted the messages.
+//! watermark is the seq up to which the leaders of all targets have accepted the messages, and any hook tasks for those
+//! messages are committed.
 //!
 //! A delivery passes through these files:
 //!

@@ -1,9 +1,10 @@
-//! Integration tests of cluster bootstrap and of the catalog of stored tables, and property tests of keys, seq sets and
-//! slot commands.
+//! Integration tests of cluster bootstrap and of the catalog of stored tables, and property tests of keys, seq sets,
+//! slot sets and slot commands.
 
 mod bootstrap;
 mod commands;
 mod generators;
 mod keys;
 mod seq_sets;
+mod slot_sets;
 mod tables;

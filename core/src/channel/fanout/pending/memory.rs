@@ -80,8 +80,7 @@ impl PendingPushes {
 
     /// Resets an empty queue but keeps its buffers. Returns `false` if the buffers are too large to keep.
     pub fn reset_for_reuse(&mut self) -> bool {
-        self.in_flight.clear();
-        *self = Self { pushes: take(&mut self.pushes), in_flight: take(&mut self.in_flight), ..Self::default() };
+        *self = Self { pushes: take(&mut self.pushes), routes: self.routes.take(), ..Self::default() };
         self.pushes.capacity() <= REUSED_PUSHES_MAX
     }
 
