@@ -43,7 +43,7 @@ impl CachedSendBan {
     fn get(&mut self, ctx: &mut Router, id: ConnId, uid: &Text) -> Option<bool> {
         let cached = self.banned.filter(|_| self.cache_version == ctx.contact_version(uid));
         let leader = ctx.leader_for_key(uid);
-        let lease_valid = ctx.check_lease(leader.shard.node());
+        let lease_valid = ctx.check_lease(leader.shard);
         if cached.is_none() && leader.shard != ShardAddr::NONE {
             *self = Self::pending(ctx, uid);
             ctx.counters.conn.send_ban_lookups += 1;

@@ -1,15 +1,15 @@
 //! Leases that limit how long a shard may use cached slot data (semantics 4.6.9).
 //!
 //! A shard holds one lease per node, including its own node. The lease covers the data cached from the slots that the
-//! node leads. To renew the lease, the shard sends a lease request to every shard of that node. Once all of them have
-//! responded, the lease is valid for `LEASE_DURATION`, counted from the time at which the requests were sent. Shard
-//! messages arrive in order. So when a response arrives, all cache invalidations that were sent before it have already
-//! been applied.
+//! node leads. To renew the lease, the shard sends a lease request to every shard of that node. Each response is a
+//! *grant* for the slots of the responding shard, so a stalled shard does not affect the slots of the other shards. A
+//! grant is valid for `LEASE_DURATION`, counted from the time at which the request was sent. Shard messages arrive in
+//! order. So when a response arrives, all cache invalidations that its shard sent before it have already been applied.
 //!
 //! Cached data about a user may be used only if both of these conditions hold:
 //!
 //! - [`Router::contact_version`] has not changed since the data was requested.
-//! - [`Router::check_lease`] succeeds for the node that leads the user's slot. If it fails, the caller waits with
+//! - [`Router::check_lease`] succeeds for the shard that leads the user's slot. If it fails, the caller waits with
 //!   [`Router::wait_for_lease`].
 
 use super::limits;
@@ -25,11 +25,9 @@ use alloc::vec::Vec;
 #[derive(Clone, Debug)]
 struct Lease {
     node: NodeId,
-    /// The earliest expiry time in `by_shard`.
-    expires_at: Instant,
     /// The first use of the lease at or after this time renews it.
     renew_at: Instant,
-    /// Expiry time of the grant from each shard of the node.
+    /// Expiry time of the grant from each shard of the node, indexed by shard ID.
     by_shard: Vec<(ShardAddr, Instant)>,
 }
 
@@ -42,18 +40,19 @@ pub(super) struct Leases {
 }
 
 impl Router {
-    /// Returns whether data cached from `node` may be used now, and starts a renewal if one is due.
+    /// Returns whether data cached from the slots of `leader` may be used now, and starts a renewal if one is due.
     ///
     /// Only this check renews a lease, so an unused lease causes no traffic.
     #[inline]
-    pub fn check_lease(&mut self, node: NodeId) -> bool {
-        let now = self.ctx.now.mono;
+    pub fn check_lease(&mut self, leader: ShardAddr) -> bool {
+        let (now, node) = (self.ctx.now.mono, leader.node());
         let existing = self.leases.held.iter().position(|lease| lease.node == node);
         let Some(index) = existing.or_else(|| self.create_lease(node)) else { return false };
         if now >= self.leases.held[index].renew_at {
             self.renew_lease(index);
         }
-        now < self.leases.held[index].expires_at
+        let grant = self.leases.held[index].by_shard.get(usize::from(leader.id().0));
+        grant.is_some_and(|(grantor, expires_at)| *grantor == leader && now < *expires_at)
     }
 
     /// Returns whether the cached list of system accounts came from the current leader of slot 0, which stores that
@@ -65,7 +64,7 @@ impl Router {
     /// Returns whether the cached list of system accounts may be used now, for example through [`Self::is_system_uid`].
     /// Starts a lease renewal if one is due.
     pub fn check_system_lease(&mut self) -> bool {
-        self.check_lease(self.slot_leader(SlotId(0)).shard.node()) && self.has_current_system_uids()
+        self.check_lease(self.slot_leader(SlotId(0)).shard) && self.has_current_system_uids()
     }
 
     /// Schedules `key` to run when any lease becomes valid or a slot leader changes, and at the latest after
@@ -95,10 +94,9 @@ impl Router {
         let sent_at = sent_at.min(now);
         let Some(lease) = self.leases.held.iter_mut().find(|lease| lease.node == from.node()) else { return };
         let Some((_, expires_at)) = lease.by_shard.iter_mut().find(|(shard, _)| *shard == from) else { return };
+        let was_expired = now >= *expires_at;
         *expires_at = sent_at + limits::LEASE_DURATION;
-        let was_expired = now >= lease.expires_at;
-        lease.expires_at = lease.by_shard.iter().map(|(_, expires_at)| *expires_at).min().unwrap_or_default();
-        if was_expired && now < lease.expires_at {
+        if was_expired && now < *expires_at {
             self.wake_lease_waiters();
         }
     }
@@ -119,7 +117,7 @@ impl Router {
         if by_shard.is_empty() {
             return None;
         }
-        self.leases.held.push(Lease { node, expires_at: Instant(0), renew_at: Instant(0), by_shard });
+        self.leases.held.push(Lease { node, renew_at: Instant(0), by_shard });
         Some(self.leases.held.len() - 1)
     }
 

@@ -321,7 +321,7 @@ fn check_leases(
     stage_result: StageResult,
 ) -> Option<SendDecision> {
     // The cache of the channel's own record and lists is valid only while this shard leads the channel's slot.
-    let mut leases_valid = ctx.check_lease(ctx.config.node) && ctx.slot_leader(slot).shard == ctx.me();
+    let mut leases_valid = ctx.check_lease(ctx.me()) && ctx.slot_leader(slot).shard == ctx.me();
     // A message from the server itself depends on neither the recipient's lists nor the list of system accounts.
     if event.system {
         return (!leases_valid).then_some(SendDecision::Wait);
@@ -330,7 +330,7 @@ fn check_leases(
     let recipient = is_person.then(|| channel::peer(channel::base_id(&key.id), &event.from_uid)).flatten();
     let exempt = ctx.is_system_uid(&event.from_uid) || recipient.is_some_and(|uid| ctx.is_system_uid(uid));
     if let Some(recipient) = recipient.filter(|_| !exempt) {
-        leases_valid &= ctx.check_lease(ctx.leader_for_key(recipient).shard.node());
+        leases_valid &= ctx.check_lease(ctx.leader_for_key(recipient).shard);
     }
     // The list of system accounts is stored in slot 0. System accounts bypass checks and interceptors. So if a SEND is
     // allowed for an ordinary user and is not intercepted, that list cannot change the decision. Such SENDs continue

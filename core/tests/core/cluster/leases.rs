@@ -7,7 +7,7 @@
 //! This file also defines helpers that the other cluster tests share.
 
 use super::{Cluster, TICK, replica};
-use crate::support::{SECOND, group_send, transient_send};
+use crate::support::{Node, SECOND, config, group_send, transient_send};
 use bytes::Bytes;
 use wukong_core::Counters;
 use wukong_core::Input;
@@ -236,6 +236,26 @@ fn late_lease_response_grants_no_lease() {
 #[test]
 fn replaced_leader_does_not_authorize_from_stale_cache() {
     assert_ne!(ack_after_block_by_new_leader(), Some(ReasonCode::SUCCESS));
+}
+
+#[test]
+fn stalled_shard_does_not_block_sends_of_other_shards() {
+    for (stalled, running) in [(0, 1), (1, 0)] {
+        let mut node = Node::new(config(2));
+        let alice = node.uid_on_shard(running, "alice");
+        let is_unaffected = |bob: &String| {
+            [bob.clone(), compose(&alice, bob).to_string()].iter().all(|k| node.shard_for_key(k) == running)
+        };
+        let bob = (0..).map(|i| format!("bob{i}")).find(is_unaffected).expect("the range is unbounded");
+        node.log_in(running, 1, &alice);
+        node.shards[stalled] = None;
+        for msg_no in ["first", "after the first lease has expired"] {
+            node.send(1, &bob, msg_no, "hello");
+            let reasons: Vec<_> = node.take_acks(1).into_iter().map(|(reason, ..)| reason).collect();
+            assert_eq!(reasons, [ReasonCode::SUCCESS], "{msg_no}");
+            node.now.mono.0 += 2 * SECOND;
+        }
+    }
 }
 
 #[test]
