@@ -67,7 +67,8 @@ pub fn init(filter: Targets, format: LogFormat) -> reload::Handle<Targets, Regis
 
 /// Writes `text` and a newline to standard output. Drops the text if the output is not writable.
 ///
-/// With a JSON log, each message becomes a log event instead. A label that is followed by two spaces is its `topic`.
+/// With a JSON log, each message becomes a log event instead. If a message starts with a label and two spaces, the
+/// label becomes the event's `topic` field.
 pub fn print_line(text: &str) {
     if !IS_JSON.load(Ordering::Relaxed) {
         return STDOUT.write_lines(format!("{}\n", text.trim_end()).as_bytes());

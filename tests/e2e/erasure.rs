@@ -245,6 +245,7 @@ fn dry_run_is_honored_or_rejected() {
         ("/cluster/confirm_clock", json!({"dry_run": true})),
         ("/hooks/test", json!({"dry_run": true})),
         ("/channel/erase?dry_run=1", in_group(KEPT, json!({}))),
+        ("/channel/erase?dry%5Frun=1", in_group(KEPT, json!({}))),
         ("/channel/delete", in_group(KEPT, json!({"dry_run": true}))),
         ("/channel/subscriber_remove_all", in_group(KEPT, json!({"dryRun": 1}))),
         ("/conversations/delete", in_group(KEPT, json!({"uid": "bob", "dry_run": true}))),

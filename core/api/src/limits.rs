@@ -56,12 +56,14 @@ pub const SEND_BATCH_MAX: usize = 1_000;
 pub const IMPORT_MESSAGES_MAX: usize = 500;
 /// Maximum total size in bytes of the payloads in one import call.
 pub const IMPORT_BYTES_MAX: usize = 4 * MIB;
+/// Maximum number of entries in the `last_msg_seqs` of a conversation sync.
+pub const LAST_SEQS_MAX: usize = 100_000;
 /// Maximum number of conversations in one response. If the user has more, the most recent ones are returned.
 pub const CONVERSATIONS_MAX: u32 = 10_000;
 /// Byte budget for the concurrent reads of one API call, assuming that no read is larger than the largest so far.
 pub const CALL_READS_BYTES: usize = 16 * MIB;
 
-// Deletion and channel activation
+// Deletion
 
 /// Maximum number of channels in one request for the states of their logs.
 pub const LOG_STATES_MAX: usize = 256;

@@ -226,7 +226,7 @@ impl DeleteMessagesCall {
         self.read(env, call, kind)
     }
 
-    /// Ends the `Scan` stage. An erasure of all messages first marks the whole log as erased, including the messages
+    /// Ends the `Scan` stage. An erasure of a seq range first marks the whole range as erased, including the messages
     /// that were deleted earlier.
     fn finish_scan(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         let (final_stage, Deletion { erase, dry_run, selection, progress, .. }) = (self.final_stage(), &self.deletion);

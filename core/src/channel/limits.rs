@@ -19,7 +19,7 @@ pub const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 pub const STREAM_SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// Time that an event waits for its message to be stored. The event is then rejected with `MessageNotFound`.
 pub const STREAM_MESSAGE_WAIT: Duration = Duration::from_millis(200);
-/// Delay before the lookup of an event's message is repeated, or a rejected attempt to save stream text.
+/// Delay before retrying the lookup of an event's message, or a rejected proposal to save stream text.
 pub const STREAM_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of events queued behind an event of the same message that is being stored. Further events are
 /// rejected with `Busy`.
@@ -98,8 +98,7 @@ pub const EVICT_SCAN_MAX: usize = 64;
 
 /// Maximum total size in bytes of the epoch marker rows of one Raft group.
 pub const EPOCH_MARKERS_BYTES_MAX: u32 = 4 * MIB as u32;
-/// Number of dirty channels that a cluster node activates per batch. A channel that a request needs is activated
-/// immediately.
+/// Number of dirty channels that a node activates per batch. A channel that a request needs is activated immediately.
 pub const DIRTY_ACTIVATION_BATCH: usize = 40;
 /// Delay before each batch of [`DIRTY_ACTIVATION_BATCH`] channels. This gives 2,000 channels per second.
 pub const DIRTY_ACTIVATION_INTERVAL: Duration = Duration::from_millis(20);
@@ -131,7 +130,7 @@ pub const HOOK_BATCH_SCALE_MAX: usize = 5;
 /// Target number of messages in one *slice*. When the batch delay has grown, the waiting channels are split into
 /// slices, and the channels of a slice record their hook tasks together. Smaller slices would lead to half-empty calls.
 pub const HOOK_BATCH_SLICE_MESSAGES: usize = 256;
-/// Maximum size in bytes of one log read for a feed.
+/// Maximum size in bytes of one `ReadKind::Log` read, which hook feeds and deletions use.
 pub const HOOK_READ_BYTES: u32 = 256 * KIB as u32;
 /// Maximum total size in bytes of the recently appended log rows that a shard caches for its feeds.
 pub const RECENT_CACHE_BYTES: usize = 32 * MIB;

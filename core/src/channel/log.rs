@@ -5,7 +5,7 @@
 //! - A *deleted* message is hidden from all readers (semantics 6.9). This includes erased messages, because an erasure
 //!   also deletes them.
 //! - A message with an *audience* is visible only to the users in that audience (semantics 4.11.7). A user without
-//!   access to the channel sees no other messages (decisions D21).
+//!   access to the channel sees only the messages whose audience includes that user (decisions D21).
 //! - An *expired* message is hidden, except from the server's own reads for hooks and deletions (semantics 6.6.3).
 //!
 //! Messages that are loaded to be pushed again have no single viewer, so [`decode_for_push`] applies only the first

@@ -4,7 +4,7 @@
 //! number that lets the handler ignore outdated results:
 //!
 //! - `activation` changes each time a channel is loaded into memory.
-//! - `replica_instance` changes together with the activation, and also when the channel's Raft group is discarded.
+//! - `replica_instance` changes together with the activation, and also when the generation of the channel's log ends.
 //! - `load_id` identifies one load.
 
 use super::Channels;

@@ -62,7 +62,7 @@ pub const FAILED_LOGIN_INTERVAL: Duration = Duration::from_secs(1);
 pub const FAILED_LOGIN_BURST_WINDOW: Duration = Duration::from_secs(9);
 /// Maximum delay of the response to a failed login. Clients time out after 5 s.
 pub const FAILED_LOGIN_DELAY_MAX: Duration = Duration::from_secs(4);
-/// Rate limit for the failed logins as the manager of one IP address at a node: on average, one per this interval.
+/// Rate limit for the wrong manager tokens that one IP address sends to a node: on average, one per this interval.
 pub const MANAGER_GUESS_INTERVAL: Duration = Duration::from_secs(6);
 /// Maximum number of IP addresses that a shard tracks. Idle entries are evicted as new ones are added. At the limit,
 /// new addresses are exempt from per-address limits.

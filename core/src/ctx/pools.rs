@@ -1,5 +1,6 @@
-//! Measures the queues and handlers of the user, channel and pusher pools. docs/operations/monitoring.md describes each
-//! of them for operators.
+//! Measures the queues and handlers of a shard. A *pool* is one stage of event processing (user, channel or pusher),
+//! and a *chain* is the sequence of handlers that an event passes through. docs/operations/monitoring.md describes each
+//! queue and handler for operators.
 //!
 //! The time does not advance while the core handles an input, so the run time of a handler is measured with a
 //! *stopwatch* that the driver provides. Its readings go only into the metrics and never affect an output.

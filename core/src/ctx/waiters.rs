@@ -102,7 +102,8 @@ key_enum! {
 }
 
 key_enum! {
-    /// Identifies a state machine in the run queue. Its `dispatch` returns the number of events that it processed.
+    /// Identifies a state machine in the run queue. The `dispatch` method of each variant's key returns the number of
+    /// processed events.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
     RunKey {
         Conn(ConnRun),

@@ -122,7 +122,8 @@ impl Shard {
             LoadWaiter::Conn(load) => load.dispatch(ctx, conns, results).unwrap_or_else(|fault| self.halt(fault)),
             LoadWaiter::User(load) => load.dispatch(ctx, users, slots, results),
             LoadWaiter::Channel(load) => {
-                // An earlier load of this batch may have applied an event. A read must see the matching buffered text.
+                // An earlier load of this batch may have let a slot apply a stream event. Dispatch that outcome first,
+                // so that a read sees buffered stream text that matches the stored events.
                 self.handle_slot_events();
                 load.dispatch(&mut self.ctx, &mut self.channels, &mut self.slots, results);
             }

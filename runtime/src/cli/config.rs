@@ -207,8 +207,8 @@ fn default_shards() -> u8 {
     shards_for(std::thread::available_parallelism().map_or(1, usize::from))
 }
 
-/// Returns the default shard count: one shard per CPU. With fewer than four CPUs, one CPU is left free for the storage
-/// thread, the HTTP API and the kernel.
+/// Returns the default shard count: one shard per CPU, up to `SHARDS_MAX`. With two or three CPUs, one CPU is left free
+/// for the storage thread, the HTTP API and the kernel.
 fn shards_for(cpus: usize) -> u8 {
     let shards = if cpus < 4 { cpus.saturating_sub(1) } else { cpus };
     shards.clamp(1, usize::from(SHARDS_MAX)) as u8

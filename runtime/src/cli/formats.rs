@@ -146,8 +146,9 @@ fn parse_address(text: &str) -> Result<SocketAddr> {
 /// configuration reloads.
 pub fn log_filter(text: &str) -> Result<Targets> {
     // `Targets` would treat a misspelled level as a module name. It would then enable logging only for that nonexistent
-    // module, and nothing would be logged.
-    if let Some(word) = text.split(',').find(|part| !part.contains('=') && part.parse::<LevelFilter>().is_err()) {
+    // module, and nothing would be logged. It would treat an empty directive as the level `error`.
+    let is_level = |word: &str| !word.is_empty() && word.parse::<LevelFilter>().is_ok();
+    if let Some(word) = text.split(',').find(|part| !part.contains('=') && !is_level(part)) {
         bail!("{word:?} is not a log level (error, warn, info, debug, trace, off) or MODULE=LEVEL");
     }
     // `h2` logs a warning for each malformed frame, so a client of the peer port could flood the log. A directive for
@@ -210,6 +211,14 @@ mod tests {
         assert_eq!(parse("localhost:80"), "127.0.0.1:80");
         for bad in ["", "5100", "1.2.3.4", "1.2.3.4:70000", "tcp://"] {
             assert!(parse_address(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn log_filter_rejects_directives_that_would_hide_the_log() {
+        assert!(log_filter("info,wukong_http=debug").is_ok());
+        for bad in ["", "info,", ",info", "inof"] {
+            assert!(log_filter(bad).is_err(), "{bad}");
         }
     }
 

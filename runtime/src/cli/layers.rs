@@ -167,7 +167,11 @@ impl Layers {
         let values: Vec<String> = texts.into_iter().flat_map(|text| spec.split(text.as_ref())).collect();
         if let Some((value, cause)) = values.iter().find_map(|value| Some((value, (spec.validate)(value).err()?))) {
             let (key, masked, expected) = (spec.key, (spec.mask)(value), spec.value_name);
-            self.errors.push(format!("{location}: {key} is {masked:?}, but {expected} is expected ({cause})"));
+            self.errors.push(match expected {
+                // The cause lists the accepted values, so the placeholder would add nothing.
+                "BOOL" => format!("{location}: {key} is {masked:?}; {cause}"),
+                _ => format!("{location}: {key} is {masked:?}, but {expected} is expected ({cause})"),
+            });
         }
         self.figment = std::mem::take(&mut self.figment).merge(Assignment { spec, values, source });
     }
@@ -346,7 +350,7 @@ pub(super) mod tests {
         assert_reported(&[".yaml:5", "cluster.nodeId", "5000", "1..1023"]);
         assert_reported(&[".yaml:7", "wsAddr is set twice"]);
         assert_reported(&[".yaml:9", "allowedHosts takes plain values"]);
-        assert_reported(&["WK_TOKENAUTHON: tokenAuthOn", "perhaps", "BOOL"]);
+        assert_reported(&["WK_TOKENAUTHON: tokenAuthOn is \"perhaps\"; expected true or false"]);
         assert_reported(&["--webhook-secret: webhook.secret is \"***\""]);
         assert_eq!(errors.lines().count(), 8, "{errors}");
         assert!(load(None, &[], &[]).err().unwrap().to_string().contains("/wk.yaml"));

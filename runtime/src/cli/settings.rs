@@ -223,7 +223,8 @@ settings! {
         webhook_http_addr: Option<Address> = "webhook.httpAddr", HTTP_URL, secret_url(),
             example("http://127.0.0.1:8080/webhook"), summary("URL at which your backend receives events");
         /// gRPC address that receives webhook events. Add the prefix `https://` for TLS. Overrides webhook.httpAddr.
-        webhook_grpc_addr: Option<Address> = "webhook.grpcAddr", GRPC_ADDR, example("127.0.0.1:6979");
+        webhook_grpc_addr: Option<Address> = "webhook.grpcAddr", GRPC_ADDR, secret_url(),
+            example("127.0.0.1:6979");
         /// Send only these events.
         webhook_focus_events: Vec<FeedKind> = "webhook.focusEvents", EVENT, example("msg.notify,msg.offline"),
             unset("msg.notify, msg.offline and user.onlinestatus");
@@ -271,7 +272,8 @@ settings! {
         before_send_http_addr: Option<Address> = "beforeSend.httpAddr", HTTP_URL, secret_url(),
             example("http://127.0.0.1:8080/webhook");
         /// gRPC address for the before-send check. Overrides beforeSend.httpAddr.
-        before_send_grpc_addr: Option<Address> = "beforeSend.grpcAddr", GRPC_ADDR, example("127.0.0.1:6979");
+        before_send_grpc_addr: Option<Address> = "beforeSend.grpcAddr", GRPC_ADDR, secret_url(),
+            example("127.0.0.1:6979");
         /// Timeout of the before-send check, at most 5s.
         before_send_timeout: Duration = "beforeSend.timeout",
             Format("TIME", |text| client_timeout(text, limits::INTERCEPT_TIMEOUT)), default("1s");
@@ -287,7 +289,8 @@ settings! {
         token_check_http_addr: Option<Address> = "tokenCheck.httpAddr", HTTP_URL, secret_url(),
             example("http://127.0.0.1:8080/webhook");
         /// gRPC address for the token check. Overrides tokenCheck.httpAddr.
-        token_check_grpc_addr: Option<Address> = "tokenCheck.grpcAddr", GRPC_ADDR, example("127.0.0.1:6979");
+        token_check_grpc_addr: Option<Address> = "tokenCheck.grpcAddr", GRPC_ADDR, secret_url(),
+            example("127.0.0.1:6979");
         /// Timeout of the token check, at most 5s. Without a response, the login is rejected.
         token_check_timeout: Duration = "tokenCheck.timeout",
             Format("TIME", |text| client_timeout(text, AUTH_TIMEOUT)), default("3s");
@@ -343,8 +346,8 @@ settings! {
         demo_addr: Option<SocketAddr> = "demo.addr", LISTEN, unset("127.0.0.1:5172, if that port is free"),
             example("127.0.0.1:5172"), summary("Address of the chat page [default: 127.0.0.1:5172]");
         /// URL at which the chat page calls the HTTP API.
-        external_api_url: Option<String> = "external.apiUrl", API_URL, example("https://im.example.com/api"),
-            unset("the host of the chat page and the port of httpAddr");
+        external_api_url: Option<String> = "external.apiUrl", API_URL, secret_url(),
+            example("https://im.example.com/api"), unset("the host of the chat page and the port of httpAddr");
     }
 
     "Monitoring (docs/operations/monitoring.md)" {

@@ -107,6 +107,6 @@ pub fn yaml_value(spec: &Spec, values: &[String]) -> String {
 /// and no leading zero. All other values use JSON quoting, which is valid YAML.
 fn yaml_scalar(value: &str) -> String {
     let is_plain = matches!(value, "true" | "false" | "0")
-        || value.len() < 10 && !value.starts_with('0') && value.bytes().all(|b| b.is_ascii_digit());
+        || (1..10).contains(&value.len()) && !value.starts_with('0') && value.bytes().all(|b| b.is_ascii_digit());
     if is_plain { value.to_owned() } else { serde_json::Value::from(value).to_string() }
 }

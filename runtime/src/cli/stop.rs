@@ -33,7 +33,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 ///
 /// Exit codes: 0 stopped, 1 failure or timeout, 2 invalid options, 3 no server is running.
 #[derive(clap::Args)]
-#[command(verbatim_doc_comment, mut_args = hide_unrelated)]
+#[command(verbatim_doc_comment, mut_args = adapt_help)]
 pub struct Args {
     // The settings that determine the data directory.
     #[command(flatten)]
@@ -44,8 +44,15 @@ pub struct Args {
     pub timeout: Duration,
 }
 
-/// Hides the flags that `stop` does not use. They are still accepted, so that the flags of `run` can be reused.
-fn hide_unrelated(arg: clap::Arg) -> clap::Arg {
+/// Describes `--data-dir` for `stop`, and hides the flags that `stop` does not use. The hidden flags are still
+/// accepted, so that the flags of `run` can be reused.
+fn adapt_help(mut arg: clap::Arg) -> clap::Arg {
+    if arg.get_id().as_str() == "data_dir" {
+        arg = arg.help("Data directory of the server to stop [default: ./wukongim-data]").long_help(
+            "Data directory of the server to stop.\n\
+             [default: ./wukongim-data, or rootDir/data] [env: WK_DATADIR] [key: dataDir]",
+        );
+    }
     let is_shown = ["config", "data_dir", "timeout"].contains(&arg.get_id().as_str());
     arg.hide(!is_shown).help_heading(None)
 }

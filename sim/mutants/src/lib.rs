@@ -167,7 +167,7 @@ fn apply(text: &str, edits: &[(usize, &str, &Edit)], errors: &mut Vec<Error>) ->
     result.join("\n")
 }
 
-/// Returns the function that tells whether a mutant is active. Each changed file gets its own copy.
+/// Returns the source code of `is_mutant`, which checks whether a mutant is active. Each changed file gets a copy.
 fn switch() -> String {
     format!(
         "fn is_mutant(number: usize) -> bool {{

@@ -68,7 +68,7 @@ fn main() -> Result<()> {
 
 /// The binaries that were built from the copy.
 struct Build {
-    /// The root of the copy.
+    /// The root of the copy of the source code that contains the mutants.
     tree: PathBuf,
     sim: PathBuf,
     /// The path and the package directory of each test binary, by name.

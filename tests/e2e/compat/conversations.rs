@@ -99,6 +99,8 @@ fn sync_applies_last_seqs_and_filters() {
     assert_eq!(channel_ids(&filtered), ["ann"]);
     filtered = sync(json!({"exclude_channel_types": [1, 2], "last_msg_seqs": "g:2:1"}));
     assert_eq!(channel_ids(&filtered), ["g"], "a channel in last_msg_seqs overrides the type filter");
+    assert_eq!(channel_ids(&sync(json!({"last_msg_seqs": "x:1:1|".repeat(100_000)}))).len(), 2);
+    w.post_err("/conversation/sync", json!({"uid": "bob", "msg_count": 1, "last_msg_seqs": "x:1:1|".repeat(100_001)}));
 }
 
 #[test]

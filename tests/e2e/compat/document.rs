@@ -164,7 +164,7 @@ fn all_cited_tests_files_and_mutants_exist() {
         let (file, expected) = resolve_citation(citation);
         let text =
             fs::read_to_string(workspace_root().join(&file)).unwrap_or_else(|e| panic!("{citation}: {file}: {e}"));
-        // Remove `#[ignore]` lines, which would separate `#[test]` from its function.
+        // Remove the `ignore` attributes, which would separate the `test` attribute from its function.
         let lines = text.lines().filter(|line| !line.trim_start().starts_with("#[ignore"));
         let text = lines.collect::<Vec<_>>().join("\n");
         // Remove the indentation of tests in inline modules.

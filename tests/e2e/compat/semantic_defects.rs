@@ -331,7 +331,7 @@ pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
     (
         58,
         "Deleting a channel's messages has no effect.",
-        CoveredBy("core/tests/core/deletion.rs::deleted_channel_has_no_rows_and_restarts_at_seq_1"),
+        CoveredBy("tests/e2e/retention.rs::deleted_messages_are_not_returned_or_counted_as_unread"),
     ),
     (
         59,

@@ -45,6 +45,9 @@ impl RequestSpec for ConversationSync {
     }
 
     fn check(&self) -> CheckResult {
+        if self.last_seqs.len() > limits::LAST_SEQS_MAX {
+            return invalid("last_msg_seqs has more than 100000 entries: send only those of the most recent channels");
+        }
         check_uid(&self.uid)
     }
 }

@@ -123,7 +123,7 @@ pub struct EventSync {
     /// The user from whose point of view `channel_id` is written. May be empty if `channel_id` is in stored form. If
     /// several messages have the `client_msg_no`, this user's message is selected.
     pub from_uid: Text,
-    /// The channel id, in client form, or in stored form if `from_uid` is empty.
+    /// The channel id, in client form, or in stored form if both `login_uid` and `from_uid` are empty.
     pub channel_id: Text,
     /// The channel type.
     pub channel_type: u8,

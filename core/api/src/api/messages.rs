@@ -181,7 +181,7 @@ pub struct MessagePage {
     pub channel_type: u8,
     /// The messages, in ascending seq order. [`FindMessages`] returns them in request order instead.
     pub messages: Vec<Record>,
-    /// The seqs that have no message for the reader. Only an [`MessageSync`] with both bounds has any.
+    /// The seqs that have no message for the reader. Only a [`MessageSync`] with both bounds has any.
     pub placeholders: Placeholders,
     /// The events of the messages. Only [`MessageSync`] fills this field.
     pub events: Events,

@@ -14,7 +14,7 @@
 //!   from the store sees all writes of this process.
 //! - A majority of the voters is quiesced with the same last seq. If a later entry were committed, at least one of
 //!   these voters would hold it, and that voter would be dirty or have a longer log. A *head request* asks another
-//!   voter for its last seq. The only voter of a single node is a majority by itself, and sends no request.
+//!   voter for its last seq. A sole voter is a majority by itself, and sends no request.
 //!
 //! In all other cases the channel is *activated* (loaded into memory and given a leader), and its Raft group confirms
 //! the read.

@@ -1,7 +1,7 @@
 //! The local replica of a channel: its Raft group and the rows in which it is stored.
 //!
 //! The other modules of `channel` can read the group and the head row (the stored summary of the log). They change
-//! them only through inputs to the group and through the methods in this file.
+//! them only through inputs to the group and through the methods of this module.
 
 mod generation;
 mod head;
@@ -38,8 +38,8 @@ use rows::RowEncoder;
 pub(super) struct ReplicaState {
     /// The Raft group. `None` until the log is loaded, and while the channel has no log.
     group: Option<Box<RaftGroup>>,
-    /// A number that changes whenever the Raft group in memory is discarded, for example on deletion. Results of
-    /// operations that were started under an earlier number are ignored.
+    /// A number that changes whenever the log's generation ends, for example on deletion. Results of operations that
+    /// were started under an earlier number are ignored.
     instance: u64,
     /// The number of writes in flight. The log must not be reloaded before they finish, because a reload treats every
     /// entry that it finds as durable.

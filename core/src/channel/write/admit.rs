@@ -169,7 +169,8 @@ impl Channels {
                 ack_unstored(ctx, &admitted.event, ReasonCode::IDEMPOTENCY_CONFLICT);
                 return DedupDecision::Handled;
             }
-            // The key may have been used again under another leader, so only the dedup row can decide.
+            // The cached message was erased, so its key may have been used again under another leader. Only the dedup
+            // row can decide.
             Some(KeyState::Committed(stored)) if self.slab[index as usize].is_erased(stored.seq) => {}
             Some(KeyState::Committed(stored)) => {
                 self.ack_duplicate(ctx, index, admitted.event, admitted.payload_hash, stored);

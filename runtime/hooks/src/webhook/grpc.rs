@@ -35,7 +35,7 @@ pub async fn call(endpoint: &Endpoint, headers: HeaderMap, call: Call) -> Result
 }
 
 fn to_failure(status: &Status) -> CallFailure {
-    // A status has a source only if it stands for a local error. Its code then says nothing about the backend.
+    // A status has a source only if tonic created it from a local error. Its code then did not come from the backend.
     match status.source().map(|error| error.downcast_ref::<CallFailure>().ok_or(error)) {
         Some(Ok(failure)) => failure.clone(),
         Some(Err(error)) => CallFailure::from_error("failed to read the response", error),

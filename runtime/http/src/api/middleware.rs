@@ -76,7 +76,7 @@ pub fn router(api: Arc<Api>) -> Router {
         })
         .method_not_allowed_fallback(move |request: Request| async move { method_not_allowed(&endpoints, &request) })
         // Disable axum's body size limit, because `read_body` enforces its own. The layer that is added last runs
-        // first, so `check_access` runs before the body is read.
+        // first, so `trace_request` and the `check_access` that it calls run before the body is read.
         .layer(DefaultBodyLimit::disable())
         .layer(middleware::from_fn_with_state(api.clone(), read_body))
         .layer(middleware::from_fn_with_state(api.clone(), trace_request))
@@ -241,7 +241,7 @@ fn conn_permit(request: &Request) -> Option<&Arc<ConnPermit>> {
 async fn read_body(State(api): State<Arc<Api>>, request: Request, next: Next) -> Response {
     let (parts, body) = request.into_parts();
     // No route reads `dry_run` from the query. Ignoring it would make a change that the caller does not expect.
-    if parts.uri.query().is_some_and(|query| query.split('&').filter_map(|p| p.split('=').next()).any(is_dry_run)) {
+    if form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes()).any(|(name, _)| is_dry_run(&name)) {
         return HttpError::new("dry_run is not a query parameter; put it in the JSON body").into_response();
     }
     let content_length = parts.headers.get(header::CONTENT_LENGTH).and_then(|v| v.to_str().ok()?.parse().ok());

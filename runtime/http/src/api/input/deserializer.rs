@@ -14,7 +14,8 @@ pub const FLATTEN_PREFIX: &str = "..";
 /// The name and the unparsed value of a field.
 pub(super) type Field<'a> = (Cow<'a, str>, JsonText<'a>);
 
-/// An invalid value. The text is the path to the value, which may be empty, and a predicate: `.a[2] must be a string`.
+/// An invalid value. The text is the path to the value, which may be empty, followed by the problem, as in
+/// `.a[2] must be a string`.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct InputError(String);

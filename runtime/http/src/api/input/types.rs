@@ -114,7 +114,7 @@ fn parse_array<T: DeserializeOwned, E: Error>(array: JsonText<'_>, limit: usize)
     error.map_or(Ok(elements), |error| Err(E::custom(error)))
 }
 
-/// An array of at most `MAX` elements. The elements are described as `S`.
+/// An array of at most `MAX` elements. The OpenAPI document uses the schema of `S` for the elements.
 pub struct List<T, const MAX: usize, S = T>(pub Vec<T>, PhantomData<fn() -> S>);
 
 /// An array of at most `MAX` strings.

@@ -3,7 +3,8 @@
 //! - Objects and enums are named components. All other schemas are inlined.
 //! - The fields of a flattened struct are merged into the enclosing object, instead of forming an `allOf`.
 //! - Unsigned integers have the format `int64`, which all generators know, and the maximum of their type.
-//! - The fields of a request are not nullable, and are required only if the server rejects their zero value.
+//! - The fields of a request are not nullable, and are required only if the server rejects their zero value (0, an
+//!   empty string or an empty list).
 
 use crate::api::input::FLATTEN_PREFIX;
 use serde_json::{Map, Value, json};

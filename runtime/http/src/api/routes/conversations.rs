@@ -72,14 +72,14 @@ async fn sync_conversations(api: ApiState, Body(body): Body<SyncConversationsReq
 }
 
 /// Parses `last_msg_seqs`, a list of `channel_id:channel_type:seq` entries separated by `|`. The channel id may contain
-/// colons. Malformed entries are skipped.
+/// colons. Malformed entries are skipped. Parsing stops one entry above the limit, and the request is then rejected.
 fn parse_last_seqs(text: &str) -> Vec<(Text, u8, u64)> {
     let parse_entry = |entry: &str| {
         let mut parts = entry.rsplitn(3, ':');
         let (seq, kind, id) = (parts.next()?, parts.next()?, parts.next()?);
         Some((Text::from(id), kind.parse().ok()?, seq.parse().ok()?))
     };
-    text.split('|').filter_map(parse_entry).collect()
+    text.split('|').filter_map(parse_entry).take(limits::LAST_SEQS_MAX + 1).collect()
 }
 
 #[derive(Deserialize, ToSchema)]
