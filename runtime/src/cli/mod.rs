@@ -10,6 +10,7 @@ mod config;
 mod config_file;
 mod formats;
 mod hooks;
+mod huge_pages;
 mod keys;
 mod layers;
 mod peers;

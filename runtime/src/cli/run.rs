@@ -2,6 +2,7 @@
 
 use super::banner;
 use super::formats::{log_filter, parse_duration};
+use super::huge_pages;
 use super::layers::{Layers, SettingsArgs};
 use super::reload::{self, LogFilterHandle};
 use super::settings::Settings;
@@ -110,26 +111,18 @@ impl RunArgs {
 /// # Errors
 /// Fails if the configuration is invalid. That is the only case in which this function returns.
 pub fn run(args: &RunArgs, commit: &'static str) -> Result<ExitCode> {
-    disable_huge_pages();
+    let enable_huge_pages = huge_pages::disable_until_needed();
     let (settings, layers) = args.settings.load()?;
     let mut config = args.node_config(&settings)?;
     config.http_settings.commit = commit;
     let log = logging::init(log_filter(settings.log_spec())?, settings.log_format);
     abort_on_panic();
     match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => exit(runtime.block_on(serve(args, &settings, &layers, config, log))),
+        Ok(runtime) => {
+            runtime.spawn(enable_huge_pages);
+            exit(runtime.block_on(serve(args, &settings, &layers, config, log)))
+        }
         Err(e) => exit(fail(&format!("failed to start the async runtime: {e}"))),
-    }
-}
-
-/// Disables transparent huge pages, unless mimalloc's own variable asks for them.
-///
-/// With huge pages, the first allocations of each thread make several MiB resident, which more than doubles the memory
-/// of an idle server. Huge pages save about 3 % of CPU time under load.
-fn disable_huge_pages() {
-    if std::env::var_os("MIMALLOC_ALLOW_THP").is_none() {
-        // If the kernel rejects the call, the server only uses more memory.
-        let _ = rustix::thread::disable_transparent_huge_pages(true);
     }
 }
 
