@@ -3,6 +3,7 @@
 use crate::support::{Disk, Node, SECOND, START_WALL_MS, config, send_frame};
 use bytes::BytesMut;
 use wukong_core::api::{ApiRequest, ApiResponse, ConversationSync, MessageSync, SetToken};
+use wukong_core::ids::channel::compose;
 use wukong_core::ids::{ChannelKey, ConnId, NodeId, ShardId, slot_of};
 use wukong_core::store::{Family, keys};
 use wukong_core::{Input, ShardConfig};
@@ -536,4 +537,41 @@ fn long_slot_log_is_truncated_and_recovered_after_crash() {
     assert_eq!(n.call(set_token(0, 1)), ApiResponse::Done);
     let mut n = n.crash_and_restart();
     assert_eq!(n.call(set_token(1, 1)), ApiResponse::Done);
+}
+
+#[test]
+fn each_timed_out_call_is_released_at_its_own_deadline() {
+    let mut n = Node::new(config(1));
+    let call_count = |n: &Node| {
+        let in_flight = n.shards[0].as_ref().unwrap().view().in_flight();
+        in_flight.into_iter().find_map(|(name, count)| (name == "API calls").then_some(count)).unwrap_or(0)
+    };
+    n.hold_writes = true;
+    for uid in ["alice", "bob"] {
+        let request = SetToken { uid: uid.into(), token: "t".into(), device_flag: 0, device_level: 0 };
+        assert_eq!(n.call_on_shard(0, request.into()), None);
+        n.advance(2 * SECOND);
+    }
+    n.advance(7 * SECOND);
+    assert_eq!((n.responses.len(), call_count(&n)), (1, 1));
+    n.advance(2 * SECOND);
+    assert_eq!((n.responses.len(), call_count(&n)), (2, 0));
+}
+
+#[test]
+fn contact_check_that_timed_out_is_retried_for_a_later_send() {
+    let mut n = Node::new(config(2));
+    let alice = n.uid_on_shard(0, "alice");
+    let is_suitable = |bob: &String| n.shard_for_key(bob) == 1 && n.shard_for_key(&compose(&alice, bob)) == 0;
+    let bob = (0..).map(|i| format!("bob{i}")).find(is_suitable).unwrap();
+    n.log_in(0, 1, &alice);
+    let bobs_shard = n.shards[1].take();
+    for msg_no in ["expires", "outlasts the check"] {
+        n.send(1, &bob, msg_no, "x");
+        n.idle_for_secs(6);
+    }
+    n.shards[1] = bobs_shard;
+    n.idle_for_secs(1);
+    let reasons: Vec<_> = n.take_acks(1).into_iter().map(|(reason, ..)| reason).collect();
+    assert_eq!(reasons, [ReasonCode::SYSTEM_ERROR, ReasonCode::SUCCESS]);
 }
