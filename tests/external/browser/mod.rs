@@ -1,4 +1,5 @@
-//! Tests for the chat page and the console in a real browser. The browser scripts are in `web/tests`.
+//! Tests for the chat page, the console and the API viewer in a real browser. The browser scripts are in `web/tests`.
 
+mod api_docs;
 mod chat;
 mod console;
