@@ -47,7 +47,7 @@ scenario_tests!(cluster_scenarios_pass, "cluster", 18);
 #[test]
 #[ignore = "slow: generated scenarios in full; `make test` runs a short form of each"]
 fn regression_seeds_pass() {
-    check_part("seeds", 2, 0, 1);
+    check_part("seeds", 1, 0, 1);
 }
 
 #[test]
