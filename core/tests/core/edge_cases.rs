@@ -565,6 +565,10 @@ fn contact_check_that_timed_out_is_retried_for_a_later_send() {
     let is_suitable = |bob: &String| n.shard_for_key(bob) == 1 && n.shard_for_key(&compose(&alice, bob)) == 0;
     let bob = (0..).map(|i| format!("bob{i}")).find(is_suitable).unwrap();
     n.log_in(0, 1, &alice);
+    // Bob's message creates the channel, so that Alice's SENDs wait only for her contact check.
+    n.log_in(0, 2, &bob);
+    n.send(2, &alice, "first", "x");
+    n.idle_for_secs(5);
     let bobs_shard = n.shards[1].take();
     for msg_no in ["expires", "outlasts the check"] {
         n.send(1, &bob, msg_no, "x");

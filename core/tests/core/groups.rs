@@ -643,3 +643,18 @@ fn ban_keeps_tokens_and_full_sign_out_revokes_them() {
     assert_eq!(kicked(&mut n, 21), 4);
     assert_eq!(logins(&mut n, 31), [ReasonCode::AUTH_FAIL; 4]);
 }
+
+#[test]
+fn outbox_entry_stays_until_the_membership_row_is_committed() {
+    let mut n = Node::new(config(2));
+    let (channel, member) = (channel_key(&n.uid_on_shard(0, "group"), GROUP), n.uid_on_shard(1, "member"));
+    n.hold_writes = true;
+    let request = ChangeList { channel, list: ListKind::Members, change: ListChange::Add(texts(&[&member])) };
+    assert_eq!(n.call_on_shard(0, request.into()), None);
+    while n.held_writes.front().expect("the member's shard must write the row").0 == 0 {
+        n.sync_next_write();
+    }
+    assert_eq!((n.counter("outbox_completed"), n.responses.len()), (0, 0));
+    n.release_writes();
+    assert_eq!((n.counter("outbox_completed"), n.responses.pop()), (1, Some(ApiResponse::Done)));
+}
