@@ -28,6 +28,8 @@ use wukong_core::store::lists::ListKind;
 
 /// Time that clients get to receive all outstanding responses, in nanoseconds.
 const RECOVERY_TIMEOUT: u64 = 240 * SEC;
+/// Limit of the recovery phase while connections keep catching up on missed messages, in nanoseconds.
+const CATCH_UP_TIMEOUT: u64 = 3 * RECOVERY_TIMEOUT;
 /// Time for which the clients stay idle before they send the probe messages, in nanoseconds. All stored messages must
 /// reach the connected clients within this time.
 const IDLE_BEFORE_PROBES: u64 = 6 * SEC;
@@ -49,6 +51,8 @@ pub struct RecoveryState {
     started_at: u64,
     /// Time by which all clients must have their responses.
     deadline: u64,
+    /// Number of missed messages that the shards had delivered at the last poll.
+    caught_up: u64,
     /// Index of the first final read in `History::calls`.
     first_final_read: usize,
     /// Time at which the latest batch of final reads started.
@@ -188,6 +192,19 @@ impl<M: SimStateMachine> World<M> {
         self.now >= length && (!has_populations || self.now >= 10 * length)
     }
 
+    /// Extends the deadline if connections have received missed messages since the last poll.
+    ///
+    /// A connection gets one page per round trip to its client. With tiny pages and a slow client network, a correct
+    /// server needs more than `RECOVERY_TIMEOUT` for several thousand messages.
+    fn extend_deadline_for_catch_up(&mut self) {
+        let shards = self.nodes.iter().flat_map(|node| &node.process.shards);
+        let caught_up = shards.map(|shard| shard.machine.counters().conn.recvs_caught_up).sum();
+        if std::mem::replace(&mut self.recovery.caught_up, caught_up) < caught_up {
+            let extended = (self.now + RECOVERY_TIMEOUT / 2).min(self.recovery.started_at + CATCH_UP_TIMEOUT);
+            self.recovery.deadline = self.recovery.deadline.max(extended);
+        }
+    }
+
     /// Polls until all clients have their responses and the cluster is healthy, sends the probe messages, and then
     /// starts the final checks. Reports a liveness violation (INV-50) if the deadline passes.
     fn check_recovered(&mut self) {
@@ -201,7 +218,8 @@ impl<M: SimStateMachine> World<M> {
         let catching_up: usize = shards.map(|s| s.machine.catching_up()).sum();
         let is_healthy = self.is_cluster_healthy();
         let outbox_rows = self.outbox_row_count();
-        if waiting == 0 && pending_calls == 0 && catching_up == 0 && outbox_rows == 0 && is_healthy {
+        let is_served = waiting == 0 && pending_calls == 0 && outbox_rows == 0 && is_healthy;
+        if is_served && catching_up == 0 {
             // With anti-entropy, lagging replicas must catch up without any new message.
             if self.scenario.node.anti_entropy && !self.recovery.probed && !self.poll_convergence() {
                 return;
@@ -222,6 +240,9 @@ impl<M: SimStateMachine> World<M> {
             self.phase = Phase::Checking;
             self.schedule(DELIVERY_WAIT, Event::Check { stage: 2 });
             return;
+        }
+        if is_served {
+            self.extend_deadline_for_catch_up();
         }
         self.renew_tokens();
         // A call that bans a user may have been delayed on another node, and applied after the call that lifted the
