@@ -8,7 +8,7 @@ use std::time::Duration;
 use wukong_http::metrics::ProcessStats;
 
 /// The resident memory, in bytes, from which huge pages are enabled.
-const RESIDENT_BYTES_MIN: u64 = 96 << 20;
+const RESIDENT_BYTES_MIN: u64 = 64 << 20;
 /// The interval at which the resident memory is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
