@@ -8,14 +8,18 @@
 //! part. After a crash the entry is sent again, which is safe because membership updates are versioned and therefore
 //! idempotent. The version is the log index of the list change. Only the leader of the channel's slot processes the
 //! entries.
+//!
+//! An entry is *queued*, *active* or *deferred*. It is active while one of its requests is in flight, and the number of
+//! active entries is limited. If a request fails or a target slot has no leader, the entry is deferred until the timer
+//! queues it again. An unavailable slot therefore does not block the entries for other slots.
 
 use super::limits;
 use super::slots::{SlotWaiter, Slots};
 use super::{SlotLoad, SlotTimer};
 use crate::ctx::{Ctx, TimerState};
 use crate::error::StoreFault;
-use crate::ids::{Address, ChannelKey, SlotId, channel, channel_type, slot_of};
-use crate::map::BTreeMap;
+use crate::ids::{Address, ChannelKey, ShardAddr, SlotId, channel, channel_type, slot_of};
+use crate::map::{BTreeMap, BTreeSet};
 use crate::observation::Observation;
 use crate::reclaim::mark_unscanned;
 use crate::router::Router;
@@ -54,11 +58,17 @@ enum PartState {
 #[derive(Clone, Debug)]
 struct PendingEntry {
     outbox_entry: Box<OutboxEntry>,
-    /// The requests to the target slots. Empty until the entry is *started*, which is when its requests are first sent.
+    /// The requests to the target slots. Empty until the entry first leaves the queue.
     parts: Vec<OutboxPart>,
     added_at: Instant,
     /// The API calls that wait for this entry to complete.
     waiting_calls: Vec<u64>,
+}
+
+impl PendingEntry {
+    fn is_active(&self) -> bool {
+        self.parts.iter().any(|part| part.state == PartState::Sent)
+    }
 }
 
 /// The pending outbox entries of the slots that this shard leads.
@@ -66,7 +76,9 @@ struct PendingEntry {
 pub struct Outbox {
     /// The entries, keyed by slot and by the log index of the command that created them.
     entries: BTreeMap<(SlotId, u64), PendingEntry>,
-    /// The number of entries in `entries` that have been started.
+    /// The keys of the queued entries.
+    queued: BTreeSet<(SlotId, u64)>,
+    /// The number of active entries.
     active: usize,
     /// The slot of the most recently started entry, for round-robin scheduling.
     last_slot: SlotId,
@@ -93,7 +105,7 @@ impl Outbox {
         self.entries.is_empty()
     }
 
-    /// Returns the number of pending entries that have been started.
+    /// Returns the number of pending entries that have a request in flight.
     #[must_use]
     pub const fn active_count(&self) -> usize {
         self.active
@@ -104,9 +116,10 @@ impl Outbox {
         if !slots.leads(slot) {
             return;
         }
-        let added_at = ctx.now.mono;
-        let entry = PendingEntry { outbox_entry, parts: Vec::new(), added_at, waiting_calls: Vec::new() };
-        self.entries.entry((slot, index)).or_insert(entry);
+        self.entries.entry((slot, index)).or_insert_with(|| {
+            self.queued.insert((slot, index));
+            PendingEntry { outbox_entry, parts: Vec::new(), added_at: ctx.now.mono, waiting_calls: Vec::new() }
+        });
         self.start_entries(ctx);
     }
 
@@ -183,30 +196,31 @@ impl Outbox {
 
     fn remove_entry(&mut self, slot: SlotId, index: u64) {
         if let Some(entry) = self.entries.remove(&(slot, index)) {
-            self.active -= usize::from(!entry.parts.is_empty());
+            self.queued.remove(&(slot, index));
+            self.active -= usize::from(entry.is_active());
             self.finished_calls.extend(entry.waiting_calls);
         }
     }
 
-    /// Returns the oldest unstarted entry of the first slot after `last_slot` that has such an entry. Slots take turns,
+    /// Returns the oldest queued entry of the first slot after `last_slot` that has such an entry. Slots take turns,
     /// so a busy slot cannot starve the others.
     fn next_round_robin(&self) -> Option<(SlotId, u64)> {
-        let after_last_slot = (self.last_slot, u64::MAX);
-        let mut candidates = self.entries.range(after_last_slot..).chain(self.entries.range(..after_last_slot));
-        candidates.find(|(_, entry)| entry.parts.is_empty()).map(|(key, _)| *key)
+        self.queued.range((self.last_slot, u64::MAX)..).next().or(self.queued.first()).copied()
     }
 
-    /// Starts entries up to the concurrency limit, and arms the timer if work remains.
+    /// Sends the requests of queued entries up to the concurrency limit, and arms the timer if work remains.
     fn start_entries(&mut self, ctx: &mut Router) {
         while self.active < ctx.config.page_sizes.outbox_in_flight as usize
             && let Some((slot, index)) = self.next_round_robin()
         {
-            (self.active, self.last_slot) = (self.active + 1, slot);
-            let entry = self.entries.get_mut(&(slot, index)).expect("next_round_robin returned an existing entry");
-            entry.parts = split_by_slot(ctx, &entry.outbox_entry);
-            for part in 0..entry.parts.len() {
-                send_part(ctx, slot, index, entry, part);
+            self.queued.remove(&(slot, index));
+            self.last_slot = slot;
+            let entry = self.entries.get_mut(&(slot, index)).expect("a queued entry exists");
+            if entry.parts.is_empty() {
+                entry.parts = split_by_slot(ctx, &entry.outbox_entry);
             }
+            send_parts(ctx, (slot, index), entry);
+            self.active += usize::from(entry.is_active());
         }
         let has_work = !self.entries.is_empty() || !self.load_cursors.is_empty();
         if has_work && !self.timer.is_armed() {
@@ -215,19 +229,19 @@ impl Outbox {
         }
     }
 
-    /// Retries failed parts and loads, and releases the calls whose wait has timed out.
+    /// Queues the deferred entries, retries failed parts and loads, and releases the calls whose wait has timed out.
     pub fn on_timer(&mut self, ctx: &mut Router) {
         self.timer.mark_fired();
         self.read_next_pages(ctx, 0);
         let now = ctx.now.mono;
-        for ((slot, index), entry) in &mut self.entries {
+        for (key, entry) in &mut self.entries {
             if now >= entry.added_at + limits::OUTBOX_WAIT_TIMEOUT {
                 self.finished_calls.append(&mut entry.waiting_calls);
             }
-            for part in 0..entry.parts.len() {
-                if entry.parts[part].state == PartState::Unsent {
-                    send_part(ctx, *slot, *index, entry, part);
-                }
+            if entry.is_active() {
+                send_parts(ctx, *key, entry);
+            } else {
+                self.queued.insert(*key);
             }
         }
         self.start_entries(ctx);
@@ -238,28 +252,40 @@ impl Outbox {
     pub fn on_response(&mut self, ctx: &mut Router, slots: &mut Slots, part_id: OutboxPartId, recorded: bool) {
         let OutboxPartId { slot, index, part } = part_id;
         let Some(entry) = self.entries.get_mut(&(slot, index)) else { return };
-        // An unstarted entry has no parts. A response for such an entry belongs to a request that this shard sent as
-        // leader of the slot in an earlier epoch, so ignore it.
-        let Some(part) = entry.parts.get_mut(part as usize) else { return };
+        // If the part is not in flight, the response belongs to a request that this shard sent as leader of the slot in
+        // an earlier epoch.
+        let Some(part) = entry.parts.get_mut(part as usize).filter(|part| part.state == PartState::Sent) else {
+            return;
+        };
         part.state = if recorded { PartState::Recorded } else { PartState::Unsent };
-        if entry.parts.iter().all(|p| p.state == PartState::Recorded) {
-            // If this proposal is lost, the next leader finds the entry and processes it again.
-            let command = ListCommand::CompleteOutbox { indexes: alloc::vec![index] };
-            if !slots.propose(ctx, slot, Command::Lists(command), SlotWaiter::NoWaiter) {
-                // The slot rejected the proposal. Do not leave the entry to the next leader, because this shard may
-                // remain the leader, for example if a leadership transfer fails. Mark one part as unsent. The timer
-                // resends that part, and the response triggers this proposal again.
-                entry.parts.iter_mut().take(1).for_each(|part| part.state = PartState::Unsent);
-                return self.finished_calls.append(&mut entry.waiting_calls);
-            }
+        if entry.is_active() {
+            return;
+        }
+        self.active -= 1;
+        if entry.parts.iter().all(|part| part.state == PartState::Recorded) {
+            self.complete(ctx, slots, slot, index);
+        }
+        if !self.shutting_down {
+            // A slot whose load failed resumes at index 0. Pass 1 to skip such slots, so that only the timer retries
+            // failed loads.
+            self.read_next_pages(ctx, 1);
+            self.start_entries(ctx);
+        }
+    }
+
+    /// Proposes the deletion of an entry whose parts are all committed.
+    fn complete(&mut self, ctx: &mut Router, slots: &mut Slots, slot: SlotId, index: u64) {
+        // If this proposal is lost, the next leader finds the entry and processes it again.
+        let command = ListCommand::CompleteOutbox { indexes: alloc::vec![index] };
+        if slots.propose(ctx, slot, Command::Lists(command), SlotWaiter::NoWaiter) {
             self.remove_entry(slot, index);
             ctx.counters.slot.outbox_completed += 1;
-            if !self.shutting_down {
-                // A slot whose load failed resumes at index 0. Pass 1 to skip such slots, so that only the timer
-                // retries failed loads.
-                self.read_next_pages(ctx, 1);
-                self.start_entries(ctx);
-            }
+        } else if let Some(entry) = self.entries.get_mut(&(slot, index)) {
+            // The slot rejected the proposal. Do not leave the entry to the next leader, because this shard may remain
+            // the leader, for example if a leadership transfer fails. Mark one part as unsent. That part is sent again
+            // later, and the response triggers this proposal again.
+            entry.parts.iter_mut().take(1).for_each(|part| part.state = PartState::Unsent);
+            self.finished_calls.append(&mut entry.waiting_calls);
         }
     }
 }
@@ -291,17 +317,23 @@ fn split_by_slot(ctx: &Ctx, outbox_entry: &OutboxEntry) -> Vec<OutboxPart> {
     by_slot.into_iter().map(part).collect()
 }
 
-fn send_part(ctx: &mut Router, slot: SlotId, index: u64, entry: &mut PendingEntry, part: usize) {
-    let p = &mut entry.parts[part];
-    p.state = PartState::Sent;
-    let request = MembershipsRequest {
-        reply_to: ctx.local_address(OutboxPartId { slot, index, part: part as u32 }),
-        slot: p.slot,
-        channel: p.channel.clone(),
-        join: entry.outbox_entry.membership_change,
-        uids: p.uids.clone(),
-    };
-    ctx.send_to_leader(ctx.slot_leader(p.slot), ShardRequest::Memberships(Box::new(request)));
+/// Sends the unsent parts of `entry`, except those whose target slot has no known leader.
+fn send_parts(ctx: &mut Router, (slot, index): (SlotId, u64), entry: &mut PendingEntry) {
+    for (number, part) in (0..).zip(&mut entry.parts) {
+        let leader = ctx.slot_leader(part.slot);
+        if part.state != PartState::Unsent || leader.shard == ShardAddr::NONE {
+            continue;
+        }
+        part.state = PartState::Sent;
+        let request = MembershipsRequest {
+            reply_to: ctx.local_address(OutboxPartId { slot, index, part: number }),
+            slot: part.slot,
+            channel: part.channel.clone(),
+            join: entry.outbox_entry.membership_change,
+            uids: part.uids.clone(),
+        };
+        ctx.send_to_leader(leader, ShardRequest::Memberships(Box::new(request)));
+    }
 }
 
 /// Handles an outbox part at the target slot by proposing the membership update. Responds with a failure immediately if

@@ -128,29 +128,61 @@ fn outbox_entry_completed_during_failed_transfer_is_removed() {
     assert_eq!((slot_leader(&c, SlotId(0)), has_rows(&mut c, keys::table::OUTBOX)), (Some(0), false));
 }
 
-#[test]
-fn response_from_earlier_epoch_does_not_complete_queued_outbox_entry() {
+fn key_in_slot(slot: u16) -> String {
+    (0..).map(|n| format!("k{n}")).find(|key| slot_of(key, 4) == SlotId(slot)).unwrap()
+}
+
+/// Starts a cluster in which a shard works on one outbox entry at a time. Node 0 leads slots 0 and 3.
+fn cluster_with_serial_outbox() -> Cluster {
     let mut c = Cluster::with_config(3, 1, |config| (config.slots, config.page_sizes.outbox_in_flight) = (4, 1));
     c.advance(7 * SECOND);
-    let key_in_slot = |slot| (0..).map(|n| format!("k{n}")).find(|key| slot_of(key, 4) == SlotId(slot)).unwrap();
-    let call = |c: &mut Cluster, node_index: usize, request| {
-        c.node(node_index).feed_and_run(0, Input::Call { call: CallId(1), request });
-        c.advance(1_500 * MS);
-    };
-    // A corrupt row stops slot 1 on every node, so that requests to it time out. The user who is added to the groups
-    // below belongs to that slot. Node 0 leads slots 0 and 3, which store the groups.
-    let row = keys::record(SlotId(1), &ChannelKey { id: key_in_slot(1).into(), kind: 1 });
-    (0..3).for_each(|n| drop(c.node(n).disk.0.insert((Family::Meta, row.to_vec()), b"corrupt".to_vec())));
+    c
+}
+
+fn call(c: &mut Cluster, node_index: usize, request: ApiRequest) {
+    c.node(node_index).feed_and_run(0, Input::Call { call: CallId(1), request });
+    c.advance(1_500 * MS);
+}
+
+/// Adds a user of `user_slot` to a group of `group_slot`, through node 0.
+fn add_member(c: &mut Cluster, group_slot: u16, user_slot: u16) {
+    let channel = ChannelKey { id: key_in_slot(group_slot).into(), kind: 2 };
+    let change = ListChange::Add(vec![key_in_slot(user_slot).into()]);
+    call(c, 0, ApiRequest::ChangeList(ChangeList { channel, list: ListKind::Members, change }));
+}
+
+#[test]
+fn slot_without_leader_does_not_block_outbox_entries_for_other_slots() {
+    let mut c = cluster_with_serial_outbox();
+    // A corrupt row stops slot 1 on every node.
+    let row = (Family::Meta, keys::record(SlotId(1), &ChannelKey { id: key_in_slot(1).into(), kind: 1 }).to_vec());
+    (0..3).for_each(|n| drop(c.node(n).disk.0.insert(row.clone(), b"corrupt".to_vec())));
     for _ in 0..2 {
         c.node(0).feed_and_run(0, set_token_call(&key_in_slot(1)));
         c.advance(12 * SECOND);
     }
     assert_eq!(slot_leader(&c, SlotId(1)), None);
-    for slot in [0, 3] {
-        let channel = ChannelKey { id: key_in_slot(slot).into(), kind: 2 };
-        let change = ListChange::Add(vec![key_in_slot(1).into()]);
-        call(&mut c, 0, ApiRequest::ChangeList(ChangeList { channel, list: ListKind::Members, change }));
+    add_member(&mut c, 0, 1);
+    add_member(&mut c, 0, 2);
+    assert_eq!(sum_counter(&c, |counters| counters.slot.outbox_completed), 1);
+    // The deferred entry completes once the slot is back, without a restart of the node that holds the entry.
+    for n in 1..3 {
+        c.node(n).disk.0.remove(&row);
+        c.crash(n);
+        c.start(n);
+        c.advance(10 * SECOND);
     }
+    assert!(slot_leader(&c, SlotId(1)).is_some() && !has_rows(&mut c, keys::table::OUTBOX));
+}
+
+#[test]
+fn response_from_earlier_epoch_does_not_complete_queued_outbox_entry() {
+    let mut c = cluster_with_serial_outbox();
+    // The leader of slot 1 cannot apply membership updates, so that the requests to it time out.
+    let leader = slot_leader(&c, SlotId(1)).unwrap();
+    c.node(leader).hold_loads = true;
+    add_member(&mut c, 0, 1);
+    add_member(&mut c, 3, 1);
     for (from, to) in [(0, 2), (2, 0)] {
         call(&mut c, from, ApiRequest::TransferSlot(TransferSlot { slot: SlotId(0), to: NodeId(to as u16 + 1) }));
         assert_eq!(slot_leader(&c, SlotId(0)), Some(to));
