@@ -42,6 +42,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has detected data corruption"
           description: The node's log names the affected files. See docs/internals/storage.md for the recovery steps.
+      - alert: WuKongIMRaftAlarm
+        expr: wukongim_raft_alarms_total > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has detected a violated Raft invariant"
+          description: Acknowledged data may be lost. Check whether a node's disk was rolled back or has lost writes.
       - alert: WuKongIMNodeUnlinked
         expr: wukongim_cluster_nodes_unlinked > 0
         for: 2m

@@ -23,7 +23,7 @@ use crate::config::{BootInfo, ShardConfig, TimerKind};
 use crate::error::StoreFault;
 use crate::histograms::Histograms;
 use crate::ids::{Address, HookId, Incarnation, OpId, ShardId, StoreId};
-use crate::ids::{Feed, ShardAddr};
+use crate::ids::{Feed, ShardAddr, SlotId};
 use crate::input::Completion;
 use crate::link::Group;
 use crate::map::{BTreeSet, Map, hasher};
@@ -258,6 +258,12 @@ impl Ctx {
 
     pub fn observe(&mut self, observation: Observation) {
         self.out.push_back(Output::Observation(observation));
+    }
+
+    /// Counts and reports a violated Raft invariant in `slot` or in one of its channels.
+    pub fn raise_raft_alarm(&mut self, slot: SlotId, alarm: crate::raft::group::Alarm) {
+        self.counters.slot.raft_alarms += 1;
+        self.observe(Observation::RaftAlarm { slot, alarm });
     }
 
     pub fn pop_output(&mut self) -> Option<Output> {

@@ -19,4 +19,6 @@ crate::counters! {
     snapshots_started,
     /// Slot snapshots installed.
     snapshots_restored,
+    /// Violated Raft invariants in slots and channels, such as a replica that lost entries that it had acknowledged.
+    raft_alarms,
 }

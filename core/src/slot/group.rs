@@ -119,7 +119,7 @@ impl Slot {
             // A rejected proposal was never queued, and a committed one is reported when it is applied.
             Output::Outcome { .. } => {}
             Output::ReadReady { ctx: round, index } => self.confirmations.on_read_ready(outcomes, round, index.ok()),
-            Output::Alarm(alarm) => ctx.observe(Observation::RaftAlarm { slot: self.id, alarm }),
+            Output::Alarm(alarm) => ctx.raise_raft_alarm(self.id, alarm),
             Output::SnapshotNeeded { to } => self.snapshot_tasks.push_back(SnapshotTask::Start(to)),
             Output::ReadSnapshot { to, id, offset } => {
                 self.snapshot_tasks.push_back(SnapshotTask::ReadChunk { to, id, offset })

@@ -22,7 +22,6 @@ use wukong_core::Counters;
 use wukong_core::ids::{ConnId, Incarnation, SlotId, shard_of};
 use wukong_core::link::shard_msg::ShardLinkFault;
 use wukong_core::observation::Observation;
-use wukong_core::raft::group::Alarm;
 use wukong_core::{BootInfo, Effect, Input, Output};
 
 /// The ID of every simulated cluster.
@@ -302,10 +301,9 @@ impl<M: SimStateMachine> World<M> {
             Observation::Ready if self.all_shard_statuses().iter().all(|status| status.ready) => {
                 self.record_event(HistoryEvent::Ready)
             }
-            Observation::RaftAlarm { slot, alarm } if *alarm != Alarm::AckedEntriesLost => {
+            Observation::RaftAlarm { slot, alarm } => {
                 self.report_violation("ALARM", format!("n{n} slot {}: {alarm:?}", slot.0));
             }
-            Observation::RaftAlarm { .. } => self.coverage.hit("alarm AckedEntriesLost"),
             Observation::ShardLinkFailed { node, fault } if *fault != ShardLinkFault::Stall => {
                 self.report_violation(
                     "SHARD-MSG",

@@ -5,6 +5,7 @@
 //! - A corrupt block does not stop the server, and at least some other users can still send messages.
 
 mod cases;
+mod rollback;
 
 use cases::Outcome::{RefusesToStart, ServesAll, ServesPartially};
 use cases::{CASES, CorruptionCase};

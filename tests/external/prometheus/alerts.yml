@@ -57,6 +57,14 @@ tests:
         exp_samples: [{labels: '{alertname="WuKongIMDataCorrupt",instance="unhealthy"}', value: 1}]
   - interval: 1m
     input_series:
+      - {series: 'wukongim_raft_alarms_total{instance="healthy"}', values: 0x30}
+      - {series: 'wukongim_raft_alarms_total{instance="unhealthy"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="WuKongIMRaftAlarm",instance="unhealthy"}', value: 1}]
+  - interval: 1m
+    input_series:
       - {series: 'wukongim_cluster_nodes_unlinked{instance="healthy"}', values: 0x30}
       - {series: 'wukongim_cluster_nodes_unlinked{instance="unhealthy"}', values: 1x30}
     promql_expr_test:

@@ -212,6 +212,8 @@ export const zh = {
   "{1} slots have no leader.": "{1} 个槽没有领导者。",
   "Node {0}: a shard is not responding.": "节点 {0} 有分片无响应。",
   "Node {0}: data corruption detected.": "节点 {0} 的数据已损坏。",
+  "Node {0}: a Raft alarm was raised. Acknowledged data may be lost.":
+    "节点 {0} 触发了 Raft 告警，已确认的数据可能丢失。",
   "Node {0}: writes are stalled.": "节点 {0} 写入受阻。",
   "Node {0}: {1} messages failed to send.": "节点 {0} 有 {1} 条消息发送失败。",
   "Node {0}: an interceptor is failing.": "节点 {0} 的拦截器调用失败。",

@@ -15,7 +15,6 @@ use crate::channel::{Channel, ChannelPersist, Channels};
 use crate::ctx::Ctx;
 use crate::error::StoreFault;
 use crate::ids::ChannelKey;
-use crate::observation::Observation;
 use crate::output::PersistClass;
 use crate::raft::config::Replica;
 use crate::raft::fast_election::CampaignOrder;
@@ -258,7 +257,7 @@ impl Channels {
                 self.retry_reads(ctx, slots, index);
             }
             Output::Quiesced { .. } => ctx.counters.channel.channels_quiesced += 1,
-            Output::Alarm(alarm) => ctx.observe(Observation::RaftAlarm { slot: channel.slot, alarm }),
+            Output::Alarm(alarm) => ctx.raise_raft_alarm(channel.slot, alarm),
             // `Outcome` is not needed, because the commit index or the role shows the result of a proposal in the same
             // step. The other outputs concern snapshots, which channel groups do not use.
             Output::Outcome { .. }

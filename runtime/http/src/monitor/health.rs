@@ -25,6 +25,8 @@ pub enum HealthCode {
     DiskFull,
     /// The node did not respond to a query from the node that handles the `/stats` request.
     NodeUnreachable,
+    /// The node has detected a violated Raft invariant since it started. The count is the number of these alarms.
+    RaftAlarm,
     /// Some slots have no leader. The count is the number of these slots.
     SlotsLeaderless,
     /// A shard did not report its metrics within one second.
@@ -63,6 +65,10 @@ impl HealthCode {
             Self::NodeUnreachable => {
                 ("unreachable".into(), "Check that it is running and that other nodes can reach it.")
             }
+            Self::RaftAlarm => (
+                format!("{} raised, so acknowledged data may be lost", counted("Raft alarm")),
+                "Check whether a node's disk was rolled back or has lost writes.",
+            ),
             Self::SlotsLeaderless => (
                 format!("no known leader for {}, so some messages are delayed", counted("slot")),
                 "Run `wukongim cluster status`.",
@@ -144,6 +150,7 @@ impl Monitor {
         // Each check yields `Some(count)` if the problem is present. The count is 0 for a problem that has none.
         let checks = [
             (HealthCode::DiskFull, disk_full.then_some(0)),
+            (HealthCode::RaftAlarm, metrics.shards.by_name.get("raft_alarms").copied().and_then(nonzero)),
             (HealthCode::SlotsLeaderless, nonzero(metrics.slots_leaderless)),
             (HealthCode::ShardStuck, (!metrics.shards.is_complete).then_some(0)),
             (HealthCode::DataCorrupt, storage.as_ref().filter(|storage| storage.corruption_errors() > 0).map(|_| 0)),

@@ -211,6 +211,8 @@ pub struct Reactor<M, S> {
     stats: ReactorStats,
     /// Rate-limits the log line for [`Observation::ChannelStopped`], per channel.
     channel_log_limiter: LogLimiter<ChannelKey>,
+    /// Rate-limits the log line for [`Observation::RaftAlarm`], per slot number.
+    alarm_log_limiter: LogLimiter<u16>,
 }
 
 impl<M: StateMachine, S: Store> Reactor<M, S> {
@@ -274,6 +276,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
             timer_deadline: Instant::NEVER,
             stats: ReactorStats::default(),
             channel_log_limiter: LogLimiter::default(),
+            alarm_log_limiter: LogLimiter::default(),
         }
     }
 
@@ -501,6 +504,17 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
                         channel_type = %kind,
                         %fault,
                         "failed to read channel data; rejecting requests for this channel until it can be read"
+                    );
+                }
+            }
+            Observation::RaftAlarm { slot, alarm } => {
+                if self.alarm_log_limiter.should_log(slot.0, std::time::Instant::now()) {
+                    tracing::error!(
+                        shard,
+                        slot = slot.0,
+                        ?alarm,
+                        "Raft invariant violated; acknowledged data may be lost; check whether a node's disk was \
+                         rolled back or has lost writes"
                     );
                 }
             }

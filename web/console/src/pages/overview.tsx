@@ -50,6 +50,7 @@ const PROBLEMS: Record<string, Phrase> = {
   not_serving: "Node {0} is not ready.",
   disk_full: "Node {0}: the disk is full and messages are rejected.",
   node_unreachable: "Node {0} is unreachable.",
+  raft_alarm: "Node {0}: a Raft alarm was raised. Acknowledged data may be lost.",
   slots_leaderless: "{1} slots have no leader.",
   shard_stuck: "Node {0}: a shard is not responding.",
   data_corrupt: "Node {0}: data corruption detected.",
