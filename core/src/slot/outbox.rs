@@ -11,7 +11,7 @@
 //!
 //! An entry is *queued*, *active* or *deferred*. It is active while one of its requests is in flight, and the number of
 //! active entries is limited. If a request fails or a target slot has no leader, the entry is deferred until the timer
-//! queues it again. An unavailable slot therefore does not block the entries for other slots.
+//! queues it again. A slot without a leader therefore does not block the other entries that are in memory.
 
 use super::limits;
 use super::slots::{SlotWaiter, Slots};
@@ -80,7 +80,7 @@ pub struct Outbox {
     queued: BTreeSet<(SlotId, u64)>,
     /// The number of active entries.
     active: usize,
-    /// The slot of the most recently started entry, for round-robin scheduling.
+    /// The slot of the entry that last left the queue, for round-robin scheduling.
     last_slot: SlotId,
     /// The slots whose stored entries are not all loaded, each with the log index at which loading resumes.
     load_cursors: BTreeMap<SlotId, u64>,
